@@ -35,11 +35,11 @@ struct CommandLine {
 enum Command {
     /// Print a commented configuration with the defaults of a profile
     InitConfig,
-    /// Write all files into a folder, laid out as on the target, and change nothing else
+    /// Write all files into a directory, laid out as on the target, and change nothing else
     Render(RenderArguments),
     /// Print what apply would do
     Plan(PlanArguments),
-    /// Install files, user, folders and units; restart a running server if necessary
+    /// Install files, user, directories and units; restart a running server if necessary
     Apply(ApplyArguments),
     /// Check this host: disk, memory, clock, limits, ports, network to the other members
     Check(commands::host::check::CheckArguments),
@@ -96,7 +96,7 @@ enum Command {
     Explain(commands::host::explain::ExplainArguments),
     /// Print the completion script for a shell
     Completion(commands::host::manual::CompletionArguments),
-    /// Print the manual page, or write the pages of all commands into a folder
+    /// Print the manual page, or write the pages of all commands into a directory
     Man(commands::host::manual::ManArguments),
 }
 

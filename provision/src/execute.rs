@@ -159,7 +159,7 @@ fn record_intent(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(),
     let mut undos = Vec::new();
     let written = make_state_dir(host, &mut undos).and_then(|()| write_state(host, &state));
     written.map_err(|error| {
-        // Nothing else was changed; a remaining empty folder does no harm.
+        // Nothing else was changed; a remaining empty directory does no harm.
         undo_all(host, undos);
         error.into()
     })
@@ -303,7 +303,7 @@ fn execute_step(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Resu
     }
 }
 
-/// Creates the missing folders above `path`, with the usual owner and mode of system folders.
+/// Creates the missing directories above `path`, with the usual owner and mode of system directories.
 fn make_parents(host: &mut dyn Host, path: &str, undos: &mut Vec<Undo>) -> Result<(), HostError> {
     let parent = Access {
         owner: Account::Root,
@@ -410,7 +410,7 @@ fn undo_all(host: &mut dyn Host, undos: Vec<Undo>) -> Vec<String> {
             }
             Undo::RemoveDir { path } => {
                 let result = host.remove_empty_dir(&path);
-                (format!("the folder {path}"), result)
+                (format!("the directory {path}"), result)
             }
             Undo::ActOnUnit { unit, action } => {
                 let result = host.act_on_unit(&unit, action);

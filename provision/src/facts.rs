@@ -17,7 +17,7 @@ pub(crate) struct Facts {
     pub(crate) units: BTreeMap<String, UnitFacts>,
     /// The state recorded by earlier runs.
     pub(crate) state: State,
-    /// The folder that still has the member's data, if the server is about to start in another one that is empty.
+    /// The directory that still has the member's data, if the server is about to start in another one that is empty.
     pub(crate) abandoned_data_dir: Option<String>,
 }
 
@@ -92,7 +92,7 @@ impl Facts {
     }
 }
 
-/// Finds data that the server would leave behind. A server that starts in an empty folder creates a new, empty
+/// Finds data that the server would leave behind. A server that starts in an empty directory creates a new, empty
 /// cluster and reports itself healthy.
 fn find_abandoned_data(
     host: &dyn Host,
@@ -112,14 +112,14 @@ fn find_abandoned_data(
     (has_member(&old) && !has_member(new)).then_some(old)
 }
 
-/// The data folder in the server's environment file.
+/// The data directory in the server's environment file.
 fn data_dir(environment: &str) -> Option<String> {
     let mut lines = environment.lines();
     let value = lines.find_map(|line| line.strip_prefix("ETCD_DATA_DIR="))?;
     Some(value.trim_matches('"').to_owned())
 }
 
-/// The name of the unit at this path, if it is in the folder of units.
+/// The name of the unit at this path, if it is in the directory of units.
 pub(crate) fn unit_name(path: &str) -> Option<&str> {
     path.strip_prefix(paths::UNIT_DIR)?.strip_prefix('/')
 }

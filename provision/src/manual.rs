@@ -5,7 +5,7 @@ use clap_mangen::Man;
 
 const PROGRAM: &str = "provision";
 
-/// The shells for which Debian has completion folders.
+/// The shells for which Debian has completion directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum CompletionShell {
     Bash,

@@ -16,14 +16,14 @@ const ACCOUNTS: [&str; 5] = [
 
 /// The minimum of a Debian tree that systemd's tools need.
 fn tree() -> tempfile::TempDir {
-    let tree = tempfile::tempdir().expect("temporary folder");
+    let tree = tempfile::tempdir().expect("temporary directory");
     for dir in [
         "etc/systemd/system",
         "usr/lib/systemd/system",
         "usr/bin",
         "var/lib",
     ] {
-        std::fs::create_dir_all(tree.path().join(dir)).expect("folder");
+        std::fs::create_dir_all(tree.path().join(dir)).expect("directory");
     }
     let target = tree.path().join("usr/lib/systemd/system/multi-user.target");
     std::fs::write(target, "[Unit]\nDescription=x\n").expect("target");
@@ -36,7 +36,7 @@ fn content(tree: &Path) -> BTreeMap<String, (u32, Vec<u8>)> {
     let mut found = BTreeMap::new();
     let mut dirs = vec![tree.to_owned()];
     while let Some(dir) = dirs.pop() {
-        for entry in std::fs::read_dir(&dir).expect("folder") {
+        for entry in std::fs::read_dir(&dir).expect("directory") {
             let path = entry.expect("entry").path();
             let name = path.strip_prefix(tree).expect("below").display();
             let name = name.to_string();
@@ -115,7 +115,7 @@ fn read_only_file_system_changes_nothing() {
 
 #[test]
 fn symlinks_at_target_paths_are_not_followed() {
-    let outside = tempfile::tempdir().expect("temporary folder");
+    let outside = tempfile::tempdir().expect("temporary directory");
     let file = outside.path().join("file");
     std::fs::write(&file, "somebody's").expect("file");
     for (location, to) in [
@@ -126,7 +126,7 @@ fn symlinks_at_target_paths_are_not_followed() {
     ] {
         let tree = tree();
         let link = tree.path().join(location);
-        std::fs::create_dir_all(link.parent().expect("a folder")).expect("folder");
+        std::fs::create_dir_all(link.parent().expect("a directory")).expect("directory");
         symlink(to, &link).expect("link");
         let before = content(tree.path());
         let (code, output) = apply(&[], tree.path());
@@ -149,7 +149,7 @@ fn full_disk_rolls_back_and_rerun_succeeds() {
         code=$?; cp -a \"$TREE\"/. \"$TO\"; exit $code";
     let mut failures = 0;
     for pages in (1..).step_by(5) {
-        let [from, location, to] = [tree(), tree(), tempfile::tempdir().expect("folder")];
+        let [from, location, to] = [tree(), tree(), tempfile::tempdir().expect("directory")];
         let before = content(from.path());
         let env_assignment = |name: &str, path: &Path| format!("{name}={}", path.display());
         let wrapper = [

@@ -23,7 +23,7 @@ struct Installation {
 impl Installation {
     fn new() -> Installation {
         // On the same file system as the binary, so that a hard link works.
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let program = dir.path().join("provision");
         std::fs::hard_link(env!("CARGO_BIN_EXE_provision"), program).expect("a link");
         Installation { dir }
@@ -35,7 +35,7 @@ impl Installation {
 
     /// Installs the stub builder.
     fn builder_in(&self, dir: &Path) -> PathBuf {
-        std::fs::create_dir_all(dir).expect("a folder");
+        std::fs::create_dir_all(dir).expect("a directory");
         let path = dir.join("provision-image");
         std::fs::write(&path, BUILDER).expect("a script");
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).expect("it is ours");

@@ -30,7 +30,7 @@ fn closed_pipe() -> std::io::PipeWriter {
 
 #[test]
 fn full_disk_fails_but_closed_pipe_does_not() {
-    let tree = tempfile::tempdir().expect("temporary folder");
+    let tree = tempfile::tempdir().expect("temporary directory");
     let root = tree.path().to_str().expect("UTF-8");
     let config = format!("{root}/provision.toml");
     // As long as this socket lives, its port refuses connections.
@@ -75,7 +75,7 @@ fn full_disk_fails_but_closed_pipe_does_not() {
 
 #[test]
 fn report_is_written_on_a_broken_host() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let path = dir.path().join("report");
     let path = path.to_str().expect("UTF-8");
     let arguments = [

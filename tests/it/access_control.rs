@@ -87,7 +87,7 @@ async fn compare(
     }
 }
 
-/// The keys of etcd's sample file with their values; only the addresses, folders and file names differ.
+/// The keys of etcd's sample file with their values; only the addresses, directories and file names differ.
 fn sample(version: EtcdVersion, dir: &MemberDir, port: u16, tls: &str) -> String {
     let scheme = if tls.is_empty() { "http" } else { "https" };
     let (client, peer) = (

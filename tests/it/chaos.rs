@@ -220,7 +220,7 @@ async fn run_chaos(plan: &ChaosPlan<'_>, seed: u64, network: &Network) {
         proxy: proxy.as_ref(),
         ..ClusterOptions::default()
     };
-    let keys = tempfile::tempdir().expect("a temporary folder");
+    let keys = tempfile::tempdir().expect("a temporary directory");
     let tokens = token_flag(keys.path());
     let flags = [
         &SMALL_LOG[..],

@@ -42,7 +42,7 @@ async fn leader_exits_on_full_disk_and_later_catches_up() {
 }
 
 async fn check_full_disk(leader: usize) {
-    let images = tempfile::tempdir().expect("a temporary folder");
+    let images = tempfile::tempdir().expect("a temporary directory");
     let made = FileSystem::ext4(&images.path().join("image"), DISK_MEBIBYTES);
     let Some(disk) = FileSystem::or_skip(made, "a full disk in a cluster") else {
         return;

@@ -297,9 +297,9 @@ async fn fenced_write_succeeds_only_for_the_lock_holder() {
                 let pause = rng.pick(&[0, 0, 0, 100, 500, 3500]);
                 tokio::time::sleep(Duration::from_millis(pause)).await;
                 if write_if_lock_held(&client, &key).await {
-                    drop(unlock(&client, key).await)
+                    unlock(&client, key).await;
                 } else {
-                    late += 1
+                    late += 1;
                 }
             }
             (granted, expired, late)

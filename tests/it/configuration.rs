@@ -37,7 +37,7 @@ impl Drop for Server {
 async fn start(product: Product, lines: &str, encode: fn(&str) -> Vec<u8>) -> StartOutcome {
     let dir = MemberDir::new();
     let home = dir.sibling_path("home");
-    fs::create_dir(&home).expect("a folder");
+    fs::create_dir(&home).expect("a directory");
     let (client, peer) = (free_port(), free_port());
     let lines = lines
         .replace("$CLIENT", &client.to_string())

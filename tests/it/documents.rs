@@ -1,7 +1,7 @@
 //! Checks the documentation: commands, settings, flags, links and names in README and docs must exist.
 //!
 //! Commands are in blocks of type `sh`. Those in [`ONLINE_COMMANDS`] and [`OFFLINE_COMMANDS`] are executed, in a temporary
-//! folder and on a separate member. For all others, the program, its subcommands and its flags are looked up in the
+//! directory and on a separate member. For all others, the program, its subcommands and its flags are looked up in the
 //! output of `--help`. Blocks of type `toml` are host configurations, which `provision render` must accept.
 
 use std::cell::RefCell;
@@ -60,7 +60,10 @@ fn pages() -> Vec<Page> {
     let mut paths: Vec<PathBuf> = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"]
         .map(PathBuf::from)
         .into();
-    for entry in fs::read_dir(top.join("docs")).expect("a folder").flatten() {
+    for entry in fs::read_dir(top.join("docs"))
+        .expect("a directory")
+        .flatten()
+    {
         paths.push(Path::new("docs").join(entry.file_name()));
     }
     paths.sort();
@@ -100,7 +103,7 @@ async fn documented_commands_work() {
             "no page contains the command {command}"
         );
     }
-    let work_dir = tempfile::tempdir().expect("a temporary folder");
+    let work_dir = tempfile::tempdir().expect("a temporary directory");
     let programs = [
         ("holdfast", tools::holdfast()),
         ("provision", tools::provision()),
@@ -336,7 +339,7 @@ fn source() -> &'static str {
     })
 }
 
-/// Files and folders of the checkout, relative to its root, without build output and hidden ones.
+/// Files and directories of the checkout, relative to its root, without build output and hidden ones.
 fn tree() -> &'static [PathBuf] {
     static TREE: std::sync::OnceLock<Vec<PathBuf>> = std::sync::OnceLock::new();
     TREE.get_or_init(|| {
@@ -344,7 +347,7 @@ fn tree() -> &'static [PathBuf] {
         let mut found = Vec::new();
         let mut dirs = vec![top.clone()];
         while let Some(dir) = dirs.pop() {
-            for entry in fs::read_dir(&dir).expect("a folder").flatten() {
+            for entry in fs::read_dir(&dir).expect("a directory").flatten() {
                 let name = entry.file_name();
                 if name == "target" || name.to_string_lossy().starts_with('.') {
                     continue;
@@ -367,7 +370,7 @@ fn documented_configurations_are_accepted() {
     let mut seen = 0;
     for page in pages() {
         for block in page.blocks.iter().filter(|block| block.language == "toml") {
-            let root = tempfile::tempdir().expect("a temporary folder");
+            let root = tempfile::tempdir().expect("a temporary directory");
             let of_host = root.path().join("etc/holdfast/provision.d");
             fs::create_dir_all(&of_host).expect("made");
             fs::write(of_host.join("50-page.toml"), &block.text).expect("written");
@@ -439,7 +442,7 @@ fn same_file(one: &Path, other: &Path) -> bool {
     real(one) == real(other)
 }
 
-/// Checks the files, folders, units, settings, flags and metrics that the text names.
+/// Checks the files, directories, units, settings, flags and metrics that the text names.
 #[test]
 fn names_in_the_text_exist() {
     let help = HelpCache::default();

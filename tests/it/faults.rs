@@ -31,7 +31,7 @@ pub(crate) const NO_SPACE_MESSAGE: &str = "No space left on device";
 /// [D19] The disk has no space for the database to grow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_database_disk_stops_member_without_data_loss() {
-    let images = tempfile::tempdir().expect("a temporary folder");
+    let images = tempfile::tempdir().expect("a temporary directory");
     let made = FileSystem::ext4(&images.path().join("image"), 256);
     let Some(disk) = FileSystem::or_skip(made, "a full disk under the database") else {
         return;
@@ -141,7 +141,7 @@ async fn damaged_page_stops_member_and_logs_the_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_acknowledged_write_survives_a_power_loss() {
     const ROUNDS: u64 = 5;
-    let images = tempfile::tempdir().expect("a temporary folder");
+    let images = tempfile::tempdir().expect("a temporary directory");
     let made = FileSystem::ext4(&images.path().join("image"), 400);
     let Some(mut disk) = FileSystem::or_skip(made, "a power loss") else {
         return;
@@ -385,7 +385,7 @@ fn repair_disk(backing: &FileSystem, disk: &mut FileSystem) {
 pub(crate) async fn wait_for_next_segment(wal: &Path) {
     const SEGMENT_BYTES: u64 = 64_000_000;
     let prepared = || {
-        let entries = fs::read_dir(wal).expect("the log's folder");
+        let entries = fs::read_dir(wal).expect("the log's directory");
         entries.flatten().any(|entry| {
             let is_next = entry.path().extension().is_some_and(|it| it == "tmp");
             let taken = entry.metadata().map(|it| it.blocks() * 512);

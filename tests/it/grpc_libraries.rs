@@ -201,7 +201,7 @@ struct ClientDriver {
 
 impl ClientDriver {
     fn start(mut program: Command, address: SocketAddr) -> ClientDriver {
-        let dir = TempDir::new().expect("a folder");
+        let dir = TempDir::new().expect("a directory");
         program.arg(address.to_string()).current_dir(&dir);
         let child = program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = child.expect("the caller runs: `make clients grpc-clients` installs it");

@@ -29,7 +29,7 @@ fn acyclic_imports(dir: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for path in files(|path| path.starts_with(dir) && is_production_code(path)) {
         let below = path.strip_prefix(dir).expect("it is below");
-        let module = below.iter().next().expect("not the folder itself");
+        let module = below.iter().next().expect("not the directory itself");
         let module = module.to_string_lossy().trim_end_matches(".rs").to_owned();
         if module == "lib" || module == "main" {
             continue;

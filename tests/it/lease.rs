@@ -401,7 +401,7 @@ async fn hundred_thousand_idle_leases_use_little_cpu() {
     let idle = member.cpu_time() - before;
     assert!(
         idle < Duration::from_secs(1),
-        "idle leases used {idle:?} of processor time in two seconds"
+        "idle leases used {idle:?} of CPU time in two seconds"
     );
     for first in (1..LEASES / 10).step_by(CONCURRENCY as usize) {
         run_batch(first, None).await;

@@ -165,7 +165,7 @@ fn host_names_and_wildcards_bind_like_etcd() {
             let ports = [free_port(), free_port(), free_port()];
             let [clients, members, metrics] = ports.map(|port| format!("http://{host}:{port}"));
             let advertised = format!("http://127.0.0.1:{}", ports[1]);
-            let dir = tempfile::tempdir().expect("a folder can be made");
+            let dir = tempfile::tempdir().expect("a directory can be made");
             let host = Host {
                 prefers_ipv6: true,
                 ..Host::here(dir.path())
@@ -235,7 +235,7 @@ async fn one_port_serves_http_and_https() {
         flags.push(("initial-advertise-peer-urls", &plain_peer));
         let initial = format!("one={plain_peer}");
         flags.push(("initial-cluster", &initial));
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let host = Host::here(dir.path());
         let _server = Server::start(product, "one", host, &flags);
         host.etcdctl_with_retry(&plain, &["put", "key", "value"]);
@@ -305,7 +305,7 @@ async fn idle_http1_connection_stays_open() {
 
 #[test]
 fn peers_and_clients_work_over_unix_sockets() {
-    let dir = tempfile::tempdir().expect("a folder can be made");
+    let dir = tempfile::tempdir().expect("a directory can be made");
     let host = Host::here(dir.path());
     let products = [
         Product::subject(),
@@ -367,7 +367,7 @@ fn wildcard_listener_advertises_the_host_address() {
         .status();
     assert!(route.expect("ip can be run").success());
     let listed = both_products().map(|product| {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let host = Host {
             dir: dir.path(),
             namespace: Some(&namespace),
@@ -395,7 +395,7 @@ async fn members_bootstrap_through_discovery() {
         async move { client.put(key, value).await.expect("a put") }
     };
     put("_config/size", "3").await;
-    let dir = tempfile::tempdir().expect("a folder can be made");
+    let dir = tempfile::tempdir().expect("a directory can be made");
     let host = Host::here(dir.path());
     let start = |name: &str| {
         let [client, peer] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));

@@ -18,7 +18,7 @@ fn only_synced_data_survives() {
         return;
     };
     let dir = disk.path().join("folder");
-    fs::create_dir(&dir).expect("a folder");
+    fs::create_dir(&dir).expect("a directory");
     sync(disk.path());
     let kept = write(&dir.join("kept"), b"first");
     kept.sync_data().expect("a sync");
@@ -104,12 +104,12 @@ fn write(path: &Path, content: &[u8]) -> File {
 }
 
 fn sync(dir: &Path) {
-    let dir = File::open(dir).expect("a folder");
+    let dir = File::open(dir).expect("a directory");
     dir.sync_all().expect("a sync");
 }
 
 fn names(dir: &Path) -> Vec<String> {
-    let entries = fs::read_dir(dir).expect("a folder can be read");
+    let entries = fs::read_dir(dir).expect("a directory can be read");
     let name = |entry: std::io::Result<fs::DirEntry>| entry.expect("an entry").file_name();
     let mut names: Vec<String> = entries
         .map(|entry| name(entry).to_string_lossy().into_owned())

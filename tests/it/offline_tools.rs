@@ -607,7 +607,7 @@ async fn corrupt_backup_is_rejected_without_leftovers() {
             "{error}"
         );
         let left: Vec<_> = fs::read_dir(dir.sibling_path("."))
-            .expect("a folder")
+            .expect("a directory")
             .filter_map(|entry| entry.expect("a name").file_name().into_string().ok())
             .filter(|name| name.starts_with("restored"))
             .collect();
@@ -685,8 +685,8 @@ async fn restore_never_overwrites_existing_data() {
     assert!(!fresh.exists());
     assert_eq!(dir.contents(), contents);
 
-    // An empty folder is accepted, because mounting creates one.
-    fs::create_dir(&fresh).expect("a folder");
+    // An empty directory is accepted, because mounting creates one.
+    fs::create_dir(&fresh).expect("a directory");
     try_restore(&backup, &fresh, &[]).success();
 
     for (flags, expected) in [
@@ -835,7 +835,7 @@ async fn check_reports_file_and_location_of_corruption() {
     client.kv.clone().put(put).await.expect("a put");
     let revision = client.all_keys().await.header.expect("a header").revision;
     let has_snapshot = || {
-        let names = fs::read_dir(member.dir().data().join("member/snap")).expect("a folder");
+        let names = fs::read_dir(member.dir().data().join("member/snap")).expect("a directory");
         let mut names = names.map(|entry| entry.expect("a name").path());
         names.any(|path| {
             path.extension()
@@ -1024,7 +1024,7 @@ async fn defrag_shrinks_database_and_keeps_content() {
     assert!(new < 2_000_000 && old > 4_000_000, "{output}");
     assert_eq!(hash(), old_hash);
     run(["check", "--data-dir", path_str(&data)]).success();
-    let names = fs::read_dir(data.join("member/snap")).expect("a folder");
+    let names = fs::read_dir(data.join("member/snap")).expect("a directory");
     let names = names.map(|entry| entry.expect("an entry").file_name());
     let beside = names.filter(|name| !name.to_string_lossy().ends_with(".snap"));
     assert_eq!(beside.count(), 1, "nothing is left beside the database");
@@ -1136,7 +1136,7 @@ async fn inspecting_a_missing_page_is_a_usage_error() {
     inspect(&(next + 1).to_string()).failure(2);
 }
 
-/// Restores a backup with a host name in the URL, and one with a relative log folder.
+/// Restores a backup with a host name in the URL, and one with a relative log directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_accepts_host_names_and_relative_paths() {
     let member = Member::start(Product::subject()).await;
@@ -1149,7 +1149,7 @@ async fn restore_accepts_host_names_and_relative_paths() {
     try_restore(&backup, &dir.data(), &flags).success();
 
     let home = dir.sibling_path("home");
-    fs::create_dir(&home).expect("a folder");
+    fs::create_dir(&home).expect("a directory");
     let mut restore = command([
         "snapshot",
         "restore",
@@ -1330,7 +1330,7 @@ async fn write(client: &Client, seed: u64) {
 }
 
 trait KeepDatabase {
-    /// Keeps the folder, and returns the path of its database.
+    /// Keeps the directory, and returns the path of its database.
     fn keep_database(self) -> (MemberDir, String);
 }
 

@@ -115,7 +115,7 @@ fn every_test_file_is_declared() {
     let mains = files(|path| path.ends_with("main.rs") && !path.starts_with("provision/src"));
     let mut declared = 0;
     for main in mains {
-        let dir = main.parent().expect("a file has a folder");
+        let dir = main.parent().expect("a file has a directory");
         let is_test =
             dir.ends_with("tests/it") || dir.parent().is_some_and(|p| p.ends_with("tests"));
         if !is_test {
@@ -123,7 +123,7 @@ fn every_test_file_is_declared() {
         }
         let text = read(&main);
         for entry in fs::read_dir(checkout().join(dir))
-            .expect("a folder")
+            .expect("a directory")
             .flatten()
         {
             let path = entry.path();
@@ -272,7 +272,7 @@ pub(crate) fn files(wanted: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut dirs = vec![top.clone()];
     while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(&dir).expect("a folder").flatten() {
+        for entry in fs::read_dir(&dir).expect("a directory").flatten() {
             let path = entry.path();
             let name = entry.file_name();
             if name == "target" || (name.to_string_lossy().starts_with('.') && name != ".ci") {

@@ -50,7 +50,7 @@ async fn log_after(client: &Client, index: u64) -> Vec<PastLogResponse> {
 
 /// Stores the log in several files, each with some messages.
 fn store(dir: &Path, chunks: &[PastLogResponse], rng: &mut Rng) {
-    std::fs::create_dir(dir).expect("a folder");
+    std::fs::create_dir(dir).expect("a directory");
     let mut rest = chunks;
     for number in 0.. {
         if rest.is_empty() {
@@ -196,7 +196,7 @@ async fn replay_rejects_log_gap_and_too_new_backup() {
         )
         .expect("written");
     };
-    std::fs::create_dir(&log).expect("a folder");
+    std::fs::create_dir(&log).expect("a directory");
     let until = |until: &str| {
         let result = run([
             "snapshot", "replay", &backup, "--log", &log, "--until", until, "--output", &output,
@@ -205,7 +205,7 @@ async fn replay_rejects_log_gap_and_too_new_backup() {
             std::fs::exists(&output).expect("readable"),
             result.code == 0
         );
-        let names = std::fs::read_dir(dir.sibling_path("")).expect("a folder");
+        let names = std::fs::read_dir(dir.sibling_path("")).expect("a directory");
         let left = names.filter(|entry| {
             let name = entry.as_ref().expect("an entry").file_name();
             name.to_string_lossy().starts_with("output.")

@@ -244,7 +244,7 @@ async fn wal_is_created_inside_an_existing_dir() {
     let dir = MemberDir::new();
     let log = dir.sibling_path("apart");
     fs::create_dir_all(log.join("lost+found")).expect("folders");
-    let number = || fs::metadata(&log).expect("the log folder exists").ino();
+    let number = || fs::metadata(&log).expect("the log directory exists").ino();
     let (before, flags) = (number(), ["--wal-dir", path_str(&log)]);
     let member = Member::start_on(Product::Holdfast, dir, &flags).await;
     member.client().put("a", "1").await.expect("a put");
@@ -254,7 +254,7 @@ async fn wal_is_created_inside_an_existing_dir() {
 
     // A directory that was specified by mistake.
     let other = again.dir().sibling_path("other");
-    fs::create_dir(&other).expect("a folder");
+    fs::create_dir(&other).expect("a directory");
     fs::write(other.join("passwd"), "root").expect("a file");
     let flags = ["--wal-dir", path_str(&other)];
     let mut member = Member::spawn(Product::Holdfast, MemberDir::new(), &flags);

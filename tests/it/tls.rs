@@ -13,7 +13,7 @@ fn both_products() -> [Product; 2] {
     [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
 }
 
-/// A folder with keys and certificates.
+/// A directory with keys and certificates.
 pub(crate) struct Certificates(MemberDir);
 
 impl Certificates {

@@ -88,7 +88,7 @@ async fn undo_restores_any_revision() {
             for _ in 0..150 {
                 let key = format!("k/{:03}", rng.below(300));
                 if rng.one_in(3) {
-                    delete(&client, &key).await
+                    delete(&client, &key).await;
                 } else {
                     let value = format!("{}", rng.below(1_000));
                     client.put(key, value).await.expect("a put");

@@ -261,9 +261,9 @@ impl Member {
 
     pub(crate) fn read(&mut self, read: ReadRequest) {
         if self.has_bug(Bug::ReadWithoutQuorum) {
-            self.unconfirmed.push(read)
+            self.unconfirmed.push(read);
         } else {
-            self.raft.read(read)
+            self.raft.read(read);
         }
     }
 
@@ -291,9 +291,9 @@ impl Member {
         if status.leader.is_some() {
             for read in std::mem::take(&mut self.unconfirmed) {
                 if status.role == Role::Leader {
-                    self.confirmed.push((read, status.commit))
+                    self.confirmed.push((read, status.commit));
                 } else {
-                    self.raft.read(read)
+                    self.raft.read(read);
                 }
             }
         }

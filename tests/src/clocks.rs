@@ -32,7 +32,7 @@ impl FakeClocks {
         }
         let clocks = FakeClocks {
             library,
-            dir: tempfile::tempdir().expect("a temporary folder can be made"),
+            dir: tempfile::tempdir().expect("a temporary directory can be made"),
         };
         for member in 0..members {
             clocks.set(member, 0);

@@ -147,7 +147,7 @@ impl FileSystem {
         FileSystem {
             source,
             mounted: false,
-            mount_point: mount_point.expect("a temporary folder can be made"),
+            mount_point: mount_point.expect("a temporary directory can be made"),
         }
     }
 

@@ -1,9 +1,9 @@
-//! In-memory files and folders that track which data was synced, and that can lose any of the rest.
+//! In-memory files and directories that track which data was synced, and that can lose any of the rest.
 //!
 //! The model has the weakest guarantees of POSIX and journaling file systems. Syncing a file makes its content and size
-//! durable, but not its name. Syncing a folder makes its entries durable, but not the files that they refer to.
+//! durable, but not its name. Syncing a directory makes its entries durable, but not the files that they refer to.
 //! Unsynced data may still have reached the disk: each page of a file independently, in any order; the changes of one
-//! folder in order, each completely or not at all; changes of different folders in any order.
+//! directory in order, each completely or not at all; changes of different directories in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -14,7 +14,7 @@ use crate::rng::Rng;
 
 /// The unit of atomic writes.
 pub(crate) const PAGE_BYTES: usize = 4096;
-/// The inode number of the root folder.
+/// The inode number of the root directory.
 pub(crate) const ROOT: u64 = 1;
 
 /// What happens to unsynced data.
@@ -47,7 +47,7 @@ impl Loss {
 pub struct LossStats {
     /// Pages of files.
     pub pages: usize,
-    /// Changes of folder entries.
+    /// Changes of directory entries.
     pub changes: usize,
 }
 
@@ -83,7 +83,7 @@ pub(crate) enum Kind {
 }
 
 type Names = BTreeMap<OsString, u64>;
-/// Names in one folder, and what each refers to after the change. They change together.
+/// Names in one directory, and what each refers to after the change. They change together.
 type Change = Vec<(OsString, Option<u64>)>;
 
 #[derive(Debug, Default)]
@@ -110,7 +110,7 @@ struct Content {
 }
 
 impl Disk {
-    /// An empty root folder.
+    /// An empty root directory.
     pub(crate) fn new() -> Disk {
         let mut disk = Disk {
             power: Power::On,
@@ -272,9 +272,9 @@ impl File {
         for page in std::mem::take(&mut self.unsynced) {
             let was_there = (page + 1) * PAGE_BYTES as u64 <= self.smallest;
             if (is_resized || was_there) && loss.keeps() {
-                self.synced.copy_page(page, &self.current)
+                self.synced.copy_page(page, &self.current);
             } else {
-                lost += 1
+                lost += 1;
             }
         }
         let size = if is_resized {

@@ -45,13 +45,13 @@ impl LossyFileSystem {
     /// The system's error message, if it cannot be mounted.
     ///
     /// # Panics
-    /// If a temporary folder cannot be created.
+    /// If a temporary directory cannot be created.
     pub fn new() -> Result<LossyFileSystem, String> {
         let mount_point = tempfile::Builder::new().prefix("holdfast-mount-").tempdir();
         let mut made = LossyFileSystem {
             disk: Arc::new(Mutex::new(Disk::new())),
             session: None,
-            mount_point: mount_point.expect("a temporary folder can be made"),
+            mount_point: mount_point.expect("a temporary directory can be made"),
         };
         made.mount()?;
         Ok(made)
@@ -212,7 +212,7 @@ impl FuseHandler {
         })
     }
 
-    /// The entries of a folder above an inode number, in the order of numbers.
+    /// The entries of a directory above an inode number, in the order of numbers.
     fn list(&self, dir: INodeNo, above: u64) -> Result<Vec<Entry>, Errno> {
         let names = self.dir(dir, |dir| dir.names().clone())?;
         let names = names.into_iter().filter(|(_, number)| *number > above);
@@ -312,7 +312,7 @@ impl Filesystem for FuseHandler {
         answer!(reply, self.remove_dir(parent, name), () => reply.ok());
     }
 
-    /// Only within one folder; otherwise the error is that of a rename between file systems.
+    /// Only within one directory; otherwise the error is that of a rename between file systems.
     fn rename(
         &self,
         _: &Request,

@@ -313,7 +313,7 @@ impl Member {
     pub fn dir(&self) -> &MemberDir {
         self.dir
             .as_ref()
-            .expect("a member has its folder until it is taken")
+            .expect("a member has its directory until it is taken")
     }
 
     /// The content of its log.
@@ -351,7 +351,7 @@ impl Member {
         self.child.as_ref().expect("the server runs").id()
     }
 
-    /// The processor time that it has used so far.
+    /// The CPU time that it has used so far.
     ///
     /// # Panics
     /// If it is not running.

@@ -21,10 +21,10 @@ impl MemberDir {
     /// A new directory for a cluster of one member.
     ///
     /// # Panics
-    /// If a temporary folder cannot be created.
+    /// If a temporary directory cannot be created.
     pub fn new() -> MemberDir {
         let temporary = tempfile::Builder::new().prefix("holdfast-test-").tempdir();
-        let temporary = temporary.expect("a temporary folder can be made");
+        let temporary = temporary.expect("a temporary directory can be made");
         MemberDir {
             data: temporary.path().join("data"),
             temporary,
@@ -69,11 +69,11 @@ impl MemberDir {
     /// The segments of the write-ahead log, oldest first, without preallocated ones.
     ///
     /// # Panics
-    /// If the folder cannot be read.
+    /// If the directory cannot be read.
     pub fn segments(&self) -> Vec<PathBuf> {
         let listed = fs::read_dir(self.data().join("member/wal")).expect("there is a log");
         let mut segments: Vec<PathBuf> = listed
-            .map(|entry| entry.expect("a folder can be read").path())
+            .map(|entry| entry.expect("a directory can be read").path())
             .filter(|path| path.extension().is_some_and(|extension| extension == "wal"))
             .collect();
         segments.sort();
@@ -111,13 +111,13 @@ impl Default for MemberDir {
 }
 
 fn copy_tree(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a folder can be made");
+    fs::create_dir_all(to).expect("a directory can be made");
     let permissions = fs::metadata(from)
-        .expect("the folder is there")
+        .expect("the directory is there")
         .permissions();
     fs::set_permissions(to, permissions).expect("a mode can be set");
-    for entry in fs::read_dir(from).expect("a folder can be read") {
-        let entry = entry.expect("a folder can be read");
+    for entry in fs::read_dir(from).expect("a directory can be read") {
+        let entry = entry.expect("a directory can be read");
         let target = to.join(entry.file_name());
         if entry.file_type().expect("a file has a type").is_dir() {
             copy_tree(&entry.path(), &target);
@@ -128,8 +128,8 @@ fn copy_tree(from: &Path, to: &Path) {
 }
 
 fn collect(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
-    for entry in fs::read_dir(dir).expect("a folder can be read") {
-        let path = entry.expect("a folder can be read").path();
+    for entry in fs::read_dir(dir).expect("a directory can be read") {
+        let path = entry.expect("a directory can be read").path();
         if path.is_dir() {
             found.insert(path.clone(), Vec::new());
             collect(&path, found);

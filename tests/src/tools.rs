@@ -126,7 +126,7 @@ pub fn etcd_program(version: EtcdVersion, name: &str) -> PathBuf {
     program
 }
 
-/// A file or folder that `make grpc-clients` builds.
+/// A file or directory that `make grpc-clients` builds.
 ///
 /// # Panics
 /// If it is missing.
@@ -184,12 +184,12 @@ fn built_binary(name: &str, variable: &str) -> PathBuf {
     })
 }
 
-/// The root of the checkout that contains the current folder.
+/// The root of the checkout that contains the current directory.
 ///
 /// # Panics
 /// If there is none.
 pub fn checkout() -> PathBuf {
-    let here = env::current_dir().expect("there is a current folder");
+    let here = env::current_dir().expect("there is a current directory");
     let is_top = |dir: &&Path| dir.join("tests/tools/install-etcd").is_file();
     let top = here.ancestors().find(is_top);
     top.expect("tests run inside the project's checkout")

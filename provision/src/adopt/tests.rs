@@ -200,7 +200,7 @@ fn plaintext_peers_can_be_combined_with_tls_clients() {
 
 #[test]
 fn etcd_config_file_overrides_flags_and_environment() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let file = dir.path().join("etcd.yml");
     let text = "name: a\ndata-dir: /srv/a/\nheartbeat-interval: 200\nclient-transport-security:\n  cert-file: /pki/a.crt\n  key-file: /pki/a.key\n  trusted-ca-file: /pki/ca.crt\nlisten-client-urls: https://127.0.0.1:2379\nadvertise-client-urls: https://127.0.0.1:2379\nclient-cert-allowed-hostname: b\n";
     std::fs::write(&file, text).expect("file");

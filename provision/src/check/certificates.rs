@@ -8,7 +8,7 @@ use crate::host::service_can_read;
 use crate::pki::{self, CertDir, CertificateStatus};
 use crate::spec::{LeafRole, Spec};
 
-/// The contents of the certificate folder.
+/// The contents of the certificate directory.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Certificates {
     /// One row for each expected file.
@@ -32,7 +32,7 @@ pub(super) fn certificates(spec: &Spec) -> Result<Certificates, String> {
     let roles = [LeafRole::Server, LeafRole::Peer, LeafRole::Client];
     let pairs = roles.map(|role| [dir.certificate_path(role), dir.key_path(role)]);
     let files = pairs.into_iter().flatten().chain([dir.bundle_path()]);
-    // If the service cannot enter the folder, the plan corrects the folder's owner.
+    // If the service cannot enter the directory, the plan corrects the directory's owner.
     let can_enter = service_can_read(dir.path()) != Some(false);
     Ok(Certificates {
         rows: pki::certificate_statuses(&dir, spec, &pki::host_name(), clock::unix_seconds()),

@@ -22,7 +22,7 @@ pub(crate) enum DataState {
     Unreadable,
 }
 
-/// Examines `data_dir`; `wal_dir` is the log's folder if it has its own.
+/// Examines `data_dir`; `wal_dir` is the log's directory if it has its own.
 pub(crate) fn data_state(data_dir: &Path, wal_dir: Option<&Path>) -> DataState {
     let entries = match std::fs::read_dir(data_dir) {
         Ok(entries) => entries,
@@ -85,20 +85,20 @@ mod tests {
 
     #[test]
     fn data_state_classifies_directory_contents() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path();
         let state = || data_state(path, None);
         assert_eq!(data_state(&path.join("missing"), None), DataState::Empty);
-        std::fs::create_dir(path.join("lost+found")).expect("folder");
+        std::fs::create_dir(path.join("lost+found")).expect("directory");
         assert_eq!(state(), DataState::Empty);
-        std::fs::create_dir_all(path.join("member/snap")).expect("folder");
+        std::fs::create_dir_all(path.join("member/snap")).expect("directory");
         assert_eq!(
             state(),
             DataState::Incomplete("the database member/snap/db")
         );
         std::fs::write(path.join("member/snap/db"), "").expect("file");
         assert_eq!(state(), DataState::Incomplete("the log"));
-        std::fs::create_dir(path.join("member/wal")).expect("folder");
+        std::fs::create_dir(path.join("member/wal")).expect("directory");
         std::fs::write(path.join("member/wal/0.wal"), "").expect("file");
         assert_eq!(state(), DataState::Member);
         let mut database = vec![0; 8192];

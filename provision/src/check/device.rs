@@ -105,7 +105,7 @@ impl LeafKind {
     }
 }
 
-/// `path`, or the deepest existing folder above it.
+/// `path`, or the deepest existing directory above it.
 pub(crate) fn existing_ancestor(path: &Path) -> PathBuf {
     let mut dir = path;
     while !dir.exists() {
@@ -117,7 +117,7 @@ pub(crate) fn existing_ancestor(path: &Path) -> PathBuf {
     dir.to_owned()
 }
 
-/// The storage of `path`, or of the folder that it will be created in. `proc`, `sys` and `dev` are `/proc`, `/sys` and
+/// The storage of `path`, or of the directory that it will be created in. `proc`, `sys` and `dev` are `/proc`, `/sys` and
 /// `/dev`.
 ///
 /// # Errors
@@ -438,7 +438,7 @@ mod tests {
 
     /// A sysfs in which `8:1` is the partition `NAME1` of a disk with these attributes.
     fn sysfs(bus: &str, name: &str, files: &[(&str, &str)]) -> tempfile::TempDir {
-        let root = tempfile::tempdir().expect("temporary folder");
+        let root = tempfile::tempdir().expect("temporary directory");
         let disk = root
             .path()
             .join("devices")
@@ -450,7 +450,7 @@ mod tests {
         std::fs::write(partition.join("partition"), "1\n").expect("partition number");
         for (path, text) in files {
             let path = disk.join(path);
-            std::fs::create_dir_all(path.parent().expect("parent")).expect("folder");
+            std::fs::create_dir_all(path.parent().expect("parent")).expect("directory");
             std::fs::write(path, format!("{text}\n")).expect("attribute");
         }
         std::fs::create_dir_all(root.path().join("dev/block")).expect("numbers");
@@ -546,7 +546,7 @@ mod tests {
         let root = sysfs("pci0/host0", "sdb", &[("device/model", "Virtual Disk")]);
         let mut found = leaves(root.path(), (8, 1));
         let dev = root.path().join("dev-folder");
-        std::fs::create_dir_all(dev.join("disk/azure")).expect("folder");
+        std::fs::create_dir_all(dev.join("disk/azure")).expect("directory");
         std::fs::write(dev.join("sdb"), "").expect("node");
         std::os::unix::fs::symlink("../../sdb", dev.join("disk/azure/resource")).expect("link");
         mark_temporary_disk(&dev, &mut found);

@@ -405,11 +405,11 @@ mod tests {
 
     #[test]
     fn undo_restores_values_and_removes_its_files() {
-        let root = tempfile::tempdir().expect("temporary folder");
+        let root = tempfile::tempdir().expect("temporary directory");
         let root = root.path();
         let file = |name: &str| root.join("sys").join(name);
         let read = |name: &str| std::fs::read_to_string(file(name)).expect("setting");
-        std::fs::create_dir_all(root.join("sys")).expect("folder");
+        std::fs::create_dir_all(root.join("sys")).expect("directory");
         for name in ["a", "b"] {
             std::fs::write(file(name), "always").expect("setting");
         }
@@ -447,7 +447,7 @@ mod tests {
 
     #[test]
     fn unwritable_setting_is_reported_and_stays_recorded() {
-        let root = tempfile::tempdir().expect("temporary folder");
+        let root = tempfile::tempdir().expect("temporary directory");
         let fix = setting("/sys/missing", "always", "madvise");
         let error = apply_fixes(root.path(), std::slice::from_ref(&fix)).expect_err("no file");
         assert!(error.to_string().contains("sys/missing"), "{error}");

@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_probe_measures_every_round_and_leaves_no_file() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let rounds = probe(&dir.path().join("not/there/yet")).expect("probe");
         assert_eq!(rounds.len(), ROUNDS);
         assert!(
@@ -168,6 +168,6 @@ mod tests {
         let commits = probe_commits(dir.path()).expect("probe");
         assert_eq!(commits.len(), ROUNDS);
         assert!(commits.iter().all(|round| round.writes > 0));
-        assert_eq!(std::fs::read_dir(dir.path()).expect("folder").count(), 0);
+        assert_eq!(std::fs::read_dir(dir.path()).expect("directory").count(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Memory, processors and limits, from `/proc` and `/sys`.
+//! Memory, CPUs and limits, from `/proc` and `/sys`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,7 +21,7 @@ pub(crate) struct Machine {
     pub(crate) kernel: Option<(u32, u32)>,
     /// The version; absent if the host was not booted with systemd.
     pub(crate) systemd: Option<u32>,
-    /// The frequency governor of each processor, by its file; empty if it cannot be chosen.
+    /// The frequency governor of each CPU, by its file; empty if it cannot be chosen.
     pub(crate) governors: BTreeMap<String, String>,
     pub(crate) virtualization: Option<Virtualization>,
     /// The limit of the cgroup, if there is one.
@@ -199,14 +199,14 @@ mod tests {
 
     #[test]
     fn governor_is_read_for_each_cpu_that_has_one() {
-        let sys = tempfile::tempdir().expect("temporary folder");
+        let sys = tempfile::tempdir().expect("temporary directory");
         for (cpu, word) in [("cpu0", Some("powersave")), ("cpuidle", None)] {
             let dir = sys
                 .path()
                 .join("devices/system/cpu")
                 .join(cpu)
                 .join("cpufreq");
-            std::fs::create_dir_all(&dir).expect("folder");
+            std::fs::create_dir_all(&dir).expect("directory");
             if let Some(word) = word {
                 std::fs::write(dir.join("scaling_governor"), format!("{word}\n")).expect("file");
             }

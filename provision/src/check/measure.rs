@@ -28,10 +28,10 @@ pub(crate) struct Measurements {
     pub(crate) unix_seconds: u64,
     /// The storage of the log, which is synced for every write.
     pub(crate) wal_storage: Result<PathStorage, String>,
-    /// The storage of the database, if the log has its own folder.
+    /// The storage of the database, if the log has its own directory.
     pub(crate) data_storage: Option<Result<PathStorage, String>>,
     pub(crate) fsync_rounds: Result<Vec<FsyncRound>, String>,
-    /// Measured in the database's folder.
+    /// Measured in the database's directory.
     pub(crate) commits: Result<Vec<FsyncRound>, String>,
     /// Absent before the first report is stored.
     pub(crate) baseline: Option<Baseline>,

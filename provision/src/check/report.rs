@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn the_newest_reports_are_kept() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         for now in 0..25 {
             save_report_in(dir.path(), now, &[], Profile::Dev, BaselineChoice::Keep).expect("kept");
         }
@@ -191,7 +191,7 @@ mod tests {
         use super::super::baseline::{Percentiles, baseline};
         use crate::spec::CheckId;
 
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let file = dir.path().join(BASELINE);
         let keep = |now, p50_us: u64, which| {
             let finding = Finding::new(CheckId::DiskFsyncP99, Verdict::Ok, "", "")

@@ -24,7 +24,7 @@ pub(crate) enum JoinMode {
     Replace,
 }
 
-/// The content of the server's data folder.
+/// The content of the server's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DataDirContent {
     Empty,

@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn tls_listener_requires_cert_and_drops_slow_clients() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = free.local_addr().expect("address").port();
         drop(free);

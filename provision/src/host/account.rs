@@ -13,7 +13,7 @@ pub(crate) fn service_can_read(path: &Path) -> Option<bool> {
     can_read(paths::SERVICE_ACCOUNT, path)
 }
 
-/// Tests the access as that user, because groups, parent folders and ACLs matter as well.
+/// Tests the access as that user, because groups, parent directories and ACLs matter as well.
 fn can_read(account: &str, path: &Path) -> Option<bool> {
     if !Uid::effective().is_root() {
         return None;
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn readability_depends_on_file_and_parent_modes() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let file = dir.path().join("server.key");
         std::fs::write(&file, "key").expect("file");
         let set = |path: &Path, mode| {

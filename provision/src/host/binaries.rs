@@ -106,9 +106,9 @@ impl ServerBinary {
     /// When a drop-in cannot be changed, or systemd cannot reload.
     pub(crate) fn select(&self) -> Result<(), HostError> {
         if self.path == Path::new(paths::SERVER_BINARY) {
-            remove(Path::new(paths::PROGRAM_DROP_IN))?
+            remove(Path::new(paths::PROGRAM_DROP_IN))?;
         } else {
-            self.write_drop_in(paths::PROGRAM_DROP_IN)?
+            self.write_drop_in(paths::PROGRAM_DROP_IN)?;
         }
         remove(Path::new(paths::TRIAL_DROP_IN))?;
         systemd::reload()
@@ -161,7 +161,7 @@ fn drop_in(program: &Path) -> String {
 /// Removes the stored binaries that are not in `kept`.
 ///
 /// # Errors
-/// When the folder cannot be read, or one cannot be removed.
+/// When the directory cannot be read, or one cannot be removed.
 pub(crate) fn remove_binaries_except(kept: &[&Path]) -> Result<(), HostError> {
     let dir = Path::new(paths::PROGRAMS_DIR);
     let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;

@@ -36,7 +36,7 @@ pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
     let member = spec.data_dir.as_path().join("member");
     if member.exists() {
         return Err(HostError::NoDataDisk(format!(
-            "mounting the disk {} would hide the existing data in {}. To keep the data: systemctl stop holdfast.service, mount the disk elsewhere, move the folder onto it, and run this command again",
+            "mounting the disk {} would hide the existing data in {}. To keep the data: systemctl stop holdfast.service, mount the disk elsewhere, move the directory onto it, and run this command again",
             disk.label,
             member.display()
         )));
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn only_a_zeroed_disk_is_blank() {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let disk = dir.path().join("disk");
         let size = 16 << 20;
         let file = File::create(&disk).expect("it can be made");

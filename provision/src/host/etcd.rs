@@ -279,7 +279,7 @@ fn blocking_drop_in_path(unit: &str) -> PathBuf {
 /// started again.
 fn block_unit(unit: &str) -> Result<(), HostError> {
     let path = blocking_drop_in_path(unit);
-    let dir = path.parent().expect("it is in the unit's folder");
+    let dir = path.parent().expect("it is in the unit's directory");
     std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     let ownership = Ownership {
         ids: None,
@@ -295,7 +295,7 @@ fn unblock_unit(unit: &str) -> Result<(), HostError> {
         removed => removed.map_err(file_error("remove", path.display()))?,
     }
     // The directory may contain other drop-ins.
-    let _ = std::fs::remove_dir(path.parent().expect("it is in the unit's folder"));
+    let _ = std::fs::remove_dir(path.parent().expect("it is in the unit's directory"));
     Ok(())
 }
 

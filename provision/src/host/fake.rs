@@ -135,7 +135,7 @@ impl FakeHost {
         let exists = matches!(self.entries.get(parent), Some(Entry::Dir { .. }));
         assert!(
             exists || parent.is_empty(),
-            "the parent folder of {path} does not exist"
+            "the parent directory of {path} does not exist"
         );
     }
 }

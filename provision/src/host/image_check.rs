@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn file_checks_reflect_the_file_system() {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let path = dir.path().join("file");
         fs::write(&path, "x").expect("it can be written");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("it is ours");

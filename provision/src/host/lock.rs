@@ -35,10 +35,10 @@ pub(crate) fn try_lock(path: &Path) -> Result<Option<FileLock>, HostError> {
     try_lock_file(file, path)
 }
 
-/// Takes a lock on a folder itself; `None` if another process holds it.
+/// Takes a lock on a directory itself; `None` if another process holds it.
 ///
 /// # Errors
-/// When the folder cannot be opened or locked for another reason.
+/// When the directory cannot be opened or locked for another reason.
 pub(crate) fn try_lock_dir(path: &Path) -> Result<Option<FileLock>, HostError> {
     let dir = File::open(path).map_err(file_error("open", path.display()))?;
     try_lock_file(dir, path)
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn lock_is_exclusive_and_released_on_drop() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("lock");
         let first = try_lock(&path).expect("lock");
         assert!(first.is_some());

@@ -89,7 +89,7 @@ pub(crate) enum Entry {
     },
 }
 
-/// Owner, group and mode of a file or folder, with the target's ids.
+/// Owner, group and mode of a file or directory, with the target's ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FileAttributes {
     pub(crate) user: u32,
@@ -163,7 +163,7 @@ pub(crate) trait Host {
     /// Replaces a file atomically and durably.
     fn replace_file(&mut self, path: &str, content: &[u8], access: Access)
     -> Result<(), HostError>;
-    /// Issues the certificates that the host lacks, in this folder, by calling `make`.
+    /// Issues the certificates that the host lacks, in this directory, by calling `make`.
     fn make_certificates(
         &mut self,
         dir: &str,
@@ -171,13 +171,13 @@ pub(crate) trait Host {
     ) -> Result<(), HostError>;
     /// Removes a file, durably.
     fn remove_file(&mut self, path: &str) -> Result<(), HostError>;
-    /// Creates a folder and its missing parents.
+    /// Creates a directory and its missing parents.
     fn make_dir(&mut self, path: &str, access: Access) -> Result<(), HostError>;
-    /// Removes a folder if it is empty.
+    /// Removes a directory if it is empty.
     fn remove_empty_dir(&mut self, path: &str) -> Result<(), HostError>;
     /// Sets owner, group and mode.
     fn set_access(&mut self, path: &str, access: Access) -> Result<(), HostError>;
-    /// Restores the previous owner, group and mode of a file or folder.
+    /// Restores the previous owner, group and mode of a file or directory.
     fn restore_attributes(
         &mut self,
         path: &str,

@@ -19,7 +19,7 @@ use crate::render::{Access, Account};
 
 /// Largest file that is compared; our files have a few KiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// The folder in which units are verified before they are installed.
+/// The directory in which units are verified before they are installed.
 const VERIFY_DIR: &str = "/run/provision/verify";
 /// Progress is reported only if the start takes longer.
 const QUIET_START: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ impl RealHost {
     /// Opens the machine that we run on, or the tree at `root`.
     ///
     /// # Errors
-    /// When the tree is not a folder, or a live machine was not booted with systemd.
+    /// When the tree is not a directory, or a live machine was not booted with systemd.
     pub(crate) fn open(root: Option<&Path>) -> Result<RealHost, HostError> {
         let is_root = nix::unistd::geteuid().is_root();
         let target = match root {
@@ -123,7 +123,7 @@ impl RealHost {
                     });
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                    // A dangling link is not a missing folder: writing would follow it.
+                    // A dangling link is not a missing directory: writing would follow it.
                     if dir.is_symlink() {
                         let root = root.display().to_string();
                         return Err(HostError::LeavesTree {

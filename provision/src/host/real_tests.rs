@@ -20,14 +20,14 @@ const PUBLIC: Access = Access {
 
 /// The minimum of a Debian tree that systemd's tools need.
 fn tree() -> tempfile::TempDir {
-    let tree = tempfile::tempdir().expect("temporary folder");
+    let tree = tempfile::tempdir().expect("temporary directory");
     for dir in [
         "etc/systemd/system",
         "usr/lib/systemd/system",
         "usr/bin",
         "var/lib",
     ] {
-        std::fs::create_dir_all(tree.path().join(dir)).expect("folder");
+        std::fs::create_dir_all(tree.path().join(dir)).expect("directory");
     }
     let target = tree.path().join("usr/lib/systemd/system/multi-user.target");
     std::fs::write(target, "[Unit]\nDescription=x\n").expect("target");
@@ -101,7 +101,7 @@ fn edited_file_in_tree_is_a_conflict() {
 
 #[test]
 fn a_link_that_leads_out_of_the_tree_is_refused() {
-    let outside = tempfile::tempdir().expect("temporary folder");
+    let outside = tempfile::tempdir().expect("temporary directory");
     let tree = tree();
     std::fs::remove_dir_all(tree.path().join("var/lib")).expect("remove");
     std::os::unix::fs::symlink(outside.path(), tree.path().join("var/lib")).expect("link");

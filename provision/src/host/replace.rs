@@ -15,11 +15,11 @@ pub(crate) struct Ownership {
 }
 
 impl Ownership {
-    /// Ownership by the owner of the parent folder of `path`, such as the user of the timers: that user must be able to
+    /// Ownership by the owner of the parent directory of `path`, such as the user of the timers: that user must be able to
     /// replace files that root wrote there.
     ///
     /// # Errors
-    /// When the owner of the folder cannot be read.
+    /// When the owner of the directory cannot be read.
     pub(crate) fn from_parent_dir(path: &Path, mode: u32) -> Result<Ownership, HostError> {
         let dir = parent_dir(path);
         let owner = std::fs::metadata(dir).map_err(file_error("access", dir.display()))?;
@@ -30,7 +30,7 @@ impl Ownership {
     }
 }
 
-/// Writes a temporary file, syncs it, renames it, and syncs the folder.
+/// Writes a temporary file, syncs it, renames it, and syncs the directory.
 ///
 /// # Errors
 /// When any of these fails; the old file then stays unchanged.
@@ -91,7 +91,7 @@ pub(crate) fn sync_parent(path: &Path) -> Result<(), HostError> {
     let parent = parent_dir(path);
     File::open(parent)
         .and_then(|dir| dir.sync_all())
-        .map_err(file_error("sync the folder", parent.display()))
+        .map_err(file_error("sync the directory", parent.display()))
 }
 
 /// Sets owner and mode of the entry at `path`, without following a link.
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn replace_sets_content_and_mode_and_removes_temp_file() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("x.conf");
         let ownership = |mode| Ownership { ids: None, mode };
         replace_file(&path, b"old", ownership(0o644)).expect("first");
@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(std::fs::read(&path).expect("content"), b"new");
         let mode = std::fs::metadata(&path).expect("metadata").mode();
         assert_eq!(mode & 0o7777, 0o640);
-        assert_eq!(std::fs::read_dir(dir.path()).expect("folder").count(), 1);
+        assert_eq!(std::fs::read_dir(dir.path()).expect("directory").count(), 1);
     }
 
     #[test]
@@ -145,14 +145,14 @@ mod tests {
     #[test]
     fn files_written_by_root_get_the_directory_owner() {
         const OWNER: u32 = 12_345;
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let root = nix::unistd::geteuid().is_root();
         let own = std::fs::metadata(dir.path()).expect("metadata").uid();
         if root {
             std::os::unix::fs::chown(dir.path(), Some(OWNER), Some(OWNER)).expect("root may");
         }
         let path = dir.path().join("history.json");
-        let ownership = Ownership::from_parent_dir(&path, 0o640).expect("a folder");
+        let ownership = Ownership::from_parent_dir(&path, 0o640).expect("a directory");
         replace_file(&path, b"1", ownership).expect("written");
         let lock = dir.path().join("lock");
         drop(crate::host::lock::try_lock(&lock).expect("lock"));
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_write_that_fails_names_the_file() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("missing/x.conf");
         let error = replace_file(
             &path,
@@ -176,7 +176,7 @@ mod tests {
         );
         assert!(
             error
-                .expect_err("no folder")
+                .expect_err("no directory")
                 .to_string()
                 .contains("missing/x.conf")
         );

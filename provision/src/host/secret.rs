@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::{HostError, file_error};
 use crate::spec::SecretSource;
 
-/// The folders in which systemd looks for credentials.
+/// The directories in which systemd looks for credentials.
 const STORES: [&str; 2] = ["/run/credstore", "/etc/credstore"];
 /// The units load `/etc/credstore/NAME` a second time, by its path, as `NAME@etc`: systemd before 251 does not search
 /// the stores. No configured name contains `@`.
@@ -28,7 +28,7 @@ pub(crate) fn read_secret(source: &SecretSource) -> Result<String, HostError> {
     std::fs::read_to_string(&path).map_err(file_error("read the secret", path.display()))
 }
 
-/// A unit gets the folder of its credentials through its environment. For commands in a terminal, the same file in
+/// A unit gets the directory of its credentials through its environment. For commands in a terminal, the same file in
 /// systemd's credential store is used.
 fn credential_path(name: &str, unit_dir: Option<&Path>) -> Result<PathBuf, HostError> {
     let by_name = unit_dir.map(|directory| directory.join(name));

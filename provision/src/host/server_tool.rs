@@ -452,7 +452,7 @@ pub(crate) mod tests {
         let beside = || {
             let own = std::env::current_exe().expect("this program has a path");
             // <target>/<profile>/deps/provision-<hash>
-            let dir = own.ancestors().nth(2).expect("a folder");
+            let dir = own.ancestors().nth(2).expect("a directory");
             dir.join("holdfast")
         };
         let program = std::env::var_os("HOLDFAST_BIN").map_or_else(beside, PathBuf::from);

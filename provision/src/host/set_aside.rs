@@ -1,4 +1,4 @@
-//! Moves a folder out of the way without losing its contents.
+//! Moves a directory out of the way without losing its contents.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use super::{HostError, file_error, sync_parent};
 /// Part of the names of entries that were moved aside.
 const SET_ASIDE_MARKER: &str = ".removed-";
 
-/// Whether a name in a mounted folder belongs to an entry that was moved aside.
+/// Whether a name in a mounted directory belongs to an entry that was moved aside.
 pub(crate) fn is_set_aside(name: &str) -> bool {
     name.contains(SET_ASIDE_MARKER)
 }
@@ -65,9 +65,9 @@ mod tests {
 
     #[test]
     fn set_aside_renames_dir_and_ignores_missing_one() {
-        let parent = tempfile::tempdir().expect("temporary folder");
+        let parent = tempfile::tempdir().expect("temporary directory");
         let data = parent.path().join("data");
-        std::fs::create_dir_all(data.join("member")).expect("folder");
+        std::fs::create_dir_all(data.join("member")).expect("directory");
         let to = set_aside(&data, "member", 7)
             .expect("moved")
             .expect("was there");
@@ -77,12 +77,12 @@ mod tests {
     }
     #[test]
     fn mount_point_contents_move_to_subdir() {
-        let mounted = tempfile::tempdir().expect("temporary folder");
+        let mounted = tempfile::tempdir().expect("temporary directory");
         let path = mounted.path();
         for file in ["0-0.wal", "1-9.wal"] {
             std::fs::write(path.join(file), file).expect("file");
         }
-        std::fs::create_dir(path.join("lost+found")).expect("folder");
+        std::fs::create_dir(path.join("lost+found")).expect("directory");
         let to = path.join("wal.removed-7");
         let moved = set_content_aside(path, "wal", 7).expect("moved");
         assert_eq!(moved.as_ref(), Some(&to));

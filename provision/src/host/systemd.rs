@@ -114,7 +114,7 @@ pub(super) fn set_kernel_settings(sysctl_file: &str) -> Result<(), HostError> {
     Ok(())
 }
 
-/// Verifies the units together, in a temporary folder.
+/// Verifies the units together, in a temporary directory.
 pub(super) fn verify(dir: &Path, units: &[(String, String)]) -> Result<(), HostError> {
     // A leftover of an interrupted run; if it cannot be removed, the next call fails.
     let _ = std::fs::remove_dir_all(dir);

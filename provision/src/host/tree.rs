@@ -1,4 +1,4 @@
-//! Operations on whole folders: copy, change of owner, exchange.
+//! Operations on whole directories: copy, change of owner, exchange.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +13,7 @@ use super::{HostError, file_error, sync_parent};
 /// Deeper than any member's data directory.
 const DEPTH_MAX: usize = 16;
 
-/// Copies a folder with all its files, and syncs them. The copy gets the owner and mode of this process; a restore must
+/// Copies a directory with all its files, and syncs them. The copy gets the owner and mode of this process; a restore must
 /// set them again.
 ///
 /// # Errors
@@ -39,21 +39,21 @@ fn copy_recursive(from: &Path, to: &Path, depth: usize) -> Result<(), HostError>
     }
     File::open(to)
         .and_then(|dir| dir.sync_all())
-        .map_err(file_error("sync the folder", to.display()))
+        .map_err(file_error("sync the directory", to.display()))
 }
 
-/// Changes the owner of a folder and its contents to the owner of `like`.
+/// Changes the owner of a directory and its contents to the owner of `like`.
 pub(crate) fn chown_like(path: &Path, like: &Path) -> Result<(), HostError> {
     let owner = std::fs::metadata(like).map_err(file_error("access", like.display()))?;
     chown_recursive(path, owner.uid(), owner.gid(), DEPTH_MAX)
 }
 
-/// A data folder, and its original owner.
+/// A data directory, and its original owner.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SavedOwnership {
     path: PathBuf,
     ids: (u32, u32),
-    /// Parent folders that other users cannot enter, with their modes.
+    /// Parent directories that other users cannot enter, with their modes.
     closed: Vec<(PathBuf, u32)>,
 }
 
@@ -76,7 +76,7 @@ impl SavedOwnership {
         })
     }
 
-    /// Changes the owner of the whole folder. The new owner can traverse the parent folders, but not list them.
+    /// Changes the owner of the whole directory. The new owner can traverse the parent directories, but not list them.
     pub(crate) fn chown(&self, (user, group): (u32, u32)) -> Result<(), HostError> {
         self.add_parent_mode_bits(0o011)?;
         chown_recursive(&self.path, user, group, DEPTH_MAX)
@@ -113,7 +113,7 @@ fn chown_recursive(path: &Path, user: u32, group: u32, depth: usize) -> Result<(
 
 fn entries(dir: &Path, depth: usize) -> Result<Vec<PathBuf>, HostError> {
     if depth == 0 {
-        let deep = io::Error::other("it is nested deeper than any folder of a member");
+        let deep = io::Error::other("it is nested deeper than any directory of a member");
         return Err(file_error("read", dir.display())(deep));
     }
     let read =
@@ -139,7 +139,7 @@ pub(crate) fn exchange(new: &Path, old: &Path) -> Result<(), HostError> {
     sync_parent(new)
 }
 
-/// The total size of all files in a folder.
+/// The total size of all files in a directory.
 pub(crate) fn tree_bytes(path: &Path) -> Result<u64, HostError> {
     fn below(path: &Path, depth: usize) -> Result<u64, HostError> {
         let mut bytes = 0;
@@ -163,9 +163,9 @@ mod tests {
 
     #[test]
     fn copy_is_complete_and_exchange_swaps_or_renames() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let at = |name: &str| dir.path().join(name);
-        std::fs::create_dir_all(at("old/snap")).expect("folder");
+        std::fs::create_dir_all(at("old/snap")).expect("directory");
         std::fs::write(at("old/snap/db"), "old").expect("file");
         copy_tree(&at("old"), &at("new")).expect("copied");
         assert_eq!(tree_bytes(&at("new")).expect("size"), 3);

@@ -1,4 +1,4 @@
-//! Snapshots of the database, each in its own folder.
+//! Snapshots of the database, each in its own directory.
 //!
 //! ```text
 //! holdfast-20260131T020000Z-r123/
@@ -151,7 +151,7 @@ pub(crate) struct StoredSnapshot {
     pub(crate) encrypted: bool,
 }
 
-/// A backup in the folder.
+/// A backup in the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct BackupInfo {
     pub(crate) name: String,
@@ -180,7 +180,7 @@ impl BackupInfo {
 /// Saves a snapshot of the member.
 ///
 /// # Errors
-/// When there is not enough space, the member does not send the snapshot, or the snapshot is damaged. Then the folder
+/// When there is not enough space, the member does not send the snapshot, or the snapshot is damaged. Then the directory
 /// contains only the old backups.
 pub(crate) fn create(
     client: &mut MemberClient,
@@ -430,7 +430,7 @@ impl TrailerCheck {
     }
 }
 
-/// Checks that `size` plus a margin fits into the folder.
+/// Checks that `size` plus a margin fits into the directory.
 pub(super) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), MaintenanceError> {
     let found = nix::sys::statvfs::statvfs(dir)
         .map_err(|errno| file_error("examine", dir.display())(errno.into()))?;

@@ -1,4 +1,4 @@
-//! The names of backup folders: `holdfast-20260131T020000Z-r123`, with the time in UTC and the revision of the member
+//! The names of backup directories: `holdfast-20260131T020000Z-r123`, with the time in UTC and the revision of the member
 //! just before. Names sort by time.
 
 use std::fmt;

@@ -72,12 +72,12 @@ pub(crate) struct RestoredContent {
     pub(crate) key_hash: KeyHash,
 }
 
-/// A folder for the test member; emptied before and after.
+/// A directory for the test member; emptied before and after.
 #[derive(Debug)]
 pub(crate) struct ScratchDir(PathBuf);
 
 impl ScratchDir {
-    /// Creates the folder and checks that `size` fits into it.
+    /// Creates the directory and checks that `size` fits into it.
     ///
     /// # Errors
     /// When it cannot be created, or there is not enough space.
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn drill_record_reads_old_format_and_round_trips() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("last_drill.json");
         assert_eq!(last_drill(&path).expect("none yet"), None);
         std::fs::write(

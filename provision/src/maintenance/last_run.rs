@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn defrag_history_round_trips_and_forecasts_duration() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("defrag.json");
         assert_eq!(last_defrag(&path).expect("none yet"), None);
         let defrag = LastDefrag {

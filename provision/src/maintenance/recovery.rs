@@ -16,11 +16,11 @@ use crate::host::{
 use crate::member::MemberStatus;
 use crate::spec::ByteSize;
 
-/// Folder of the member's data, inside the data folder.
+/// Directory of the member's data, inside the data directory.
 const MEMBER: &str = "member";
 /// Where a backup is restored, on the same file system.
 const RESTORED: &str = "restored";
-/// Suffixes of folders that the server's tool is still writing.
+/// Suffixes of directories that the server's tool is still writing.
 const UNFINISHED_SUFFIXES: [&str; 2] = ["restoring", "restoring.tmp"];
 /// Suffix of copies that we are still writing.
 const PART: &str = "part";
@@ -30,7 +30,7 @@ const NAME_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// More than enough for the first segment of the log, its copy in the database, and the members.
 const FREE_SPACE_MARGIN: ByteSize = ByteSize::from_mib(128);
 
-/// The folders of a member.
+/// The directories of a member.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberDirs<'a> {
     pub(crate) data: &'a Path,
@@ -105,7 +105,7 @@ pub(crate) fn restore_from_backup(
     if let (Some(restored_wal), Some(wal)) = (&restored_wal, wal) {
         chown_like(restored_wal, wal)?;
     }
-    // 3. Exchange. A log in a separate folder is moved first, starting with its oldest segment: no server starts on a
+    // 3. Exchange. A log in a separate directory is moved first, starting with its oldest segment: no server starts on a
     // database without its log. The new data is moved to the name under which the old data is kept, so the exchange
     // leaves both in place.
     let (archive, stamp) =
@@ -196,7 +196,7 @@ fn move_into(file: &Path, dir: &Path) -> Result<(), MaintenanceError> {
     Ok(sync_parent(&target)?)
 }
 
-/// Copies all data of a stopped member to a folder in `to`, and checks the copy.
+/// Copies all data of a stopped member to a directory in `to`, and checks the copy.
 ///
 /// # Errors
 /// When there is not enough space, or the copy is damaged. Then the data is damaged too, and this member cannot be
@@ -288,7 +288,7 @@ pub(crate) fn force_new_cluster(
     }
 }
 
-/// User and group of a folder, if they differ from ours.
+/// User and group of a directory, if they differ from ours.
 fn owner(dir: &Path) -> Result<Option<(u32, u32)>, MaintenanceError> {
     use std::os::unix::fs::MetadataExt;
     let metadata = std::fs::metadata(dir).map_err(file_error("examine", dir.display()))?;

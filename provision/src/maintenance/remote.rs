@@ -2,7 +2,7 @@
 //! snapshot is compressed first and named `snapshot.db.gz.age`.
 //!
 //! `SHA256SUMS` is written last, after everything else was read back and its hashes matched, and removed first: a
-//! backup without it does not count. The hosts of a cluster share one folder. A backup that another host is still
+//! backup without it does not count. The hosts of a cluster share one directory. A backup that another host is still
 //! writing has no `SHA256SUMS` yet, and is too recent to be pruned.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +99,7 @@ impl<'a> RemoteBackups<'a> {
         format!("{}{cluster}/{name}/{file}", self.remote.prefix)
     }
 
-    /// Uploads a backup from the folder `local`, and reads it back.
+    /// Uploads a backup from the directory `local`, and reads it back.
     ///
     /// # Errors
     /// When the stored copy differs or the upload fails. An incomplete copy does not count as a backup.

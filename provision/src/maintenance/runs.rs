@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn deferred_run_is_counted_and_keeps_last_result() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("runs.json");
         assert_eq!(last_runs(&path).expect("none yet"), None);
         let record = |exit, now| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::member::{MemberAddress, MemberClient, MemberError, MemberStatus};
 use crate::spec::Spec;
 
-/// Longer than a TLS handshake takes on a host without a free processor.
+/// Longer than a TLS handshake takes on a host without a free CPU.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A follower that is more entries behind than this is not used for backups.
 const LAG_MAX: u64 = 10_000;

@@ -87,7 +87,7 @@ fn listen(behaviour: Behaviour) -> HttpUrl {
 
 #[test]
 fn misbehaving_servers_fail_without_blocking_client() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let spec = crate::spec::parse(
         "[node]\nname = \"n1\"\n[listen]\nclient = [\"https://127.0.0.1:1\"]\npeer = [\"https://127.0.0.1:2\"]\n[tls]\nmode = \"cluster-ca\"\n",
         None,

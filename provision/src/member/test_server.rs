@@ -113,7 +113,7 @@ pub(crate) fn free_ports<const COUNT: usize>() -> [u16; COUNT] {
     listeners.map(|listener| listener.local_addr().expect("an address").port())
 }
 
-/// A folder of a test, in the form that the configuration uses.
+/// A directory of a test, in the form that the configuration uses.
 pub(crate) fn path(path: &Path) -> spec::AbsolutePath {
     spec::AbsolutePath::try_from(path.display().to_string()).expect("path")
 }

@@ -18,7 +18,7 @@ fn fixture(settings: &str) -> Fixture {
     let dir = tempfile::Builder::new()
         .prefix("holdfast-test-")
         .tempdir()
-        .expect("temporary folder");
+        .expect("temporary directory");
     let [client, peer] = free_ports();
     let mut spec = spec::parse(
         &format!(

@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn bundle_reports_earliest_expiry_and_skips_keys() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("bundle.pem");
         let key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
         let bundle = [
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn invalid_certificate_files_give_clear_errors() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("x.pem");
         let missing = first_to_expire(&path).expect_err("missing");
         assert!(missing.contains("No such file"), "{missing}");

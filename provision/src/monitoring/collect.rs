@@ -14,9 +14,9 @@ use crate::spec::Spec;
 #[derive(Debug)]
 pub(crate) struct MetricSources<'a> {
     pub(crate) spec: &'a Spec,
-    /// Folder of the state that maintenance commands record.
+    /// Directory of the state that maintenance commands record.
     pub(crate) maintenance: &'a Path,
-    /// Folder of the reports of `provision check`.
+    /// Directory of the reports of `provision check`.
     pub(crate) preflight: &'a Path,
     /// Seconds since 1970.
     pub(crate) now: u64,
@@ -327,7 +327,7 @@ pub(super) mod tests {
         format!("backups/holdfast-20260131T020000Z-r123/{name}")
     }
 
-    /// A host in a folder, on which every command has run once.
+    /// A host in a directory, on which every command has run once.
     struct Fixture {
         dir: tempfile::TempDir,
         spec: Spec,
@@ -336,9 +336,9 @@ pub(super) mod tests {
 
     impl Fixture {
         fn empty() -> Fixture {
-            let dir = tempfile::tempdir().expect("temporary folder");
+            let dir = tempfile::tempdir().expect("temporary directory");
             for name in ["maintenance", "backups"] {
-                std::fs::create_dir(dir.path().join(name)).expect("folder");
+                std::fs::create_dir(dir.path().join(name)).expect("directory");
             }
             let mut spec = spec::parse("", None).expect("defaults");
             let path = |name: &str| {
@@ -369,7 +369,7 @@ pub(super) mod tests {
             let fixture = Fixture::empty();
             let write = |name: &str, text: &str| {
                 let path = fixture.dir.path().join(name);
-                std::fs::create_dir_all(path.parent().expect("a folder")).expect("folder");
+                std::fs::create_dir_all(path.parent().expect("a directory")).expect("directory");
                 std::fs::write(path, text).expect("file");
             };
             write("ca.crt", &certificate(2030, true));

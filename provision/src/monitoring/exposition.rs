@@ -42,7 +42,7 @@ pub(crate) const METRICS: &[(&str, &str)] = &[
         "holdfast_backup_verified",
         "Whether the newest backup was verified and still has the same size",
     ),
-    ("holdfast_backups", "Complete backups in the folder"),
+    ("holdfast_backups", "Complete backups in the directory"),
     (
         "holdfast_cert_not_after_seconds",
         "When the first certificate in the file expires",

@@ -27,7 +27,7 @@ pub(crate) struct PackageInputs {
     pub(crate) provision: PathBuf,
     /// The image builder, which has a package of its own.
     pub(crate) builder: Option<PathBuf>,
-    /// The output folder.
+    /// The output directory.
     pub(crate) out: PathBuf,
 }
 
@@ -135,7 +135,7 @@ struct Package<'a> {
 }
 
 impl Package<'_> {
-    /// Builds the package in the folder `out` and returns its path.
+    /// Builds the package in the directory `out` and returns its path.
     fn build(self, architecture: &str, out: &Path) -> Result<PathBuf, PackageError> {
         let version = env!("CARGO_PKG_VERSION");
         let name = format!("{}_{version}_{architecture}", self.name);
@@ -223,7 +223,7 @@ fn write_file(root: &Path, path: &str, content: &[u8], mode: u32) -> Result<Path
     Ok(target)
 }
 
-/// Creates the parent folders with mode 0755, regardless of the umask.
+/// Creates the parent directories with mode 0755, regardless of the umask.
 fn make_parent(path: &Path) -> Result<(), HostError> {
     let parent = crate::host::parent_dir(path);
     if parent.is_dir() {
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn host_package_has_binaries_and_dependencies() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let packages = build_test_packages(false, dir.path());
         assert_eq!(packages.builder, None);
         let control = dpkg_deb(&packages.hosts, "--field");
@@ -336,13 +336,13 @@ mod tests {
             contents.lines().all(|line| line.contains(" root/root ")),
             "{contents}"
         );
-        let left: Vec<_> = std::fs::read_dir(dir.path()).expect("folder").collect();
+        let left: Vec<_> = std::fs::read_dir(dir.path()).expect("directory").collect();
         assert_eq!(left.len(), 1, "{left:?}");
     }
 
     #[test]
     fn builder_package_shares_no_file_with_host_package() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let packages = build_test_packages(true, dir.path());
         let builder = packages.builder.expect("a second package");
         let name = builder.file_name().and_then(|name| name.to_str());
@@ -385,7 +385,7 @@ mod tests {
 
     #[test]
     fn non_elf_input_is_rejected() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let text = dir.path().join("text");
         std::fs::write(&text, "#!/bin/sh\n").expect("file");
         let sources = PackageInputs {

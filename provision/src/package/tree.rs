@@ -7,7 +7,7 @@ use crate::paths;
 use crate::render::{self, RenderError};
 use crate::spec::{Profile, Spec};
 
-/// The folder of packaged units.
+/// The directory of packaged units.
 const VENDOR_UNIT_DIR: &str = "/usr/lib/systemd/system";
 /// Sorts after the preset that provision writes, so that units enabled there stay enabled.
 const PRESET: &str = "/usr/lib/systemd/system-preset/90-holdfast.preset";

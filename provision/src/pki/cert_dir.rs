@@ -1,4 +1,4 @@
-//! The folder of certificates: permissions, and replacing a certificate and its key together.
+//! The directory of certificates: permissions, and replacing a certificate and its key together.
 
 use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The owner of the files: root, with the service's group for those that the server must read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FileOwner {
-    /// Absent for the current user (in tests, and in folders for other hosts).
+    /// Absent for the current user (in tests, and in directories for other hosts).
     group: Option<u32>,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct CertDir {
 }
 
 impl FileOwner {
-    /// The service's group, for the host's own folder.
+    /// The service's group, for the host's own directory.
     pub(crate) fn for_host() -> FileOwner {
         if !Uid::effective().is_root() {
             return FileOwner { group: None };
@@ -61,7 +61,7 @@ impl CertDir {
         }
     }
 
-    /// The host's own folder.
+    /// The host's own directory.
     pub(crate) fn for_host(tls: &Tls) -> CertDir {
         CertDir::new(tls.dir.as_path(), FileOwner::for_host())
     }
@@ -87,7 +87,7 @@ impl CertDir {
         self.path.join("authority").join(name)
     }
 
-    /// Creates the folder, and that of the CA if requested.
+    /// Creates the directory, and that of the CA if requested.
     pub(crate) fn create(&self, with_authority: bool) -> Result<(), PkiError> {
         let mut dirs = vec![(self.path.clone(), 0o750)];
         if with_authority {

@@ -43,7 +43,7 @@ fn temp_dir() -> tempfile::TempDir {
     tempfile::Builder::new()
         .prefix("holdfast-test-")
         .tempdir()
-        .expect("temporary folder")
+        .expect("temporary directory")
 }
 
 /// The first node has the CA; the others have nothing yet.
@@ -253,14 +253,14 @@ fn another_host_can_sign_with_copied_ca() {
     });
     let fingerprint = n1.dir.authority().expect("authority").fingerprint();
 
-    // Of the first host, only a copy of that folder is left.
+    // Of the first host, only a copy of that directory is left.
     let copy = |dir: &CertDir| {
         dir.authority_path("ca.key")
             .parent()
-            .expect("a folder")
+            .expect("a directory")
             .to_owned()
     };
-    n3.dir.create(false).expect("a folder");
+    n3.dir.create(false).expect("a directory");
     copy_tree(&copy(&n1.dir), &copy(&n3.dir)).expect("copied");
     std::fs::remove_dir_all(n1.dir.path()).expect("removed");
     let now = clock::unix_seconds();
@@ -299,7 +299,7 @@ struct ClientResults {
     failed: Mutex<Vec<String>>,
 }
 
-/// Writes to one member after the other, with a new connection each time and the certificates in the folder of the
+/// Writes to one member after the other, with a new connection each time and the certificates in the directory of the
 /// first node.
 fn write_loop(nodes: &[Node; 3], results: &ClientResults, stopped: &AtomicBool) {
     let mut count = 0;

@@ -402,7 +402,7 @@ mod tests {
     }
 
     fn fixture() -> Fixture {
-        let temporary = tempfile::tempdir().expect("temporary folder");
+        let temporary = tempfile::tempdir().expect("temporary directory");
         Fixture {
             dir: CertDir::new(&temporary.path().join("pki"), FileOwner::current_user()),
             _temporary: temporary,
@@ -730,7 +730,7 @@ mod tests {
     fn host_trusting_another_ca_creates_none() {
         let fixture = fixture();
         let elsewhere = CertificateAuthority::generate("x", NOW).expect("authority");
-        fixture.dir.create(false).expect("folder");
+        fixture.dir.create(false).expect("directory");
         fixture.dir.write_bundle(elsewhere.pem()).expect("bundle");
         let error = issue_missing(&fixture.dir, &fixture.spec, "n1", NOW).expect_err("no key");
         assert!(matches!(error, PkiError::NoAuthority(_)), "{error}");

@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn status_shows_days_left_renewal_and_problems() {
-        let temporary = tempfile::tempdir().expect("temporary folder");
+        let temporary = tempfile::tempdir().expect("temporary directory");
         let dir = CertDir::new(&temporary.path().join("pki"), FileOwner::current_user());
         let spec = spec::parse("[tls]\nmode = \"cluster-ca\"\n", None).expect("good");
         issue_missing(&dir, &spec, "n1", NOW).expect("made");
@@ -291,7 +291,7 @@ mod tests {
     }
     #[test]
     fn every_certificate_problem_is_reported() {
-        let temporary = tempfile::tempdir().expect("temporary folder");
+        let temporary = tempfile::tempdir().expect("temporary directory");
         let dir = CertDir::new(&temporary.path().join("pki"), FileOwner::current_user());
         let text = "[tls]\nmode = \"cluster-ca\"\n[listen]\nclient = [\"https://0.0.0.0:2379\"]\n";
         let spec = spec::parse(text, None).expect("good");
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn external_certificate_needs_only_advertised_names() {
-        let temporary = tempfile::tempdir().expect("temporary folder");
+        let temporary = tempfile::tempdir().expect("temporary directory");
         let dir = CertDir::new(temporary.path(), FileOwner::current_user());
         let spec = |mode: &str, address: &str| {
             let text = format!(

@@ -156,7 +156,7 @@ impl PlanBuilder<'_> {
     }
 
     fn not_a_dir(&mut self, path: &str, kind: &str) {
-        let kind = ConflictKind::NotAFile(format!("{kind}, but a folder is needed"));
+        let kind = ConflictKind::NotAFile(format!("{kind}, but a directory is needed"));
         self.conflicts.push(Conflict {
             path: path.to_owned(),
             kind,

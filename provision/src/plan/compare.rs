@@ -33,7 +33,7 @@ pub(crate) enum ConflictKind {
     Drifted,
     /// Provision never wrote it.
     Foreign,
-    /// A link or a folder; never overwritten.
+    /// A link or a directory; never overwritten.
     NotAFile(String),
     /// The server would start there without its data, which is in this other directory; cannot be overridden.
     WithoutData(String),
@@ -76,7 +76,7 @@ impl fmt::Display for Conflict {
 pub(super) fn compare(file: &DesiredFile, facts: &Facts) -> FileState {
     match facts.entries.get(&file.path).unwrap_or(&Entry::Missing) {
         Entry::Missing => FileState::Missing,
-        Entry::Dir { .. } => FileState::Conflict(ConflictKind::NotAFile("a folder".to_owned())),
+        Entry::Dir { .. } => FileState::Conflict(ConflictKind::NotAFile("a directory".to_owned())),
         Entry::Other { kind } => FileState::Conflict(ConflictKind::NotAFile(kind.clone())),
         Entry::File {
             content,

@@ -172,7 +172,7 @@ fn every_alert_fires_and_stays_silent_where_it_should() {
         .map(|case| (case.alert.clone(), case.severity.clone()))
         .collect::<BTreeSet<RuleKey>>();
     assert_eq!(known, tried, "left: the rules, right: those with a case");
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let files: Vec<_> = rules
         .iter()
         .map(|rule| write_cases(dir.path(), rule, &cases_for(&rule.key())))
@@ -241,7 +241,7 @@ fn thresholds_and_the_environment_come_from_the_configuration() {
     );
     let off = self::rules("[storage]\ncompaction = { mode = \"off\" }");
     assert!(!off.iter().any(|rule| rule.alert == "EtcdCompactionStalled"));
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let path = dir.path().join("alerts.yml");
     std::fs::write(&path, rendered(config, paths::ALERTS_FILE)).expect("file");
     promtool(&["check", "rules"], &[path]);
@@ -318,7 +318,7 @@ fn dashboard_uses_valid_promql_and_existing_metrics() {
         .enumerate()
         .map(|(number, expr)| json!({ "record": format!("shown:{number}"), "expr": expr }))
         .collect();
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let path = dir.path().join("dashboard.rules");
     let file = json!({ "groups": [{ "name": "dashboard", "rules": rules }] });
     std::fs::write(&path, file.to_string()).expect("file");

@@ -14,12 +14,12 @@ pub(crate) struct DesiredState {
     pub(crate) folders: Vec<DesiredDir>,
     pub(crate) files: Vec<DesiredFile>,
     pub(crate) units: Vec<DesiredUnit>,
-    /// Configuration files that other tools write, and their folder. Only their owner and mode are managed, because the
+    /// Configuration files that other tools write, and their directory. Only their owner and mode are managed, because the
     /// timers' commands read all of them as the service user.
     pub(crate) drop_ins: Vec<DesiredDir>,
 }
 
-/// A folder, created if missing. Its contents are not managed.
+/// A directory, created if missing. Its contents are not managed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DesiredDir {
     pub(crate) path: String,
@@ -73,7 +73,7 @@ impl DesiredUnit {
     }
 }
 
-/// Owner, group and mode of a file or folder.
+/// Owner, group and mode of a file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Access {
     pub(crate) owner: Account,

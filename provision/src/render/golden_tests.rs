@@ -109,11 +109,11 @@ fn rendered_trees_match_golden() {
             .collect();
         let dir = golden().join(case).join("tree");
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            // The folder does not exist before the first update.
+            // The directory does not exist before the first update.
             let _ = std::fs::remove_dir_all(&dir);
             for (path, content) in &rendered {
                 let path = dir.join(path.trim_start_matches('/'));
-                std::fs::create_dir_all(path.parent().expect("a folder")).expect("folder");
+                std::fs::create_dir_all(path.parent().expect("a directory")).expect("directory");
                 std::fs::write(path, content).expect("file");
             }
         }
@@ -216,7 +216,7 @@ fn every_template_is_rendered() {
         .collect();
     rendered.sort();
     rendered.dedup();
-    // A mount unit is named after its folder.
+    // A mount unit is named after its directory.
     rendered.retain(|path| !path.ends_with(".mount") || path.ends_with("/var-lib-holdfast.mount"));
     assert_eq!(tree(&templates).into_keys().collect::<Vec<_>>(), rendered);
 }
@@ -237,9 +237,9 @@ fn generated_config_equals_defaults() {
     }
 }
 
-/// A folder with all units of a case. Their programs are replaced with existing ones, because systemd checks that.
+/// A directory with all units of a case. Their programs are replaced with existing ones, because systemd checks that.
 fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut paths = Vec::new();
     for file in render(case).files {
         if let Some(name) = unit_name(&file.path) {

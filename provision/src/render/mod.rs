@@ -1,4 +1,4 @@
-//! Renders the desired files, folders and units of a target from a checked spec. Pure code without side effects.
+//! Renders the desired files, directories and units of a target from a checked spec. Pure code without side effects.
 
 mod backup;
 mod desired;

@@ -4,7 +4,7 @@ use super::desired;
 use crate::paths;
 use crate::spec::{Profile, Spec};
 
-/// The package needs the account and the folders before a configuration exists.
+/// The package needs the account and the directories before a configuration exists.
 pub(crate) const PACKAGED: [&str; 2] = [paths::SYSUSERS_FILE, paths::TMPFILES_FILE];
 
 /// Whether this is the unchanged file of the package, which provision can replace.

@@ -223,7 +223,7 @@ pub(super) fn server_unit(spec: &Spec) -> Result<String, RenderError> {
 /// The unit that mounts the data disk: its name, which systemd requires to match the mount point, and its text.
 ///
 /// # Errors
-/// When the unit cannot represent the folder's path.
+/// When the unit cannot represent the directory's path.
 pub(crate) fn data_mount(spec: &Spec, disk: &DataDisk) -> Result<(String, String), RenderError> {
     let data_dir = spec.data_dir.as_str();
     let mut name = String::new();

@@ -462,7 +462,7 @@ mod real {
     impl Cluster {
         /// Two members of etcd 3.5 and one of holdfast.
         fn start(flags: &[(&str, &str)]) -> Cluster {
-            let dir = tempfile::tempdir().expect("temporary folder");
+            let dir = tempfile::tempdir().expect("temporary directory");
             let ports: [u16; 6] = free_ports();
             let clients = [ports[0], ports[1], ports[2]];
             let peer = |index: usize| format!("http://127.0.0.1:{}", ports[3 + index]);
@@ -493,7 +493,7 @@ mod real {
             for (member, port) in members.iter_mut().zip(clients) {
                 member.wait_until_healthy(&MemberAddress::new(&spec, HttpUrl::on_loopback(port)));
             }
-            std::fs::create_dir(dir.path().join("state")).expect("folder");
+            std::fs::create_dir(dir.path().join("state")).expect("directory");
             Cluster {
                 dir,
                 clients,

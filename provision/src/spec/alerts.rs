@@ -42,7 +42,7 @@ pub(crate) struct Alerts {
     pub(crate) environment: Option<String>,
     /// A regular expression for the scrape jobs of members.
     pub(crate) job: String,
-    /// The folder of node exporter's textfile collector; absent: no host metrics are exported.
+    /// The directory of node exporter's textfile collector; absent: no host metrics are exported.
     pub(crate) textfile_dir: Option<AbsolutePath>,
     /// Certificates whose expiry is monitored, by their role.
     pub(crate) certificates: BTreeMap<String, AbsolutePath>,

@@ -17,7 +17,7 @@ const VALIDITY_MIN: TimeSpan = TimeSpan::from_hours(1);
 const VALIDITY_MAX: TimeSpan = TimeSpan::from_hours(24 * 1825);
 /// More names than this in one certificate are a mistake.
 const NAMES_MAX: usize = 64;
-/// Folders that the units' sandbox hides or replaces, or whose contents are lost at a reboot.
+/// Directories that the units' sandbox hides or replaces, or whose contents are lost at a reboot.
 const FORBIDDEN_DIRS: [&str; 9] = [
     "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/proc", "/sys", "/dev",
 ];
@@ -65,7 +65,7 @@ pub(crate) struct RawTls {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Tls {
     pub(crate) mode: TlsMode,
-    /// The folder of certificates and keys.
+    /// The directory of certificates and keys.
     pub(crate) dir: AbsolutePath,
     /// The validity of certificates from the cluster's own CA.
     pub(crate) validity: TimeSpan,
@@ -164,7 +164,7 @@ impl Tls {
         self.file(&format!("{role}.key"))
     }
 
-    /// The roles that have a certificate in the folder.
+    /// The roles that have a certificate in the directory.
     pub(crate) fn roles(&self) -> &'static [LeafRole] {
         match self.mode {
             TlsMode::Off => &[],
@@ -177,10 +177,10 @@ impl Tls {
 
     fn file(&self, name: &str) -> AbsolutePath {
         AbsolutePath::try_from(format!("{}/{name}", self.dir))
-            .expect("a checked folder and a constant name make a path")
+            .expect("a checked directory and a constant name make a path")
     }
 
-    /// Adds the certificates in the folder to the monitored ones, unless their role is already configured.
+    /// Adds the certificates in the directory to the monitored ones, unless their role is already configured.
     pub(super) fn add_monitored_certificates(&self, mut alerts: Alerts) -> Alerts {
         let mut watch = |role: &str, path| {
             alerts.certificates.entry(role.to_owned()).or_insert(path);

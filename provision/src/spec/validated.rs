@@ -25,7 +25,7 @@ use super::{
 };
 use crate::paths;
 
-/// Folders that are shared by many programs.
+/// Directories that are shared by many programs.
 const SHARED_DIRS: [&str; 9] = [
     "/var",
     "/var/lib",
@@ -61,7 +61,7 @@ const RETENTION_DEFAULT: Retention = Retention {
     daily: 7,
     weekly: 4,
 };
-/// Folders that the units' sandbox hides or replaces, or whose contents are lost at a reboot.
+/// Directories that the units' sandbox hides or replaces, or whose contents are lost at a reboot.
 const FORBIDDEN_DIRS: [&str; 13] = [
     "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/proc", "/sys", "/dev", "/boot",
     "/etc", "/usr", "/bin",
@@ -252,7 +252,7 @@ impl Spec {
         super::parse("", Some(profile)).expect("the defaults are valid")
     }
 
-    /// The folder of the write-ahead log.
+    /// The directory of the write-ahead log.
     pub(crate) fn wal_path(&self) -> &AbsolutePath {
         self.wal_dir.as_ref().unwrap_or(&self.data_dir)
     }
@@ -417,13 +417,13 @@ pub(super) fn check_service_dir(
         .find(|forbidden| path.is_within(forbidden))
     {
         let message = format!(
-            "{key} = \"{path}\" cannot be used: the service's sandbox hides or protects {forbidden}; use a folder below /var/lib, /srv or a mounted data disk"
+            "{key} = \"{path}\" cannot be used: the service's sandbox hides or protects {forbidden}; use a directory below /var/lib, /srv or a mounted data disk"
         );
         validator.reject(Some(dir.span()), message);
     }
     if SHARED_DIRS.contains(&path.as_str()) {
         let message = format!(
-            "{key} = \"{path}\" is shared with other programs, which would lose access to it; use a separate folder, such as \"{path}/holdfast\""
+            "{key} = \"{path}\" is shared with other programs, which would lose access to it; use a separate directory, such as \"{path}/holdfast\""
         );
         validator.reject(Some(dir.span()), message);
     }

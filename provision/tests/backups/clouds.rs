@@ -141,7 +141,7 @@ impl Azurite {
             let _ = std::io::stderr().write_all(message.as_bytes());
             return None;
         }
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let process = Command::new(program)
             .args(["--blobHost", "127.0.0.1", "--blobPort"])

@@ -4,7 +4,7 @@ use crate::fixture::{Host, cluster, wait_for};
 
 #[test]
 fn status_fails_while_another_member_is_down() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &["n1", "n2", "n3"]);
     // The leader stays, so that this host's member remains healthy.
     members.sort_by_cached_key(|member| member.id() != member.leader());

@@ -24,12 +24,12 @@ pub(crate) fn run(host: &Host, command: &str, data: &Path, arguments: &[&str]) -
     host.run(&all)
 }
 
-/// The paths and sizes of all files below a folder.
+/// The paths and sizes of all files below a directory.
 fn contents(dir: &Path) -> Vec<(PathBuf, u64)> {
     let mut found = Vec::new();
     let mut dirs = vec![dir.to_owned()];
     while let Some(next) = dirs.pop() {
-        for entry in std::fs::read_dir(&next).expect("a folder") {
+        for entry in std::fs::read_dir(&next).expect("a directory") {
             let path = entry.expect("an entry").path();
             if path.is_dir() {
                 dirs.push(path);
@@ -44,7 +44,7 @@ fn contents(dir: &Path) -> Vec<(PathBuf, u64)> {
 }
 
 fn removed(dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(dir).expect("a folder");
+    let entries = std::fs::read_dir(dir).expect("a directory");
     let paths = entries.map(|entry| entry.expect("an entry").path());
     let mut removed: Vec<PathBuf> = paths
         .filter(|path| path.display().to_string().contains("removed-"))
@@ -65,7 +65,7 @@ fn check(data: &Path) {
 
 #[test]
 fn restore_confirms_keeps_old_data_and_bumps_revision() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let member = cluster(dir.path(), &["n1"]).remove(0);
     member.fill(10, 100);
     let host = Host::for_member(&member, "");
@@ -94,7 +94,7 @@ fn restore_confirms_keeps_old_data_and_bumps_revision() {
     let restored = run(&host, "restore", &data, &["--confirm", CLUSTER_TOKEN]).expect(0);
     assert_eq!(restored.result()["keys"], 10);
     let [kept] = &removed(&data)[..] else {
-        panic!("one folder is kept")
+        panic!("one directory is kept")
     };
     assert_eq!(contents(kept).len(), before.len(), "all previous files");
     assert!(!data.join("restored").exists());
@@ -109,14 +109,14 @@ fn restore_confirms_keeps_old_data_and_bumps_revision() {
     );
     // The data that was set aside is still valid.
     let old = dir.path().join("old");
-    std::fs::create_dir(&old).expect("a folder");
+    std::fs::create_dir(&old).expect("a directory");
     std::fs::rename(kept, old.join("member")).expect("moved");
     check(&old);
 }
 
 #[test]
 fn a_damaged_backup_is_not_restored() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let member = cluster(dir.path(), &["n1"]).remove(0);
     member.fill(10, 100);
     let host = Host::for_member(&member, "");
@@ -133,7 +133,7 @@ fn a_damaged_backup_is_not_restored() {
 
 #[test]
 fn three_members_restore_with_separate_wal_dirs() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let member = cluster(dir.path(), &["old"]).remove(0);
     member.fill(10, 100);
     let source = Host::for_member(&member, "");
@@ -195,7 +195,7 @@ fn three_members_restore_with_separate_wal_dirs() {
 
 #[test]
 fn recover_quorum_requires_no_leader_and_keeps_a_copy() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &["n1", "n2", "n3"]);
     members[0].fill(10, 100);
     wait_for("the same data", || {

@@ -298,7 +298,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
         .block_on(future)
 }
 
-/// A host with all its folders below a temporary one.
+/// A host with all its directories below a temporary one.
 pub(crate) struct Host {
     dir: tempfile::TempDir,
     /// The fixed first part of its configuration.
@@ -344,9 +344,9 @@ impl Host {
     }
 
     pub(crate) fn at(url: &str, name: &str, more: &str) -> Host {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         for name in ["backups", "state"] {
-            std::fs::create_dir(dir.path().join(name)).expect("a folder");
+            std::fs::create_dir(dir.path().join(name)).expect("a directory");
         }
         let base_config =
             format!("schema = 1\n[node]\nname = \"{name}\"\n[listen]\nclient = [\"{url}\"]\n");
@@ -381,7 +381,7 @@ impl Host {
         self.path("backups")
     }
 
-    /// Copies the backups, like a folder that both hosts mount.
+    /// Copies the backups, like a directory that both hosts mount.
     pub(crate) fn copy_backups_of(&self, other: &Host) {
         for name in other.names() {
             let copied = Command::new("cp")
@@ -443,7 +443,7 @@ impl Host {
     /// The names of the backups.
     pub(crate) fn names(&self) -> Vec<String> {
         let mut names: Vec<String> = std::fs::read_dir(self.backups())
-            .expect("the folder")
+            .expect("the directory")
             .map(|entry| {
                 entry
                     .expect("an entry")

@@ -1,4 +1,4 @@
-//! Backups in a folder of the host.
+//! Backups in a directory of the host.
 
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
@@ -7,7 +7,7 @@ use crate::fixture::{Host, cluster, flip_bit, holdfast, run_command};
 
 #[test]
 fn backup_is_verified_recorded_and_passes_a_drill() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let members = cluster(dir.path(), &["n1"]);
     members[0].fill(50, 1000);
     let host = Host::for_member(&members[0], "");
@@ -53,7 +53,7 @@ fn backup_is_verified_recorded_and_passes_a_drill() {
 
 #[test]
 fn corrupt_backup_fails_drill_and_is_marked_invalid() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let members = cluster(dir.path(), &["n1"]);
     members[0].fill(50, 1000);
     let host = Host::for_member(
@@ -91,7 +91,7 @@ fn corrupt_backup_fails_drill_and_is_marked_invalid() {
 
 #[test]
 fn backup_prefers_a_follower_and_falls_back_to_leader() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &["n1", "n2", "n3"]);
     let leader = members[0].leader();
     let at = members
@@ -128,7 +128,7 @@ fn backup_prefers_a_follower_and_falls_back_to_leader() {
 
 #[test]
 fn prune_is_refused_after_a_failed_backup() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &["n1"]);
     let host = Host::for_member(
         &members[0],
@@ -148,7 +148,7 @@ fn prune_is_refused_after_a_failed_backup() {
 
 #[test]
 fn full_disk_is_reported_without_leftovers() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let members = cluster(dir.path(), &["n1"]);
     let host = Host::for_member(&members[0], "");
     let mut command = Command::new("unshare");
@@ -181,7 +181,7 @@ fn full_disk_is_reported_without_leftovers() {
 
 #[test]
 fn progress_bar_is_shown_only_on_a_terminal() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let members = cluster(dir.path(), &["n1"]);
     members[0].fill(50, 1000);
     let host = Host::for_member(&members[0], "");

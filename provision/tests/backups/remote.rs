@@ -7,9 +7,9 @@ use std::sync::Arc;
 use crate::fixture::{Host, Member, cluster, flip_bit, holdfast, peak_memory};
 use crate::s3_server::{S3Options, S3Server, SECRET, credentials, failing_proxy, section};
 
-/// One member, and a folder for it and the credentials.
+/// One member, and a directory for it and the credentials.
 pub(crate) fn member(keys: u32, bytes: usize) -> (tempfile::TempDir, Member) {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let member = cluster(dir.path(), &["n1"]).remove(0);
     member.fill(keys, bytes);
     (dir, member)

@@ -28,7 +28,7 @@ pub(crate) const KEY: &str = "AKTEST";
 pub(crate) const SECRET: &str = "test/secret+key=";
 pub(crate) const BUCKET: &str = "backups";
 
-/// An S3 server with its objects in the folder `BUCKET`. It runs until the test process ends.
+/// An S3 server with its objects in the directory `BUCKET`. It runs until the test process ends.
 pub(crate) struct S3Server {
     pub(crate) address: SocketAddr,
     dir: tempfile::TempDir,
@@ -60,7 +60,7 @@ pub(crate) struct S3Options {
 
 impl S3Server {
     pub(crate) fn start(options: S3Options) -> S3Server {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let root = dir.path().to_owned();
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
         listener.set_nonblocking(true).expect("nonblocking");
@@ -143,7 +143,7 @@ pub(crate) fn credentials(dir: &Path, secret: &str) -> PathBuf {
 }
 
 fn collect_files(dir: &Path, found: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(dir).expect("a folder") {
+    for entry in std::fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             collect_files(&path, found);

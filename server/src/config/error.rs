@@ -64,9 +64,9 @@ fn escape_control(text: &str) -> String {
     let mut visible = String::with_capacity(text.len());
     for letter in text.chars() {
         if letter.is_control() {
-            visible.extend(letter.escape_default())
+            visible.extend(letter.escape_default());
         } else {
-            visible.push(letter)
+            visible.push(letter);
         }
     }
     visible

@@ -156,9 +156,9 @@ impl SettingsCollector {
         let mut kept = Vec::with_capacity(last.len());
         for (at, (key, value)) in entries.into_iter().enumerate() {
             if last[&key] == at {
-                kept.push((key, value))
+                kept.push((key, value));
             } else {
-                self.record_duplicate(&key, source(&value))
+                self.record_duplicate(&key, source(&value));
             }
         }
         kept

@@ -1597,7 +1597,7 @@ fn non_utf8_input_is_rejected() {
 
 #[test]
 fn config_file_encoding_and_size_are_checked() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let path = dir.path().join("holdfast.yml");
     std::fs::write(&path, "name: real\n").expect("write");
     let argument = OsString::from(format!("--config-file={}", path.display()));

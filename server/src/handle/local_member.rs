@@ -365,9 +365,9 @@ impl LocalMember {
     /// Promotes or demotes the lessor to match leadership; returns whether this member is the primary lessor.
     pub(crate) fn refresh_lessor_role(&self) -> bool {
         if self.is_leader() {
-            self.lessor.promote(Term(self.consensus.term()))
+            self.lessor.promote(Term(self.consensus.term()));
         } else {
-            self.lessor.demote()
+            self.lessor.demote();
         }
         self.lessor.is_primary()
     }

@@ -547,9 +547,9 @@ async fn full_disk_leaves_no_partial_snapshot() {
     let store = database(&source.path().join("db"));
     for (has_space, expected) in [(false, &[][..]), (true, &["0000000000000009.snap.db"])] {
         if has_space {
-            disk.resume()
+            disk.resume();
         } else {
-            disk.no_space_from(disk.writes() + 3)
+            disk.no_space_from(disk.writes() + 3);
         }
         one.transport
             .send_snapshot(snapshot_for(2), store.committed().clone());

@@ -160,9 +160,9 @@ impl<R: Record> RecordTable<R> {
         while from < to {
             let middle = from.midpoint(to);
             if self.get(middle)?.is_some_and(|record| predicate(&record)) {
-                to = middle
+                to = middle;
             } else {
-                from = middle + 1
+                from = middle + 1;
             }
         }
         Ok(from)

@@ -116,7 +116,7 @@ fn refuse_database_without_log(
     }
     let reason = format!(
         "there is a database that holds entries up to {}, but no log in {}; \
-         put the log back or name its folder with --wal-dir, or restore from a backup",
+         put the log back or name its directory with --wal-dir, or restore from a backup",
         position.index,
         paths.wal.display()
     );

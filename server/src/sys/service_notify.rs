@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn each_notification_reaches_the_socket() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("notify");
         let systemd = UnixDatagram::bind(&path).expect("bind");
         let notify = ServiceNotify::connect(Some(path.into()), None).expect("socket");
@@ -166,7 +166,7 @@ mod tests {
         ServiceNotify::connect(None, None)
             .expect("no socket")
             .ready("serves");
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let gone = dir.path().join("gone");
         ServiceNotify::connect(Some(gone.into()), None)
             .expect("socket")

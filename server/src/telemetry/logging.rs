@@ -214,7 +214,7 @@ fn write_text(line: &mut String, event: &Event<'_>, now: Option<Duration>) -> fm
     Ok(())
 }
 
-/// The folder and the file, as etcd names callers.
+/// The directory and the file, as etcd names callers.
 fn short_path(file: &str) -> &str {
     let mut separators = file.rmatch_indices('/').map(|(at, _)| at);
     separators.nth(1).map_or(file, |at| &file[at + 1..])

@@ -92,7 +92,7 @@ pub(crate) struct ApplyThreadInit {
     pub id: MemberId,
     /// The state recovered at startup, and the commit schedule.
     pub apply_loop: ApplyLoop<oneshot::Sender<Committed>>,
-    /// Folder of the database.
+    /// Directory of the database.
     pub snapshot_dir: PathBuf,
     /// When the database file is shrunk.
     pub space_return: SpaceReturnPace,

@@ -64,7 +64,7 @@ pub(crate) type ReadIndexSender = oneshot::Sender<Index>;
 pub(crate) enum ApplyInput {
     /// Committed entries, in order.
     Entries(CommittedEntries),
-    /// Replace this member's state with a leader's. Its database is in the same folder as ours.
+    /// Replace this member's state with a leader's. Its database is in the same directory as ours.
     Install(SnapshotReceived),
     /// Send this member's state along with this message.
     SendSnapshot(Envelope),

@@ -38,7 +38,7 @@ const INPUT_BATCH_BYTES_MAX: usize = 8 << 20;
 /// Maximum delay before followers are sent a new commit index, if no request is waiting for it there. The next entry
 /// usually carries it sooner.
 const COMMIT_BROADCAST_DELAY: Duration = Duration::from_millis(1);
-/// How long raft snapshots stay beyond the number to keep, so that a copy of the folder finds every file that it
+/// How long raft snapshots stay beyond the number to keep, so that a copy of the directory finds every file that it
 /// has listed; etcd's value.
 const PURGE_AFTER: Duration = Duration::from_secs(30);
 /// Syncs of the log that take longer are logged; etcd's value.

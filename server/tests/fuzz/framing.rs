@@ -126,8 +126,8 @@ pub(crate) fn frame_backup(mut database: Vec<u8>) -> Vec<u8> {
     database
 }
 
-/// Packs a folder into one input: for each file `kind u8, length of name u8, length u16, name, content`. A kind of
-/// 128 or more is a folder, which has no content.
+/// Packs a directory into one input: for each file `kind u8, length of name u8, length u16, name, content`. A kind of
+/// 128 or more is a directory, which has no content.
 pub(crate) fn pack_dir<'a>(files: impl IntoIterator<Item = (&'a str, Vec<u8>)>) -> Vec<u8> {
     let mut packed = Vec::new();
     for (name, content) in files {
@@ -140,8 +140,8 @@ pub(crate) fn pack_dir<'a>(files: impl IntoIterator<Item = (&'a str, Vec<u8>)>) 
     packed
 }
 
-/// Creates the folder from such an input, replacing the existing one. `frame` wraps the content in frames. Returns
-/// whether it contains folders, which may have names of files.
+/// Creates the directory from such an input, replacing the existing one. `frame` wraps the content in frames. Returns
+/// whether it contains directories, which may have names of files.
 pub(crate) fn unpack_dir(
     dir: &Path,
     mut packed: &[u8],
@@ -163,7 +163,7 @@ pub(crate) fn unpack_dir(
             continue;
         }
         let path = dir.join(OsStr::from_bytes(name));
-        // If a name occurs twice, once for a folder, the first one stays.
+        // If a name occurs twice, once for a directory, the first one stays.
         let _ = match kind {
             128.. => {
                 has_dirs = true;

@@ -66,7 +66,7 @@ impl FuzzTarget {
     }
 }
 
-/// All targets, and the folder that their files are in.
+/// All targets, and the directory that their files are in.
 pub(crate) fn targets() -> (Vec<FuzzTarget>, ScratchDir) {
     let scratch = ScratchDir::new();
     let mut targets = messages();
@@ -79,14 +79,14 @@ pub(crate) fn targets() -> (Vec<FuzzTarget>, ScratchDir) {
     (targets, scratch)
 }
 
-/// A folder for all files, removed when this is dropped.
+/// A directory for all files, removed when this is dropped.
 pub(crate) struct ScratchDir(TempDir);
 
 impl ScratchDir {
     fn new() -> ScratchDir {
         // In memory if possible: durability is of no use here.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-        ScratchDir(dir.expect("a temporary folder"))
+        ScratchDir(dir.expect("a temporary directory"))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -337,12 +337,12 @@ fn raft_snapshots(scratch: &ScratchDir) -> Vec<FuzzTarget> {
     };
     vec![
         FuzzTarget::new(
-            "a folder of raft snapshots",
+            "a directory of raft snapshots",
             pack(<[u8]>::to_vec),
             in_dir(<[u8]>::to_vec),
         ),
         FuzzTarget::new(
-            "a folder of raft snapshots with right checksums",
+            "a directory of raft snapshots with right checksums",
             pack(unframe_snapshot),
             in_dir(frame_snapshot),
         ),
@@ -418,12 +418,16 @@ fn logs(scratch: &ScratchDir) -> Vec<FuzzTarget> {
             fs::write(file, bytes).expect("written");
             read_log(&alone, false)
         }),
-        FuzzTarget::new("a folder of the log", pack(<[u8]>::to_vec), move |packed| {
-            let has_dirs = unpack_dir(&raw, packed, <[u8]>::to_vec);
-            read_log(&raw, has_dirs)
-        }),
         FuzzTarget::new(
-            "a folder of the log with right checksums",
+            "a directory of the log",
+            pack(<[u8]>::to_vec),
+            move |packed| {
+                let has_dirs = unpack_dir(&raw, packed, <[u8]>::to_vec);
+                read_log(&raw, has_dirs)
+            },
+        ),
+        FuzzTarget::new(
+            "a directory of the log with right checksums",
             pack(unframe_log),
             move |packed| {
                 let mut crc = 0;

@@ -80,7 +80,7 @@ async fn main() -> ExitCode {
 #[expect(clippy::print_stdout, reason = "a program that reports")]
 async fn run(release: &str, members: usize, options: &Options) -> bool {
     let mut cluster = Cluster::start(&vec![Product::Holdfast; members], &[]).await;
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let urls: Vec<String> = cluster.members.iter().map(Member::url).collect();
     let (_server, mut load) = start(release, dir.path(), &urls, options, Stdio::inherit());
 
@@ -114,17 +114,17 @@ async fn run(release: &str, members: usize, options: &Options) -> bool {
     ended
 }
 
-/// Prints the processor time of both stores for each write that was acknowledged to the same clients.
+/// Prints the CPU time of both stores for each write that was acknowledged to the same clients.
 #[expect(clippy::print_stdout, reason = "a program that reports")]
 async fn compare(release: &str, rounds: usize, options: &Options) {
-    println!("kube-apiserver {release}: processor time of the store for each write of an object");
+    println!("kube-apiserver {release}: CPU time of the store for each write of an object");
     for round in 0..rounds {
         let mut products = [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)];
         // Alternate the order, so that background load does not always affect the same product.
         products.rotate_left(round % 2);
         for product in products {
             let member = Member::start(product).await;
-            let dir = tempfile::tempdir().expect("a temporary folder");
+            let dir = tempfile::tempdir().expect("a temporary directory");
             let (_server, load) = start(
                 release,
                 dir.path(),

@@ -60,7 +60,7 @@ pub enum EntryCheck {
         /// Whether it has no content.
         empty: Option<bool>,
     },
-    /// A folder.
+    /// A directory.
     Dir {
         /// Its absolute path.
         path: String,
@@ -181,7 +181,7 @@ impl EntryCheck {
     fn name(&self) -> String {
         match self {
             EntryCheck::File { path, .. } => format!("file {path}"),
-            EntryCheck::Dir { path, .. } => format!("folder {path}"),
+            EntryCheck::Dir { path, .. } => format!("directory {path}"),
             EntryCheck::Absent { path } => format!("absent {path}"),
         }
     }
@@ -214,7 +214,7 @@ impl EntryCheck {
             } => {
                 let entry = file_system.entry(path)?.ok_or("is not there")?;
                 if entry.mode & KIND_BITS != DIR {
-                    return Err("is no folder".to_owned());
+                    return Err("is no directory".to_owned());
                 }
                 check_names(&file_system.names(path)?, *empty, without_prefix.as_deref())?;
                 attributes.inspect(&entry)

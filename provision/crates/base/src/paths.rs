@@ -16,11 +16,11 @@ pub const FIRST_BOOT_UNIT: &str = "/etc/systemd/system/provision-first-boot.serv
 pub const ISSUE_FILE: &str = "/run/issue.d/50-holdfast.issue";
 /// Shown after login.
 pub const MOTD_FILE: &str = "/run/motd.d/50-holdfast";
-/// Folder of the configuration; 0750 root:holdfast.
+/// Directory of the configuration; 0750 root:holdfast.
 pub const CONFIG_DIR: &str = "/etc/holdfast";
 /// The server's environment (`ETCD_*`), read by its unit.
 pub const ENVIRONMENT_FILE: &str = "/etc/holdfast/holdfast.env";
-/// Default folder of certificates and keys; 0750 root:holdfast.
+/// Default directory of certificates and keys; 0750 root:holdfast.
 pub const PKI_DIR: &str = "/etc/holdfast/pki";
 /// How the server starts while it has no data (`ETCD_INITIAL_*`), read by its unit.
 pub const CLUSTER_FILE: &str = "/etc/holdfast/cluster.env";
@@ -28,7 +28,7 @@ pub const CLUSTER_FILE: &str = "/etc/holdfast/cluster.env";
 pub const DEFRAG_DISABLED: &str = "/etc/holdfast/defrag.disabled";
 /// The server's binary.
 pub const SERVER_BINARY: &str = "/usr/bin/holdfast";
-/// Default folder of the member's data; the unit's StateDirectory.
+/// Default directory of the member's data; the unit's StateDirectory.
 pub const DATA_DIR: &str = "/var/lib/holdfast";
 /// Files for the monitoring: rules and a dashboard.
 pub const SHARE_DIR: &str = "/usr/share/holdfast";
@@ -40,7 +40,7 @@ pub const DASHBOARD_FILE: &str = "/usr/share/holdfast/dashboard.json";
 pub const TEXTFILE_DIR: &str = "/var/lib/prometheus/node-exporter";
 /// The file that we write there.
 pub const TEXTFILE_NAME: &str = "holdfast.prom";
-/// Default folder of the backups.
+/// Default directory of the backups.
 pub const BACKUP_DIR: &str = "/var/backups/holdfast";
 
 /// Directory of the provisioner's persistent state.
@@ -72,19 +72,19 @@ pub const HOST_LOCK: &str = "/run/provision/lock";
 
 /// Declares the service user.
 pub const SYSUSERS_FILE: &str = "/usr/lib/sysusers.d/holdfast.conf";
-/// Declares the folders, so that they are created again after `/var` was wiped.
+/// Declares the directories, so that they are created again after `/var` was wiped.
 pub const TMPFILES_FILE: &str = "/usr/lib/tmpfiles.d/holdfast.conf";
 /// Kernel settings.
 pub const SYSCTL_FILE: &str = "/etc/sysctl.d/60-holdfast.conf";
 /// Which units a first boot enables.
 pub const PRESET_FILE: &str = "/usr/lib/systemd/system-preset/60-holdfast.preset";
-/// Folder of the files of systemd-networkd.
+/// Directory of the files of systemd-networkd.
 pub const NETWORK_DIR: &str = "/etc/systemd/network";
 /// The keys with which root can log in.
 pub const ROOT_KEYS: &str = "/root/.ssh/authorized_keys";
 /// The unit of the server.
 pub const SERVER_UNIT: &str = "holdfast.service";
-/// Folder of the rendered units.
+/// Directory of the rendered units.
 pub const UNIT_DIR: &str = "/etc/systemd/system";
 
 /// Server binaries that belong neither to the package nor to the image: the ones replaced by an upgrade, and the ones

@@ -74,7 +74,7 @@ fn probe(kernel: Option<&Path>) -> Result<(), String> {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     // arm64 CPUs have no virtualisation flag in cpuinfo, so only the probe boot decides there.
     if Architecture::HOST == Architecture::Amd64 && !can_virtualise(&cpuinfo) {
-        return Err("the processor shows neither vmx nor svm".to_owned());
+        return Err("the CPU shows neither vmx nor svm".to_owned());
     }
     OpenOptions::new()
         .read(true)

@@ -38,7 +38,7 @@ const QEMU_EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(super) struct AppliancePlan {
     pub(super) image: PathBuf,
-    /// Folder for its disk, key and logs.
+    /// Directory for its disk, key and logs.
     pub(super) dir: PathBuf,
     pub(super) etcdctl: PathBuf,
     pub(super) accelerator: AcceleratorChoice,
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn each_image_gets_a_disk_that_survives_rebuilds() {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let image = dir.path().join("baked.qcow2");
         let create = |path: &Path, size: &str| {
             let tool = Subprocess::new("qemu-img").args(["create", "-q", "-f", "qcow2"]);
@@ -342,7 +342,7 @@ mod tests {
 
     #[test]
     fn unrelated_process_is_not_taken_for_qemu() {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let own = i32::try_from(std::process::id()).expect("it is small");
         assert!(!is_our_qemu(own, dir.path()));
         assert!(running(dir.path()).is_none());

@@ -37,7 +37,7 @@ pub(super) struct BakePlan {
     pub(super) provisioner: PathBuf,
     /// The source directory of both binaries, if known.
     pub(super) workspace: Option<PathBuf>,
-    /// Folder of the Packer template.
+    /// Directory of the Packer template.
     pub(super) template: PathBuf,
     pub(super) out: PathBuf,
     pub(super) cache: PathBuf,

@@ -44,7 +44,7 @@ pub(super) struct BootTestPlan {
     pub(super) image: PathBuf,
     /// The image's checks, and its size and boot time budgets.
     pub(super) description: ImageDescription,
-    /// Folder for disks, logs and reports.
+    /// Directory for disks, logs and reports.
     pub(super) work: PathBuf,
     pub(super) etcdctl: PathBuf,
     pub(super) accelerator: AcceleratorChoice,

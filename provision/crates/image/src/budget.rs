@@ -82,7 +82,7 @@ impl Budget {
     ) -> Result<String, ImageError> {
         let (limit, took, of) = match accelerator {
             Accelerator::Kvm => (self.boot_by_kvm, took.elapsed, "of wall-clock time"),
-            Accelerator::Tcg => (self.boot_by_tcg, took.cpu_time, "of processor time"),
+            Accelerator::Tcg => (self.boot_by_tcg, took.cpu_time, "of CPU time"),
         };
         let Some(limit) = limit else {
             return Ok("no budget".to_owned());

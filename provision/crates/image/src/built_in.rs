@@ -36,7 +36,7 @@ pub(super) fn export(into: &Path) -> Result<usize, ImageError> {
         match fs::read(&path) {
             Ok(found) if found == content => {}
             Ok(_) => {
-                let message = "exists with other content; choose another folder";
+                let message = "exists with other content; choose another directory";
                 return Err(ImageError::description(path.display().to_string(), message));
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -81,8 +81,8 @@ mod tests {
 
     #[test]
     fn built_in_description_works_without_a_checkout() {
-        let store = tempfile::tempdir().expect("a temporary folder");
-        // Tests run in the folder of their crate, which has no images.
+        let store = tempfile::tempdir().expect("a temporary directory");
+        // Tests run in the directory of their crate, which has no images.
         let single = resolve_dir(Path::new("images/single"), store.path()).expect("it is built in");
         assert!(single.starts_with(store.path()));
         let description = ImageDescription::read(&single).expect("it can be read");
@@ -99,8 +99,8 @@ mod tests {
 
     #[test]
     fn export_matches_sources_and_keeps_modified_files() {
-        let into = tempfile::tempdir().expect("a temporary folder");
-        let written = export(into.path()).expect("an empty folder");
+        let into = tempfile::tempdir().expect("a temporary directory");
+        let written = export(into.path()).expect("an empty directory");
         assert!(written > 20, "{written}");
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
         for (path, _) in files() {

@@ -32,7 +32,7 @@ pub(super) struct SystemContent {
     pub(super) packages: Vec<Package>,
 }
 
-/// One file, folder or link.
+/// One file, directory or link.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Entry {
     pub(super) kind: EntryKind,
@@ -64,7 +64,7 @@ impl SystemContent {
         }
         if !system.is_file() {
             return Err(ImageError::Missing {
-                what: "image or folder",
+                what: "image or directory",
                 path: system.to_owned(),
                 remedy: "make it with `provision image build`".to_owned(),
             });

@@ -62,7 +62,8 @@ pub(super) fn resolve_linked(
         return Err(ImageError::Missing {
             what: "lock file",
             path: lock,
-            remedy: "name the folder that the programs were built in with --workspace".to_owned(),
+            remedy: "name the directory that the programs were built in with --workspace"
+                .to_owned(),
         });
     }
     let outcome = Subprocess::new("cargo")
@@ -298,8 +299,8 @@ mod tests {
             error.to_string().contains("has no package nobody"),
             "{error}"
         );
-        let error =
-            resolve_linked(Path::new("/nowhere"), target, &["provision"]).expect_err("no folder");
+        let error = resolve_linked(Path::new("/nowhere"), target, &["provision"])
+            .expect_err("no directory");
         assert!(error.to_string().contains("--workspace"), "{error}");
     }
 }

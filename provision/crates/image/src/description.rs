@@ -304,7 +304,7 @@ impl BaseSystem {
                 if !metadata.is_file() {
                     return Err(ImageError::description(
                         path.display().to_string(),
-                        "only files and folders can be copied into an image",
+                        "only files and directories can be copied into an image",
                     ));
                 }
                 let content = fs::read(&path).map_err(file_error("read", &path))?;
@@ -504,7 +504,7 @@ mod tests {
         let checks = |image: &ImageDescription| image.checks().expect("they can be read");
         assert!(checks(&cluster).starts_with(&checks(&single)));
 
-        let parent = tempfile::tempdir().expect("a folder can be made");
+        let parent = tempfile::tempdir().expect("a directory can be made");
         for (name, text) in [
             ("a", "name = 'a'\nlike = '../b'"),
             ("b", "name = 'b'\nlike = '../a'"),

@@ -177,7 +177,7 @@ mod tests {
     }
 
     fn changes(one: &Path, other: &Path) -> Vec<String> {
-        let work = tempfile::tempdir().expect("a folder can be made");
+        let work = tempfile::tempdir().expect("a directory can be made");
         let content =
             |system: &Path| SystemContent::read(system, work.path()).expect("it can be read");
         SystemDiff::between(&content(one), &content(other)).lines()
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn diff_reports_exactly_the_changes() {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let (one, other) = (dir.path().join("one"), dir.path().join("other"));
         tree(&one, "1");
         tree(&other, "2");
@@ -221,7 +221,7 @@ mod tests {
     /// Reading the ext4 file system returns what was written into it.
     #[test]
     fn an_image_has_the_content_of_its_tree() {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let root = dir.path().join("tree");
         tree(&root, "1");
         let large: Vec<u8> = (0..300_000_u32).map(|byte| byte.to_le_bytes()[1]).collect();

@@ -12,7 +12,7 @@ pub(crate) enum ImageError {
     File {
         /// What was attempted, as in "read".
         attempt: &'static str,
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
@@ -117,7 +117,7 @@ pub(crate) enum ImageError {
         second: String,
     },
     /// Another run holds the directory's lock.
-    #[error("{} is held by another run: wait for it to finish, or choose another folder", path.display())]
+    #[error("{} is held by another run: wait for it to finish, or choose another directory", path.display())]
     Busy {
         /// The lock file.
         path: PathBuf,

@@ -170,7 +170,7 @@ impl Guest {
 pub(super) struct EtcdctlClient {
     program: PathBuf,
     endpoint: String,
-    /// Folder with `ca.crt`, `client.crt` and `client.key`, for a server with TLS.
+    /// Directory with `ca.crt`, `client.crt` and `client.key`, for a server with TLS.
     certificates: Option<PathBuf>,
 }
 

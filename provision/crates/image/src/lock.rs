@@ -28,7 +28,7 @@ mod tests {
 
     #[test]
     fn lock_is_exclusive_until_dropped() {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let first = DirLock::acquire(dir.path()).expect("it is free");
         assert!(matches!(
             DirLock::acquire(dir.path()),

@@ -210,7 +210,7 @@ mod tests {
     /// The paths, owners and modes of files in a small image are read back unchanged.
     #[test]
     fn image_files_are_readable_without_booting() {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let tree = dir.path().join("tree");
         for (path, text) in [
             ("etc/passwd", "root:x:0:0::/root:/bin/sh\n"),

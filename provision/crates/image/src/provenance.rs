@@ -204,7 +204,7 @@ mod tests {
 
     /// A signed dummy image.
     fn released() -> SignedFixture {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let artifacts = ImageArtifacts::new(dir.path(), "holdfast-x");
         let image = artifacts.image(ImageFormat::Qcow2);
         for path in [&image, &artifacts.manifest(), &artifacts.sbom()] {
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn signature_needs_known_signer_and_namespace() {
         let released = released();
-        let other = tempfile::tempdir().expect("a folder can be made");
+        let other = tempfile::tempdir().expect("a directory can be made");
         let stranger = SshKey::load_or_generate(other.path()).expect("ssh-keygen runs");
         let line = format!("stranger@example.org {}\n", stranger.public_line);
         let signers = other.path().join("signers");

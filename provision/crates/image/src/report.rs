@@ -106,7 +106,7 @@ impl TestReport {
         line(
             &mut text,
             &format!(
-                "to the first get    {} by BIOS, {} of processor time",
+                "to the first get    {} by BIOS, {} of CPU time",
                 seconds(figures.first_get_seconds),
                 seconds(figures.first_get_work_seconds)
             ),

@@ -17,7 +17,7 @@ struct DummyInputs {
 
 impl DummyInputs {
     fn new() -> Self {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         SshKey::load_or_generate(dir.path()).expect("ssh-keygen runs");
         for name in ["base", "holdfast", "provision", "firmware"] {
             fs::write(dir.path().join(name), name).expect("it can be written");

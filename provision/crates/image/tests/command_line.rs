@@ -12,7 +12,7 @@ fn run_builder(arguments: &[&str], dir: &Path) -> Output {
 
 #[test]
 fn accepts_direct_and_forwarded_arguments() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let into = |name: &str| dir.path().join(name).display().to_string();
     let (own, passed_on) = (into("own"), into("passed-on"));
     for (arguments, into) in [
@@ -41,7 +41,7 @@ fn exit_codes_match_provision() {
             "/nowhere/image is missing",
         ),
     ] {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let output = run_builder(arguments, dir.path());
         let printed = [output.stdout, output.stderr].concat();
         let printed = String::from_utf8_lossy(&printed);

@@ -214,7 +214,7 @@ mod tests {
 
     /// Certificates that are valid for 90 days, from a CA that is valid for ten years, checked after `days`.
     fn after(config: &str, days: u64) -> impl FnOnce(&mut Measurements) {
-        let temporary = tempfile::tempdir().expect("temporary folder");
+        let temporary = tempfile::tempdir().expect("temporary directory");
         let dir = CertDir::new(&temporary.path().join("pki"), FileOwner::current_user());
         let own = parse(OWN, None).expect("good");
         pki::issue_missing(&dir, &own, "n1", NOW).expect("made");

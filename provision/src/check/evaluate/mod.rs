@@ -34,7 +34,7 @@ const NOFILE_OK: u64 = 65_536;
 const NOFILE_MIN: u64 = 4_096;
 /// Schedulers that do not delay requests to divide the disk between processes.
 pub(in crate::check) const LOW_LATENCY_SCHEDULERS: [&str; 3] = ["none", "mq-deadline", "kyber"];
-/// Governors that keep a processor slow while work is waiting.
+/// Governors that keep a CPU slow while work is waiting.
 pub(in crate::check) const SLOW_GOVERNORS: [&str; 3] = ["powersave", "ondemand", "conservative"];
 const SYSTEMD_MIN: u32 = 249;
 const KERNEL_MIN: (u32, u32) = (4, 19);
@@ -478,7 +478,7 @@ fn cpus(measured: &Measurements) -> Finding {
     match measured.machine.cpus {
         None => unknown(id, THRESHOLD, "the kernel does not report it"),
         Some(count @ 0..=1) => Finding::new(id, Verdict::Warn, count.to_string(), THRESHOLD)
-            .advice("add a processor: writes to the log must not wait for network traffic"),
+            .advice("add a CPU: writes to the log must not wait for network traffic"),
         Some(count) => Finding::new(id, Verdict::Ok, count.to_string(), THRESHOLD),
     }
 }
@@ -499,10 +499,10 @@ fn governor(measured: &Measurements) -> Finding {
     let mut words: Vec<&str> = governors.values().map(String::as_str).collect();
     words.sort_unstable();
     words.dedup();
-    let value = format!("{} on {} processors", words.join(", "), governors.len());
+    let value = format!("{} on {} CPUs", words.join(", "), governors.len());
     if words.iter().any(|word| SLOW_GOVERNORS.contains(word)) {
         return Finding::new(id, Verdict::Warn, value, THRESHOLD).advice(
-            "write performance to cpufreq/scaling_governor of each processor, or run: provision check --fix",
+            "write performance to cpufreq/scaling_governor of each CPU, or run: provision check --fix",
         );
     }
     Finding::new(id, Verdict::Ok, value, THRESHOLD)

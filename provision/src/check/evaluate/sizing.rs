@@ -66,11 +66,7 @@ pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "the machine's class is at least the load's class";
     let id = CheckId::SystemSizing;
     let (Some(cpus), Some(memory)) = (measured.machine.cpus, measured.machine.memory) else {
-        return unknown(
-            id,
-            THRESHOLD,
-            "the number of processors or the memory is unknown",
-        );
+        return unknown(id, THRESHOLD, "the number of CPUs or the memory is unknown");
     };
     let rounds = measured.fsync_rounds.as_deref().unwrap_or_default();
     let syncs = fsync::median(rounds).map(|round| fsync_rate(&round));
@@ -103,7 +99,7 @@ pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
         .and_then(|wanted| CLASSES.iter().find(|class| class.class == wanted))
         .map(|class| {
             format!(
-                "a load of class {} needs {} processors, {} and {:.0} synced writes/s; this host has {cpus}, {}{}",
+                "a load of class {} needs {} CPUs, {} and {:.0} synced writes/s; this host has {cpus}, {}{}",
                 class.class,
                 class.cpus,
                 class.memory.rounded(),
@@ -225,7 +221,7 @@ mod tests {
             machine(2, 8, 151, load(101, 10.0, 10)),
         );
         assert!(
-            finding.advice.contains("medium needs 4 processors"),
+            finding.advice.contains("medium needs 4 CPUs"),
             "{finding:?}"
         );
     }

@@ -213,7 +213,7 @@ fn finish(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandErro
     AdoptionRecord::mark_finished()?;
     output.result(json!({ "changed": true, "member_id": format!("{:x}", status.member_id) }));
     output.line(&format!(
-        "Member {:x} of cluster {:x} runs holdfast on the data in {}. Keep that folder when you remove etcd's package: purging the package would delete it. Next: provision status",
+        "Member {:x} of cluster {:x} runs holdfast on the data in {}. Keep that directory when you remove etcd's package: purging the package would delete it. Next: provision status",
         status.member_id, status.cluster_id, spec.data_dir
     ));
     Ok(Exit::Done)

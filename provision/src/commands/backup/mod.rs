@@ -139,7 +139,7 @@ impl TestPaths {
         ServerTool::new(&self.server)
     }
 
-    /// The file in the state folder that corresponds to `path` on a host.
+    /// The file in the state directory that corresponds to `path` on a host.
     pub(super) fn state_file(&self, path: &str) -> PathBuf {
         self.state_dir
             .join(Path::new(path).file_name().unwrap_or_default())
@@ -181,7 +181,7 @@ pub(super) fn before_change(
     output: &Output,
 ) -> Result<(), CommandError> {
     let configuration = configuration(global, WhenMissing::Refuse)?;
-    // A host that is not a member yet has neither folder.
+    // A host that is not a member yet has neither directory.
     let dirs = [
         configuration.spec.backup.dir.as_path(),
         Path::new(paths::MAINTENANCE_DIR),
@@ -528,7 +528,7 @@ fn prune(spec: &Spec, arguments: &PruneArguments, output: &Output) -> Result<Exi
     let dir = arguments.place.dir(spec);
     let needed = needed_by_archive(spec, dir, None, output)?;
     let removed = maintenance::prune(dir, spec.backup.retention, &needed, arguments.plan)?;
-    // Only the folder of this host's own cluster is pruned in the remote.
+    // Only the directory of this host's own cluster is pruned in the remote.
     let cluster = maintenance::cluster_of_newest(dir)?;
     let removed_remotely = match (&spec.backup.remote, cluster) {
         (Some(remote), Some(cluster)) if !arguments.local => {

@@ -274,9 +274,9 @@ impl<'a> HostJoinEnvironment<'a> {
         }
         let mut planned = vec![("check", "check this host".to_owned())];
         if left.iter().any(JoinStep::changes_membership) {
-            planned.extend(preparations(self.membership))
+            planned.extend(preparations(self.membership));
         } else {
-            planned.push(lock_step())
+            planned.push(lock_step());
         }
         planned.extend(left.iter().map(|next| (next.phase(), next.to_string())));
         show_steps(&planned, self.output);

@@ -193,7 +193,7 @@ fn show_plan(spec: &Spec, member: &LocalMember<'_>, copies: &str, output: &Outpu
             spec.local_client()
         ));
     }
-    steps.push("the other hosts join again, as new members with empty data folders".to_owned());
+    steps.push("the other hosts join again, as new members with empty data directories".to_owned());
     for step in steps {
         output.log(StepStatus::Pending, PHASE, &step, json!({}));
     }

@@ -83,12 +83,12 @@ fn alarms(spec: &Spec) -> Result<Vec<Alarm>, MemberError> {
     MemberClient::connect(&MemberAddress::local(spec))?.alarms()
 }
 
-/// Why the metrics cannot be exported, if the folder is missing.
+/// Why the metrics cannot be exported, if the directory is missing.
 pub(crate) fn missing_dir(spec: &Spec) -> Option<String> {
     let dir = spec.alerts.textfile_dir.as_ref()?;
     (!dir.as_path().is_dir()).then(|| {
         format!(
-            "alerts.textfile_dir = \"{dir}\" does not exist; install Debian's prometheus-node-exporter, or create the folder that your node exporter reads"
+            "alerts.textfile_dir = \"{dir}\" does not exist; install Debian's prometheus-node-exporter, or create the directory that your node exporter reads"
         )
     })
 }

@@ -23,7 +23,7 @@ pub(crate) struct PackageArguments {
     /// The image builder, for a package of its own; defaults to the one beside provision, if there is one
     #[arg(long, value_name = "FILE")]
     provision_image: Option<PathBuf>,
-    /// The folder for the packages; created if missing
+    /// The directory for the packages; created if missing
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
 }

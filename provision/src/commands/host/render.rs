@@ -1,4 +1,4 @@
-//! `provision render`: writes all files into a folder, for inspection and for golden trees.
+//! `provision render`: writes all files into a directory, for inspection and for golden trees.
 
 use std::path::Path;
 

@@ -23,7 +23,7 @@ const SECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub(crate) struct ReportArguments {
-    /// The new file, or - for stdout; defaults to holdfast-report-HOST-TIME.txt in this folder
+    /// The new file, or - for stdout; defaults to holdfast-report-HOST-TIME.txt in this directory
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// Skip the checks of this host, which test its disk for ten seconds
@@ -64,7 +64,7 @@ pub(crate) fn run(
         None => format!("holdfast-report-{host}-{}.txt", time.replace(':', "")).into(),
     };
     let is_printed = out == Path::new("-");
-    // Before the work, so that a folder that cannot be written to is reported at once.
+    // Before the work, so that a directory that cannot be written to is reported at once.
     let file = if is_printed {
         None
     } else {

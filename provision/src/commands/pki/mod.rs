@@ -34,7 +34,7 @@ const ROTATION_POLL: Duration = Duration::from_secs(2);
 pub(crate) enum PkiCommand {
     /// Create the cluster's CA on this host, and this host's certificates
     Init,
-    /// Create certificates for another host or a client, in a folder to copy there
+    /// Create certificates for another host or a client, in a directory to copy there
     Issue(IssueArguments),
     /// Show every certificate: names, days left, who renews it. Exit code 1 if one needs attention
     Status,
@@ -302,7 +302,7 @@ fn refuse_existing(cert_dir: &CertDir, roles: &[LeafRole]) -> Result<(), Command
     match paths.find(existing) {
         None => Ok(()),
         Some(path) => Err(CommandError::Usage(format!(
-            "{} already exists; choose another folder, or remove the file",
+            "{} already exists; choose another directory, or remove the file",
             path.display()
         ))),
     }

@@ -1,4 +1,4 @@
-//! The member of this host, for commands that replace its data: its folders, its service, its addresses.
+//! The member of this host, for commands that replace its data: its directories, its service, its addresses.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::spec::{AdvertisedUrl, NodeName, Spec};
 const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Only a few pages are read.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Below the data folder.
+/// Below the data directory.
 const DATABASE: &str = "member/snap/db";
 
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ pub(crate) struct ServiceArguments {
     /// The member's data; for tests
     #[arg(long, value_name = "DIR", hide = true)]
     data_dir: Option<PathBuf>,
-    /// The member's log, if it is in another folder; for tests
+    /// The member's log, if it is in another directory; for tests
     #[arg(long, value_name = "DIR", hide = true)]
     wal_dir: Option<PathBuf>,
 }

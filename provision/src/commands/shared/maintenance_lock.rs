@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn contention_error_names_the_lock_file() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let held = lock_maintenance_or_fail(dir.path()).expect("nobody else runs");
         let refused = lock_maintenance_or_fail(dir.path()).expect_err("held");
         let file = lock_file(dir.path()).display().to_string();

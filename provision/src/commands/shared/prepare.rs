@@ -114,7 +114,7 @@ fn layered(
     })
 }
 
-/// The `*.toml` files in a folder of the target, ordered by name.
+/// The `*.toml` files in a directory of the target, ordered by name.
 fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, CommandError> {
     let root = global.root.as_deref().unwrap_or(Path::new("/"));
     let dir = root.join(dir.trim_start_matches('/'));
@@ -203,7 +203,7 @@ pub(crate) fn prepare(
 pub(crate) fn lock_host(global: &GlobalArguments) -> Result<host::lock::FileLock, CommandError> {
     host::ignore_hangup().map_err(host::file_error("handle", "signals"))?;
     let (lock, name) = match &global.root {
-        // Locks the tree's own folder, to leave no file in it.
+        // Locks the tree's own directory, to leave no file in it.
         Some(root) => (host::lock::try_lock_dir(root)?, root.display().to_string()),
         None => {
             let path = Path::new(paths::HOST_LOCK);
@@ -230,13 +230,13 @@ mod tests {
 
     fn put(root: &Path, path: &str, text: &str) {
         let path = root.join(path.trim_start_matches('/'));
-        std::fs::create_dir_all(path.parent().expect("a folder")).expect("folder");
+        std::fs::create_dir_all(path.parent().expect("a directory")).expect("directory");
         std::fs::write(path, text).expect("file");
     }
 
     #[test]
     fn image_drop_ins_still_apply_after_first_run() {
-        let root = tempfile::tempdir().expect("temporary folder");
+        let root = tempfile::tempdir().expect("temporary directory");
         let (root, global) = (root.path(), global(root.path()));
         let drop_in = format!("{}/50-image.toml", paths::IMAGE_LAYERS);
         put(
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn host_drop_ins_suffice_but_image_drop_ins_do_not() {
-        let root = tempfile::tempdir().expect("temporary folder");
+        let root = tempfile::tempdir().expect("temporary directory");
         let (root, global) = (root.path(), global(root.path()));
         let text = "[node]\nname = \"n7\"\n";
         put(

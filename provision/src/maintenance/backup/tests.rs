@@ -139,7 +139,7 @@ fn valid_chunks() -> Vec<Bytes> {
 }
 
 fn names(dir: &Path) -> Vec<String> {
-    let mut names = file_names(dir).expect("folder");
+    let mut names = file_names(dir).expect("directory");
     names.sort();
     names
 }
@@ -159,7 +159,7 @@ fn create_in(dir: &Path, client: &mut MemberClient) -> MaintenanceError {
 
 /// A backup that was never verified.
 fn write_unverified(dir: &Path, name: &str) {
-    std::fs::create_dir(dir.join(name)).expect("folder");
+    std::fs::create_dir(dir.join(name)).expect("directory");
     std::fs::write(dir.join(name).join(SNAPSHOT), "x").expect("file");
 }
 
@@ -219,7 +219,7 @@ fn invalid_snapshot_leaves_only_old_backups() {
         (valid_chunks(), false, "snapshot status"),
     ];
     for (chunks, aborts, expected) in cases {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         write_unverified(dir.path(), "holdfast-20260101T000000Z-r1");
         let before = names(dir.path());
         let mut client = serve(MockMember { chunks, aborts });
@@ -231,7 +231,7 @@ fn invalid_snapshot_leaves_only_old_backups() {
 
 #[test]
 fn cleanup_removes_only_our_partial_backups() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     for name in [
         "holdfast-20260101T000000Z-r1.part",
         "notes.part",
@@ -248,7 +248,7 @@ fn cleanup_removes_only_our_partial_backups() {
 
 #[test]
 fn pruning_keeps_last_backup_of_previous_cluster() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let dir = dir.path();
     let now = clock::unix_seconds();
     let made = |cluster: &str, seconds_ago: u64| {
@@ -277,7 +277,7 @@ fn pruning_keeps_last_backup_of_previous_cluster() {
 
 #[test]
 fn pruning_keeps_newest_valid_and_foreign_dirs() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let dir = dir.path();
     for day in 1..=3 {
         write_verified(dir, &format!("holdfast-2026010{day}T000000Z-r{day}"));

@@ -319,7 +319,7 @@ fn key_matches_only_its_own_certificate() {
 
 #[test]
 fn invalid_pem_error_explains_the_fix() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("file.pem");
     let pem = new_key().serialize_pem();
     let certificate = params("a").self_signed(&new_key()).expect("signed").pem();

@@ -517,7 +517,7 @@ impl Node {
         let log = self.raw.mut_store();
         log.advance_applied(index);
         if alone {
-            log.compact_to_budget(0, INDEX_NEVER, 0)
+            log.compact_to_budget(0, INDEX_NEVER, 0);
         } else {
             log.compact_to_budget(LOG_BYTES_KEPT, needed, LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS);
         }

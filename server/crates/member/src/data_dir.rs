@@ -59,11 +59,11 @@ pub enum DataDirError {
 pub struct DataDirPaths {
     /// The directory itself.
     pub data: PathBuf,
-    /// The folder of database and raft snapshots.
+    /// The directory of database and raft snapshots.
     pub snap: PathBuf,
     /// The database.
     pub db: PathBuf,
-    /// The folder of the log.
+    /// The directory of the log.
     pub wal: PathBuf,
 }
 
@@ -94,7 +94,7 @@ pub struct CreatedDataDir {
     pub initial: InitialState,
 }
 
-/// Creates the folders, the database and the log of a new member. An earlier start may have been interrupted in this:
+/// Creates the directories, the database and the log of a new member. An earlier start may have been interrupted in this:
 /// then there may be a database, which is empty, but no log.
 ///
 /// In a new cluster the log starts with the members: all members write the same `entries`, so these count as committed.
@@ -163,7 +163,7 @@ fn open_machine(
 const IGNORED_SYNC_ERRORS: [io::ErrorKind; 2] =
     [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
 
-/// Creates a folder and its parents, unless they exist. Its name is durable afterwards in any case: the process
+/// Creates a directory and its parents, unless they exist. Its name is durable afterwards in any case: the process
 /// that created it may have ended before the sync.
 ///
 /// # Errors
@@ -182,7 +182,7 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), StorageErro
     }
     let parent = parent_dir(dir);
     match disk.sync_dir(parent) {
-        // If this user may not read the folder above, or it cannot be synced at all, no earlier start has created
+        // If this user may not read the directory above, or it cannot be synced at all, no earlier start has created
         // this one.
         Err(error) if existed && IGNORED_SYNC_ERRORS.contains(&error.kind()) => Ok(()),
         synced => synced.map_err(StorageError::io("sync", parent)),

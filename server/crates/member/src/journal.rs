@@ -15,7 +15,7 @@ use crate::wal_conversion::{to_wal_conf_state, to_wal_entry, to_wal_state};
 pub struct RetentionOptions {
     /// The disk.
     pub disk: Arc<dyn Disk>,
-    /// Folder of the raft snapshots.
+    /// Directory of the raft snapshots.
     pub snapshot_dir: PathBuf,
     /// Log segments kept; 0 keeps all.
     pub segments_max: usize,

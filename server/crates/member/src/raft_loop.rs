@@ -174,9 +174,9 @@ impl<R, T> RaftLoop<R, T> {
     /// Elections are short, and a request that waits too long times out by itself.
     fn hold(&mut self, proposal: Proposal<T>, reason: &ProposeError, effects: &mut Effects<R, T>) {
         if self.held.len() < self.held_max {
-            self.held.push_back(proposal)
+            self.held.push_back(proposal);
         } else {
-            effects.push(reject(proposal.id, reason))
+            effects.push(reject(proposal.id, reason));
         }
     }
 

@@ -31,7 +31,7 @@ struct Bench {
 fn main() {
     let argument = std::env::args().nth(1);
     let keys = argument.map_or(KEYS_DEFAULT, |keys| keys.parse().expect("a number of keys"));
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("db");
     let file = storage::Store::create(Arc::new(RealDisk), &path).expect("a new file");
     let store = Store::open(file.committed().clone())

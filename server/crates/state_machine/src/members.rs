@@ -428,9 +428,9 @@ impl Members {
         self.version = Some(version.clone());
         let storage_version_key = Bytes::from_static(schema::STORAGE_VERSION);
         if self.is_version_at_least(3, 6) {
-            batch.put(schema::META, storage_version_key, version.into())
+            batch.put(schema::META, storage_version_key, version.into());
         } else {
-            batch.delete(schema::META, storage_version_key)
+            batch.delete(schema::META, storage_version_key);
         }
     }
 

@@ -114,7 +114,7 @@ fn walk_node(
                 let value = state.extent_of(value);
                 let root = state.bucket_root(value)?;
                 if root.inline {
-                    walk_node(state, root.extent, reachable, depth + 1)?
+                    walk_node(state, root.extent, reachable, depth + 1)?;
                 } else {
                     let page = root.extent.offset / u64::from(state.meta.page_size);
                     walk_page(state, PageNumber(page), reachable, depth + 1)?;

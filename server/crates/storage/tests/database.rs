@@ -23,7 +23,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         Fixture {
-            dir: tempfile::tempdir().expect("a folder"),
+            dir: tempfile::tempdir().expect("a directory"),
             disk: Arc::new(RealDisk),
         }
     }

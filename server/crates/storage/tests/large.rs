@@ -19,7 +19,7 @@ const SHIFT_PAGES: u64 = (50 << 30) / PAGE_BYTES;
 
 #[test]
 fn sparse_50_gib_file_opens_and_shrinks() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("db");
     let pairs = write_small(&path);
     shift_pages(&path);

@@ -69,7 +69,7 @@ const VACUUMS_MAX: u32 = 5;
 
 #[test]
 fn reader_slices_stay_valid_across_file_changes() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("db");
     let size = || fs::metadata(&path).expect("exists").len();
     let mut store = Store::create(Arc::new(RealDisk), &path).expect("made");

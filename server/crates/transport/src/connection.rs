@@ -665,9 +665,9 @@ impl Connection {
         };
         if dependency(&priority) == id {
             if self.streams.contains_key(&id) {
-                self.stream_error(id, ErrorCode::Protocol, events)
+                self.stream_error(id, ErrorCode::Protocol, events);
             } else {
-                put_u32_frame(self.out.tail(), RST_STREAM, id, ErrorCode::Protocol as u32)
+                put_u32_frame(self.out.tail(), RST_STREAM, id, ErrorCode::Protocol as u32);
             }
         }
         Ok(())
@@ -969,10 +969,10 @@ impl Connection {
             return;
         };
         if stream.is_remote_closed {
-            self.closed.add(id, CloseReason::Finished)
+            self.closed.add(id, CloseReason::Finished);
         } else {
             // The rest of the request is not needed.
-            self.send_reset(id, ErrorCode::NoError)
+            self.send_reset(id, ErrorCode::NoError);
         }
     }
 

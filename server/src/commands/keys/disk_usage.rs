@@ -192,9 +192,9 @@ fn format_text(usage: &UsageReport, database: &DatabaseSize) -> String {
     };
     for (prefix, sum) in &usage.rows {
         if prefix.is_empty() {
-            row(*sum, "(no prefix)")
+            row(*sum, "(no prefix)");
         } else {
-            row(*sum, &display::key(prefix))
+            row(*sum, &display::key(prefix));
         }
     }
     if usage.more > 0 {

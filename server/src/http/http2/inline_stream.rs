@@ -152,9 +152,9 @@ impl InlineStream {
     /// Buffers request bytes, which [`InlineStream::drive`] delivers.
     pub(super) fn receive(&mut self, bytes: Bytes, end_stream: bool) {
         if self.has_input() {
-            self.input.extend_from_slice(&bytes)
+            self.input.extend_from_slice(&bytes);
         } else {
-            self.new_input = bytes
+            self.new_input = bytes;
         }
         self.is_input_closed |= end_stream;
     }

@@ -417,7 +417,7 @@ pub(crate) struct MvccMetrics {
 impl MvccMetrics {
     fn new(r: &mut Registry) -> MvccMetrics {
         // Always 0; dashboards for etcd expect it.
-        gauge(
+        let _: Gauge = gauge(
             r,
             "etcd_mvcc_db_open_read_transactions",
             "Open readers of the database",

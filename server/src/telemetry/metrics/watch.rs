@@ -40,7 +40,7 @@ impl WatchMetrics {
             )
         };
         // Always 0; dashboards for etcd expect it.
-        gauge(
+        let _: Gauge = gauge(
             r,
             "etcd_debugging_mvcc_pending_events_total",
             "Events that wait to be sent",

@@ -279,7 +279,7 @@ async fn catch_up(cluster: &mut Cluster, mebibytes: u64) {
     let took = start.elapsed();
     let added = cluster.members.last().expect("the new member");
     println!(
-        "{:<34} {:<18} {:.1} s for {mebibytes} MiB, processor time {:.1} s of the others, {:.1} s of the new member",
+        "{:<34} {:<18} {:.1} s for {mebibytes} MiB, CPU time {:.1} s of the others, {:.1} s of the new member",
         "4th member: start to vote",
         format!("{product:?}"),
         took.as_secs_f64(),

@@ -1,6 +1,6 @@
 //! Compares holdfast with real etcd on this host. Both run at the same time and the loads alternate between them, so
 //! that other activity on the host affects both alike. The client runs on the same host, so the most reliable figure is
-//! the server's processor time per operation; the client itself needs a few microseconds for each. For the watch loads,
+//! the server's CPU time per operation; the client itself needs a few microseconds for each. For the watch loads,
 //! an operation is an event that reaches its watcher.
 //!
 //!     make bench                                      # the table of docs/performance.md

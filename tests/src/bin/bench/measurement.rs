@@ -12,7 +12,7 @@ pub(crate) struct Measurement {
     latencies: Vec<Duration>,
     /// The total duration of the load.
     time: Duration,
-    /// The processor time that the server used during the load.
+    /// The CPU time that the server used during the load.
     server_time: Duration,
     /// The CPU time that this client used.
     client_time: Duration,
@@ -101,7 +101,7 @@ fn hardware() -> String {
     )
 }
 
-/// Prints a row with ours first; the ratio says how many times less processor time ours needs.
+/// Prints a row with ours first; the ratio says how many times less CPU time ours needs.
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
 pub(crate) fn print_load(name: &str, measured: &mut [Measurement; 2]) {
     for server in measured.iter_mut() {

@@ -1,4 +1,4 @@
-//! Runs a test in isolation: with its own network, processes and folders.
+//! Runs a test in isolation: with its own network, processes and directories.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -156,7 +156,7 @@ impl TestEnvironment {
         ))
     }
 
-    /// Tests look for files in and next to their folder, and some write there.
+    /// Tests look for files in and next to their directory, and some write there.
     fn link_fixtures(&self, here: &Path, test: &Test) -> std::io::Result<()> {
         let source = self.work.join("built").join(&test.package).canonicalize()?;
         let beside = source.parent().unwrap_or(&source).join("fixtures");

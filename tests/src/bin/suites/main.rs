@@ -101,7 +101,7 @@ fn run(options: &Options) -> Result<bool, String> {
             println!("{finished}; retried alone");
             again.push(finished.test);
         } else {
-            tally.add(&finished, &expected)
+            tally.add(&finished, &expected);
         }
     });
     run_parallel(&environment, again, 1, until, |finished| {
@@ -207,7 +207,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Creates an empty folder, and deletes an existing one first.
+/// Creates an empty directory, and deletes an existing one first.
 fn recreate_dir(dir: &Path) -> Result<(), String> {
     let cannot = |error| format!("cannot recreate {}: {error}", dir.display());
     match fs::remove_dir_all(dir) {

@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn copy_sparse_writes_at_offset_and_leaves_holes() {
-        let dir = tempfile::tempdir().expect("a folder can be made");
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let part = dir.path().join("part");
         let mut content = vec![0_u8; 4 << 20];
         content[3 << 20] = 7;

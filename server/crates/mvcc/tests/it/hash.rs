@@ -155,9 +155,9 @@ fn replica_hashes_match_across_many_compactions() {
             let is_delete = rng.below(4) == 0;
             for member in &mut members {
                 if is_delete {
-                    drop(member.delete(&key))
+                    member.delete(&key);
                 } else {
-                    drop(member.put(&key, &round.to_string()))
+                    member.put(&key, &round.to_string());
                 }
             }
             revision = members[0].store.revision().0;

@@ -304,9 +304,9 @@ impl<'a> Node<'a> {
         while low < high {
             let middle = low + (high - low) / 2;
             if is_before(middle)? {
-                low = middle + 1
+                low = middle + 1;
             } else {
-                high = middle
+                high = middle;
             }
         }
         Ok(low)

@@ -542,10 +542,10 @@ impl CreatedLog {
             .exists(dir)
             .map_err(StorageError::io("check for", dir))?;
         if exists {
-            require_empty_dir(disk, dir)?
+            require_empty_dir(disk, dir)?;
         } else {
             disk.create_dir(dir)
-                .map_err(StorageError::io("create", dir))?
+                .map_err(StorageError::io("create", dir))?;
         }
         sync_parent_dir(disk, dir, exists)?;
 
