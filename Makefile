@@ -251,9 +251,9 @@ soak: etcd ## Run the power loss, fault injection and random request tests for S
 	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
 	    cargo test --release -p storage --test crash -- --nocapture a_crash_at_any_call
 	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test --release -p storage --lib -- --nocapture what_was_synced_survives_a_crash
+	    cargo test --release -p storage --lib -- --nocapture synced_records_survive_a_crash
 	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test --release -p holdfast-tests --test sim -- --nocapture promises_hold
+	    cargo test --release -p holdfast-tests --test sim -- --nocapture invariants_hold_under_random_faults
 	cargo test --workspace --no-run
 	TROUBLE_SECONDS=$${SOAK_SECONDS:-3600} TEST_SEED=$${SOAK_SEED:-$$RANDOM} \
 	    cargo test -p holdfast-tests --test it -- --nocapture _consistent_under_
