@@ -1,7 +1,4 @@
-//! The commands in committed log entries.
-//!
-//! The log contains etcd's own requests, so that etcd and Holdfast members apply the same entries. This module decodes
-//! them into explicit types: zero values that mean "none" do not leave this file.
+//! Decodes etcd's protobuf requests into commands.
 
 use std::num::NonZeroUsize;
 
@@ -16,364 +13,15 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 use proto::authpb;
 use proto::etcdserverpb as wire;
 
+use super::{
+    AlarmRequest, AuthRequest, Command, CommandError, Compare, CompareOperand, CompareOperator,
+    DeleteRange, Identity, Operation, Permission, PermissionKind, Put, PutLease, Request,
+    RequestId, Txn, TxnRange,
+};
 use crate::alarm::{Alarm, AlarmKind};
 use crate::auth::NewPassword;
 use crate::members::{Member, MemberChange, MemberId};
 use crate::{fast_decode, non_utf8, txn_decode};
-
-/// ID of a proposal. The member that made it uses the ID to find the waiting caller.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct RequestId(pub u64);
-
-/// A user, and the auth revision at which a member accepted the user's request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
-    /// The user's name.
-    pub user: String,
-    /// The auth revision at that time.
-    pub auth_revision: u64,
-}
-
-impl Identity {
-    /// The identity in this header, if it has one.
-    pub(crate) fn from_header(header: wire::RequestHeader) -> Option<Identity> {
-        // A certificate without a common name results in a user without a name, who has no permissions.
-        let has_identity = !header.username.is_empty() || header.auth_revision > 0;
-        has_identity.then_some(Identity {
-            user: header.username,
-            auth_revision: header.auth_revision,
-        })
-    }
-}
-
-/// A command from the log.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Command {
-    /// ID of the request, for the caller that may be waiting.
-    pub id: RequestId,
-    /// The authenticated user, if any.
-    pub identity: Option<Identity>,
-    /// Whether it is encoded as an etcd v2 request.
-    pub is_v2_request: bool,
-    /// The request.
-    pub request: Request,
-}
-
-/// The operation that a log entry requests.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Request {
-    /// No operation: a new leader's first entry, or a logged read, whose result only the proposing member needs.
-    Noop,
-    /// Puts a key.
-    Put(Put),
-    /// Deletes keys.
-    DeleteRange(DeleteRange),
-    /// A transaction: evaluates compares, then executes one of two lists of operations.
-    Txn(Txn),
-    /// Compacts the history before a revision.
-    Compact(Revision),
-    /// Raises, clears or lists alarms.
-    Alarm(AlarmRequest),
-    /// Grants a lease.
-    LeaseGrant {
-        /// ID of the lease; 0 is invalid.
-        id: LeaseId,
-        /// The requested time to live in seconds.
-        ttl: i64,
-    },
-    /// Revokes a lease and deletes its keys.
-    LeaseRevoke(LeaseId),
-    /// Records the remaining seconds of leases; 0 means the full time to live.
-    LeaseCheckpoint(Vec<(LeaseId, i64)>),
-    /// An auth request.
-    Auth(AuthRequest),
-    /// Sets the cluster version.
-    SetClusterVersion(String),
-    /// Publishes the attributes of a started member.
-    SetMemberAttributes {
-        /// The member.
-        id: MemberId,
-        /// The name.
-        name: String,
-        /// Its client URLs.
-        client_urls: Vec<String>,
-    },
-    /// Sets the state of a downgrade.
-    SetDowngrade {
-        /// Whether a downgrade is in progress.
-        enabled: bool,
-        /// The target version, `X.Y.0`, or empty.
-        version: String,
-    },
-}
-
-/// Puts a key.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Put {
-    /// The key, which is not empty.
-    pub key: Bytes,
-    /// The value; `None` keeps the existing one.
-    pub value: Option<Bytes>,
-    /// The lease to attach the key to.
-    pub lease: PutLease,
-    /// Whether to return the previous pair.
-    pub prev_kv: bool,
-}
-
-/// The lease that a key is attached to after a put.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PutLease {
-    /// No lease.
-    None,
-    /// The lease it is already attached to.
-    Keep,
-    /// This lease.
-    Lease(LeaseId),
-}
-
-/// Deletes keys.
-#[derive(Debug, Clone, PartialEq)]
-pub struct DeleteRange {
-    /// The keys to delete.
-    pub keys: KeyRange,
-    /// Whether to return the previous pairs.
-    pub prev_kv: bool,
-}
-
-/// A transaction: evaluates compares, then executes one of two lists of operations.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Txn {
-    /// `success` is executed if all compares succeed, or if there are none.
-    pub compares: Vec<Compare>,
-    /// Operations to execute if the compares succeed.
-    pub success: Vec<Operation>,
-    /// Operations to execute otherwise.
-    pub failure: Vec<Operation>,
-}
-
-/// An operation of a [`Txn`].
-#[derive(Debug, Clone, PartialEq)]
-pub enum Operation {
-    /// Reads keys.
-    Range(TxnRange),
-    /// Puts a key.
-    Put(Put),
-    /// Deletes keys.
-    DeleteRange(DeleteRange),
-    /// A nested transaction.
-    Txn(Txn),
-}
-
-/// A read in a [`Txn`].
-#[derive(Debug, Clone, PartialEq)]
-pub struct TxnRange {
-    /// The range query.
-    pub query: RangeQuery,
-    /// The requested revision. A negative one reads the current state, like 0, but is refused as compacted after the
-    /// first compaction.
-    pub revision: i64,
-}
-
-/// A condition that all keys of a range must meet.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Compare {
-    /// Which keys.
-    pub keys: KeyRange,
-    /// The comparison operator.
-    pub operator: CompareOperator,
-    /// The field and the value to compare it with.
-    pub operand: CompareOperand,
-}
-
-/// A comparison operator.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CompareOperator {
-    /// The field equals the operand.
-    Equal,
-    /// The field is greater than the operand.
-    Greater,
-    /// The field is less than the operand.
-    Less,
-    /// The field does not equal the operand.
-    NotEqual,
-    /// Always true. etcd treats unknown operators like this.
-    Any,
-}
-
-/// The field to compare, and the value to compare it with.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CompareOperand {
-    /// Number of changes since creation; 0 for a missing key.
-    Version(i64),
-    /// Revision of the creation; 0 for a missing key.
-    CreateRevision(i64),
-    /// Revision of the last change; 0 for a missing key.
-    ModRevision(i64),
-    /// The value. A missing key never meets the condition.
-    Value(Bytes),
-    /// The lease; 0 for none.
-    Lease(i64),
-    /// An unknown field, which etcd treats as equal.
-    Unknown,
-}
-
-/// A change of users and roles, or a login.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AuthRequest {
-    /// Enables authorization.
-    Enable,
-    /// Disables authorization.
-    Disable,
-    /// Issues a token to a user whose password was checked.
-    Authenticate {
-        /// Name of the user.
-        name: String,
-        /// First part of a simple token; empty for other token types.
-        token: String,
-    },
-    /// Adds a user.
-    UserAdd {
-        /// The name.
-        name: String,
-        /// The password.
-        hash: NewPassword,
-        /// Whether the user has no password and authenticates with a certificate.
-        no_password: bool,
-    },
-    /// Deletes a user.
-    UserDelete(String),
-    /// Changes the password of a user.
-    UserChangePassword {
-        /// The name.
-        name: String,
-        /// The password.
-        hash: NewPassword,
-    },
-    /// Grants a role to a user.
-    UserGrantRole {
-        /// The user.
-        name: String,
-        /// The role.
-        role: String,
-    },
-    /// Revokes a role from a user.
-    UserRevokeRole {
-        /// The user.
-        name: String,
-        /// The role.
-        role: String,
-    },
-    /// Adds a role.
-    RoleAdd(String),
-    /// Deletes a role and revokes it from all users.
-    RoleDelete(String),
-    /// Grants a permission to a role.
-    RoleGrantPermission {
-        /// The role.
-        role: String,
-        /// The permission to grant.
-        permission: Option<Permission>,
-    },
-    /// Revokes a permission from a role.
-    RoleRevokePermission {
-        /// The role.
-        role: String,
-        /// The permission's key.
-        key: Bytes,
-        /// The permission's range end.
-        range_end: Bytes,
-    },
-}
-
-/// A permission of a role.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Permission {
-    /// The kind of access.
-    pub kind: PermissionKind,
-    /// The key, or the first one.
-    pub key: Bytes,
-    /// The end of the range as encoded in requests; empty for a single key.
-    pub range_end: Bytes,
-}
-
-/// A kind of access.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PermissionKind {
-    /// Read access.
-    Read,
-    /// Write access.
-    Write,
-    /// Read and write access.
-    ReadWrite,
-}
-
-impl Permission {
-    /// The keys that the permission covers.
-    pub fn keys(&self) -> KeyRange {
-        key_range(self.key.clone(), self.range_end.clone())
-    }
-
-    /// Whether the range is valid, by etcd's rules.
-    pub(crate) fn is_valid(&self) -> bool {
-        let is_single = self.range_end.is_empty();
-        let is_open = &self.range_end[..] == b"\0";
-        !self.key.is_empty() && (is_single || is_open || self.key < self.range_end)
-    }
-}
-
-impl From<authpb::Permission> for Permission {
-    fn from(permission: authpb::Permission) -> Permission {
-        Permission {
-            kind: match permission.perm_type {
-                1 => PermissionKind::Write,
-                2 => PermissionKind::ReadWrite,
-                _ => PermissionKind::Read,
-            },
-            key: permission.key,
-            range_end: permission.range_end,
-        }
-    }
-}
-
-impl From<&Permission> for authpb::Permission {
-    fn from(permission: &Permission) -> authpb::Permission {
-        authpb::Permission {
-            perm_type: match permission.kind {
-                PermissionKind::Read => 0,
-                PermissionKind::Write => 1,
-                PermissionKind::ReadWrite => 2,
-            },
-            key: permission.key.clone(),
-            range_end: permission.range_end.clone(),
-        }
-    }
-}
-
-/// Raises, clears or lists alarms.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AlarmRequest {
-    /// Lists the alarms of one kind, or all.
-    List(Option<AlarmKind>),
-    /// Raises an alarm.
-    Activate(Alarm),
-    /// Clears an alarm.
-    Deactivate(Alarm),
-    /// No operation: an alarm without a kind, or an unknown action.
-    Noop,
-}
-
-/// Why an entry of the log cannot be applied.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum CommandError {
-    /// The entry is not a valid request.
-    #[error("it is not a valid etcd request: {0}")]
-    Malformed(String),
-    /// This version does not support the request.
-    #[error(
-        "this version of holdfast does not support requests of kind {0}; run etcd on this data directory"
-    )]
-    Unsupported(&'static str),
-}
 
 impl Command {
     /// Decodes the data of a normal entry.
@@ -847,5 +495,45 @@ pub fn decode_member_change(
         _ => Err(CommandError::Malformed(format!(
             "configuration change of kind {kind}"
         ))),
+    }
+}
+
+impl Identity {
+    /// The identity in this header, if it has one.
+    pub(crate) fn from_header(header: wire::RequestHeader) -> Option<Identity> {
+        // A certificate without a common name results in a user without a name, who has no permissions.
+        let has_identity = !header.username.is_empty() || header.auth_revision > 0;
+        has_identity.then_some(Identity {
+            user: header.username,
+            auth_revision: header.auth_revision,
+        })
+    }
+}
+
+impl From<authpb::Permission> for Permission {
+    fn from(permission: authpb::Permission) -> Permission {
+        Permission {
+            kind: match permission.perm_type {
+                1 => PermissionKind::Write,
+                2 => PermissionKind::ReadWrite,
+                _ => PermissionKind::Read,
+            },
+            key: permission.key,
+            range_end: permission.range_end,
+        }
+    }
+}
+
+impl From<&Permission> for authpb::Permission {
+    fn from(permission: &Permission) -> authpb::Permission {
+        authpb::Permission {
+            perm_type: match permission.kind {
+                PermissionKind::Read => 0,
+                PermissionKind::Write => 1,
+                PermissionKind::ReadWrite => 2,
+            },
+            key: permission.key.clone(),
+            range_end: permission.range_end.clone(),
+        }
     }
 }
