@@ -15,6 +15,7 @@
 //! Further proposals and work are possible while earlier work is still being written.
 
 mod envelope;
+mod error;
 mod log;
 mod members;
 mod node;
@@ -23,6 +24,7 @@ mod wire;
 mod work;
 
 pub use envelope::{Envelope, EnvelopeError};
+pub use error::{ConsensusError, ProposeError, ReadError};
 pub use log::{
     Entry, EntryKind, HardState, INDEX_MAX, Index, LOG_BYTES_KEPT,
     LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, Term,
@@ -31,8 +33,8 @@ pub use members::{
     ConfState, ConfigurationChange, ConfigurationChangeKind, MalformedChange, NodeId,
 };
 pub use node::{
-    ConsensusError, ENTRY_BYTES_MAX, InitialState, Node, Options, ProposeError, ReadError,
-    SnapshotMark, UNAPPLIED_BYTES_MAX, UNAPPLIED_ENTRIES_MAX,
+    ENTRY_BYTES_MAX, InitialState, Node, Options, SnapshotMark, UNAPPLIED_BYTES_MAX,
+    UNAPPLIED_ENTRIES_MAX,
 };
 pub use wire::{
     AppendReader, AppendWriter, EnvelopeKind, Frame, MESSAGE_BYTES_MAX, MalformedMessage,

@@ -3,18 +3,21 @@
 //! This module adds to the raft crate: it validates the initial state, derives election timeouts from a seed, delivers
 //! entries only after they are durable on this member, and refuses or delays calls on which the crate would panic.
 
+mod validate;
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft::eraftpb::{self, EntryType, Message, MessageType};
 use raft::{INVALID_ID, ProgressState, RawNode, SnapshotStatus, StateRole};
 use slog::Logger;
-use thiserror::Error;
 
+use self::validate::{check_initial, check_members, check_options, check_skipped};
 use crate::envelope::{APPEND_BYTES_MAX, Envelope, EnvelopeError, ReceiverState};
+use crate::error::{ConsensusError, ProposeError, ReadError};
 use crate::log::{
-    Entry, EntryKind, HardState, INDEX_MAX, Index, LOG_BYTES_KEPT,
-    LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, Log, Term, hide_conf_change,
+    Entry, HardState, Index, LOG_BYTES_KEPT, LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, Log, Term,
+    hide_conf_change,
 };
 use crate::members::{ConfState, ConfigurationChange, NodeId};
 use crate::reads::ReadIndexTracker;
@@ -806,239 +809,4 @@ fn raft_config(options: &Options) -> raft::Config {
         skip_bcast_commit: options.commit_with_entries,
         ..Default::default()
     }
-}
-
-fn check_options(options: &Options) -> Result<(), ConsensusError> {
-    if !options.id.is_valid() {
-        return Err(ConsensusError::ReservedId(options.id));
-    }
-    let (election, heartbeat) = (options.election_ticks, options.heartbeat_ticks);
-    if heartbeat == 0 || election <= heartbeat || election > u32::MAX as usize {
-        return Err(ConsensusError::InvalidTicks {
-            election,
-            heartbeat,
-        });
-    }
-    Ok(())
-}
-
-fn check_initial(options: &Options, initial: &InitialState) -> Result<(), ConsensusError> {
-    let InitialState {
-        hard_state,
-        snapshot,
-        entries,
-    } = initial;
-    check_members(snapshot.index, &snapshot.conf_state)?;
-    let (mut index, mut term) = (snapshot.index, snapshot.term);
-    for entry in entries {
-        if entry.index.0 != index.0 + 1 {
-            return Err(ConsensusError::Gap {
-                after: index,
-                found: entry.index,
-            });
-        }
-        if entry.term < term || entry.index.0 >= INDEX_MAX || entry.term.0 >= INDEX_MAX {
-            return Err(ConsensusError::EntryTerm {
-                index: entry.index,
-                term: entry.term,
-            });
-        }
-        (index, term) = (entry.index, entry.term);
-    }
-    let last = index;
-    if hard_state.term.0 >= INDEX_MAX || snapshot.index.0 >= INDEX_MAX {
-        return Err(ConsensusError::OutOfRange {
-            term: hard_state.term,
-            index: snapshot.index,
-        });
-    }
-    let commit = hard_state.commit;
-    if commit < snapshot.index || commit > last {
-        return Err(ConsensusError::CommitOutOfRange {
-            commit,
-            snapshot: snapshot.index,
-            last,
-        });
-    }
-    let applied = options.applied;
-    if applied < snapshot.index || applied > last {
-        return Err(ConsensusError::AppliedOutOfRange {
-            applied,
-            snapshot: snapshot.index,
-            last,
-        });
-    }
-    Ok(())
-}
-
-fn check_members(index: Index, members: &ConfState) -> Result<(), ConsensusError> {
-    if let Some(reason) = members.validation_error() {
-        return Err(ConsensusError::InvalidMembers { index, reason });
-    }
-    if index > Index(0) && members.voters.is_empty() {
-        let reason = "it has no voter".to_owned();
-        return Err(ConsensusError::InvalidMembers { index, reason });
-    }
-    Ok(())
-}
-
-/// Checks that no configuration change is skipped: without the configuration at the applied index, it must be derived
-/// from entries that are still delivered.
-fn check_skipped(options: &Options, initial: &InitialState) -> Result<(), ConsensusError> {
-    let applied = options.applied;
-    let mut skipped = initial
-        .entries
-        .iter()
-        .take_while(|entry| entry.index <= applied);
-    match skipped.find(|entry| entry.kind != EntryKind::Normal) {
-        Some(entry) => Err(ConsensusError::SkippedConfiguration {
-            index: entry.index,
-            applied,
-        }),
-        None => Ok(()),
-    }
-}
-
-/// Why a node cannot start, or why a configuration change failed.
-#[derive(Debug, Error)]
-pub enum ConsensusError {
-    /// The member ID is reserved.
-    #[error("member id {0} is reserved")]
-    ReservedId(NodeId),
-    /// The election timeout does not match the heartbeat interval.
-    #[error(
-        "invalid election timeout ({election} ticks) or heartbeat interval ({heartbeat} ticks); \
-         the interval needs at least 1 tick, the timeout more than the interval"
-    )]
-    InvalidTicks {
-        /// Election timeout in ticks.
-        election: usize,
-        /// Heartbeat interval in ticks.
-        heartbeat: usize,
-    },
-    /// The configuration stored with a snapshot or with the database is invalid.
-    #[error("the configuration stored with the state at index {index} is invalid: {reason}")]
-    InvalidMembers {
-        /// Index of the last entry in that state.
-        index: Index,
-        /// What is wrong.
-        reason: String,
-    },
-    /// Entries are missing or repeated.
-    #[error("the log is not contiguous: entry {found} follows entry {after}")]
-    Gap {
-        /// The last index before the gap.
-        after: Index,
-        /// The next index found.
-        found: Index,
-    },
-    /// The term is lower than that of an earlier entry, or out of range.
-    #[error("entry {index} has the invalid term {term}")]
-    EntryTerm {
-        /// Index of the entry.
-        index: Index,
-        /// Its term.
-        term: Term,
-    },
-    /// A term or an index is impossibly high.
-    #[error("term {term} or snapshot index {index} is out of range")]
-    OutOfRange {
-        /// Term of the hard state.
-        term: Term,
-        /// Index of the snapshot.
-        index: Index,
-    },
-    /// Committed entries are missing.
-    #[error(
-        "commit index {commit} is outside the log, which has {snapshot} (snapshot) to {last}; \
-         part of the log is missing: restore this member from its peers or from a backup"
-    )]
-    CommitOutOfRange {
-        /// Commit index of the hard state.
-        commit: Index,
-        /// Index of the snapshot.
-        snapshot: Index,
-        /// Index of the last entry.
-        last: Index,
-    },
-    /// The state machine and the log do not match.
-    #[error(
-        "the state machine has applied index {applied}, but the log has {snapshot} (snapshot) to \
-         {last}; the database and the log do not match, or part of one is missing"
-    )]
-    AppliedOutOfRange {
-        /// Index that the state machine has applied.
-        applied: Index,
-        /// Index of the snapshot.
-        snapshot: Index,
-        /// Index of the last entry.
-        last: Index,
-    },
-    /// The configuration at the applied index would be unknown.
-    #[error("entry {index} changes the members but would be skipped, because {applied} is applied")]
-    SkippedConfiguration {
-        /// Index of the entry.
-        index: Index,
-        /// The applied index.
-        applied: Index,
-    },
-    /// An error of the raft crate.
-    #[error("{0}")]
-    Raft(String),
-}
-
-/// Why a proposal was refused.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum ProposeError {
-    /// No leader is known.
-    #[error("no leader is known; try again")]
-    NoLeader,
-    /// The leader is transferring leadership or was removed.
-    #[error("the proposal was dropped; try again")]
-    Dropped,
-    /// The data is empty, like in the first entry of a leader's term.
-    #[error("a proposal must not be empty")]
-    Empty,
-    /// Larger than [`ENTRY_BYTES_MAX`].
-    #[error("a proposal of {bytes} bytes is larger than the limit of {ENTRY_BYTES_MAX}")]
-    TooLarge {
-        /// Size of the proposal.
-        bytes: usize,
-    },
-    /// More than [`UNAPPLIED_ENTRIES_MAX`] committed entries are not applied yet.
-    #[error("{entries} committed entries are not applied yet; try again later")]
-    TooManyUnapplied {
-        /// How many.
-        entries: u64,
-    },
-    /// The unapplied entries take more than [`UNAPPLIED_BYTES_MAX`].
-    #[error("{bytes} bytes are not committed and applied yet; try again later")]
-    TooManyUnappliedBytes {
-        /// How many.
-        bytes: usize,
-    },
-    /// Another configuration change may still be in progress.
-    #[error("another membership change is not applied yet; try again")]
-    ConfigurationPending,
-    /// The member ID is reserved.
-    #[error("member id {0} is reserved")]
-    ReservedId(NodeId),
-}
-
-impl ProposeError {
-    /// Whether the proposal failed only because there is no leader that accepts it.
-    pub fn needs_leader(&self) -> bool {
-        matches!(self, ProposeError::NoLeader | ProposeError::Dropped)
-    }
-}
-
-/// Why a linearizable read is not possible now.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum ReadError {
-    /// No leader is known.
-    #[error("no leader is known; try again")]
-    NoLeader,
-    /// The leader is new: it knows the commit index only after it has committed an entry of its own term.
-    #[error("the leader has not committed an entry of its term yet; try again")]
-    NothingCommitted,
 }
