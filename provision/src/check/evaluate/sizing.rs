@@ -6,7 +6,8 @@ use super::super::finding::{Finding, Verdict};
 use super::super::fsync;
 use super::super::load::MemberLoad;
 use super::super::measure::Measurements;
-use super::{fsync_rate, unknown};
+use super::disk::fsync_rate;
+use super::unknown;
 use crate::spec::{ByteSize, CheckId, LoadClass, Spec};
 
 /// A load class: its limits, and the machine that it needs.

@@ -6,7 +6,8 @@ use super::super::baseline::Percentiles;
 use super::super::finding::{Finding, Verdict};
 use super::super::fsync::{self, FsyncRound};
 use super::super::measure::Measurements;
-use super::{micros, millis, unknown, usable};
+use super::disk::usable;
+use super::{micros, millis, unknown};
 use crate::spec::{CheckId, Spec, TimeSpan};
 
 const COMMIT_OK: TimeSpan = TimeSpan::from_millis(25);
