@@ -1,0 +1,78 @@
+//! Tests of `holdfast defrag`.
+
+use std::fs;
+
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::offline_tool::run;
+use proto::etcdserverpb::DeleteRangeRequest;
+
+use super::{ETCD_3_5, path_str, size, write};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn defrag_shrinks_database_and_keeps_content() {
+    let member = Member::start(Product::subject()).await;
+    let client = member.client();
+    for number in 0..200_u8 {
+        let value = vec![number; 20_000];
+        client
+            .put(format!("gone/{number}"), value)
+            .await
+            .expect("a put");
+    }
+    let delete = DeleteRangeRequest {
+        key: "gone/".into(),
+        range_end: "gone0".into(),
+        prev_kv: false,
+    };
+    client
+        .kv
+        .clone()
+        .delete_range(delete)
+        .await
+        .expect("a delete");
+    write(&client, 15).await;
+    let before = client.all_keys().await;
+    let data = member.dir().data();
+    let defrag = || run(["defrag", "--data-dir", path_str(&data)]);
+    let error = defrag().failure(3);
+    assert!(
+        error.contains("in use by another process; stop the server"),
+        "{error}"
+    );
+
+    member.lower_for_etcd_3_5().await;
+    let dir = member.stop();
+    let database = dir.database();
+    let old = size(&database);
+    let hash = || run(["hashkv", "--data-dir", path_str(&data)]).success();
+    let old_hash = hash();
+    let ended_half_way = data.join("member/snap/db.tmp.4711");
+    fs::write(ended_half_way, "the beginning").expect("written");
+    let output = defrag().success();
+    let new = size(&database);
+    assert_eq!(
+        output,
+        format!(
+            "{}: {old} bytes before, {new} bytes after\n",
+            path_str(&database)
+        )
+    );
+    assert!(new < 2_000_000 && old > 4_000_000, "{output}");
+    assert_eq!(hash(), old_hash);
+    run(["check", "--data-dir", path_str(&data)]).success();
+    let names = fs::read_dir(data.join("member/snap")).expect("a directory");
+    let names = names.map(|entry| entry.expect("an entry").file_name());
+    let beside = names.filter(|name| !name.to_string_lossy().ends_with(".snap"));
+    assert_eq!(beside.count(), 1, "nothing is left beside the database");
+    for product in [ETCD_3_5, Product::subject()] {
+        let served = Member::start_on(product, dir.copy(), &[]).await;
+        assert_eq!(
+            served.client().all_keys().await.kvs,
+            before.kvs,
+            "{product:?}"
+        );
+    }
+    let nothing = MemberDir::new();
+    run(["defrag", "--data-dir", path_str(&nothing.data())]).failure(1);
+}

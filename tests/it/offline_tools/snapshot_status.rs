@@ -1,0 +1,58 @@
+//! Tests of `holdfast snapshot status`.
+
+use holdfast_tests::etcdctl::etcdutl;
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::offline_tool::run;
+
+use super::{ETCD_3_5, path_str, restore, save, write};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_status_matches_etcdutl_in_all_formats() {
+    let member = Member::start(Product::subject()).await;
+    let fresh = save(&member).await;
+    write(&member.client(), 8).await;
+    let backup = save(&member).await;
+    let etcd = Member::start(ETCD_3_5).await;
+    write(&etcd.client(), 9).await;
+    let theirs = save(&etcd).await;
+    // Columns with even and odd widths.
+    let bumped = |amount: &str| {
+        let flags = ["--mark-compacted", "--bump-revision", amount];
+        restore(&backup, &flags).keep_database()
+    };
+    let long = bumped("1000000000");
+    let longer = bumped("10000000000000");
+    let stopped = member.stop().keep_database();
+    let files = [&fresh, &backup, &theirs, &long.1, &longer.1, &stopped.1];
+    for file in files {
+        for form in ["simple", "json", "table", "fields"] {
+            let arguments = ["snapshot", "status", file, "--write-out", form];
+            let [ours, theirs] = [run(arguments).success(), etcdutl(arguments)];
+            assert_eq!(with_plain_lines(&ours), theirs, "{file} as {form}");
+        }
+    }
+}
+
+/// etcd draws tables with lines since 3.7, as Holdfast does, and with plain characters before.
+fn with_plain_lines(text: &str) -> String {
+    let plain = |letter| match letter {
+        '─' => '-',
+        '│' => '|',
+        '┌' | '┬' | '┐' | '├' | '┼' | '┤' | '└' | '┴' | '┘' => '+',
+        other => other,
+    };
+    text.chars().map(plain).collect()
+}
+
+trait KeepDatabase {
+    /// Keeps the directory, and returns the path of its database.
+    fn keep_database(self) -> (MemberDir, String);
+}
+
+impl KeepDatabase for MemberDir {
+    fn keep_database(self) -> (MemberDir, String) {
+        let path = path_str(&self.database()).to_owned();
+        (self, path)
+    }
+}
