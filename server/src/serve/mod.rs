@@ -1,0 +1,317 @@
+//! `holdfast serve`: runs a member with a configuration until a signal stops it.
+
+mod listeners;
+mod signals;
+mod tls;
+
+use std::io;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use storage::disk::Disk;
+use storage::disk::real::RealDisk;
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use self::listeners::{Listeners, listen_and_publish, listen_to_peers};
+use self::signals::{Signals, ignore_sighup};
+use crate::config::{Config, Notice};
+use crate::handle::local_member::LocalMember;
+use crate::http::ConnectionBudget;
+use crate::node::Node;
+use crate::startup::settings_log;
+use crate::startup::start_error::StartError;
+use crate::sys::own_address::own_address;
+use crate::sys::service_notify::ServiceNotify;
+use crate::tasks::{
+    auto_compaction, change_times, cluster_version, corruption, lease_expiry, nospace_disarm,
+};
+use crate::telemetry::logging;
+use crate::telemetry::logging::format_size;
+use crate::telemetry::metrics::Metrics;
+use crate::threads::failure::NodeFailure;
+
+/// Exit code if the disk has failed, or if its data is corrupted or not for this server. A restart would not help,
+/// so a service manager must not attempt one.
+pub const EXIT_STORAGE: u8 = 3;
+/// If a start takes longer than systemd would wait, its timeout is extended in steps of this length.
+const START_EXTENSION: Duration = Duration::from_secs(30);
+/// How long a member continues after its removal; etcd's value.
+const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+/// Why the server stopped.
+#[derive(Debug, thiserror::Error)]
+enum ServeError {
+    /// It failed to start.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// One of its threads failed.
+    #[error(transparent)]
+    Failure(#[from] NodeFailure),
+    /// A system call failed.
+    #[error("cannot {action}: {source}")]
+    System { action: String, source: io::Error },
+    /// The cluster has removed this member, so it is done.
+    #[error(transparent)]
+    Removed(NodeFailure),
+    /// Its data differs from that of other members.
+    #[error("this member refuses to serve: {0}")]
+    Corrupt(String),
+    /// The cluster did not accept what this member published.
+    #[error("cannot publish this member: {0}")]
+    Publish(String),
+}
+
+impl ServeError {
+    fn system(action: impl Into<String>) -> impl FnOnce(io::Error) -> ServeError {
+        let action = action.into();
+        move |source| ServeError::System { action, source }
+    }
+
+    fn exit_code(&self) -> u8 {
+        match self {
+            ServeError::Start(StartError::Setting(_)) => crate::config::ConfigError::EXIT_CODE,
+            ServeError::Start(StartError::Cluster(_)) => 1,
+            ServeError::Corrupt(_)
+            | ServeError::Start(_)
+            | ServeError::Failure(NodeFailure::Storage(_) | NodeFailure::State(_)) => EXIT_STORAGE,
+            _ => 1,
+        }
+    }
+}
+
+/// Runs a member until SIGTERM or SIGINT, or until it fails.
+pub fn run(mut config: Config) -> ExitCode {
+    let unknown_keys = Notice::unknown_keys(&config.notes);
+    if let Err(error) = logging::start(config.log_level, config.log_format, &config.log_outputs) {
+        let hint = unknown_keys.map_or_else(String::new, |keys| format!("; {keys}"));
+        crate::sys::console::print_error(&format!("holdfast: {error}{hint}"));
+        return ExitCode::from(crate::config::ConfigError::EXIT_CODE);
+    }
+    for note in &config.notes {
+        note.log();
+    }
+    match own_address() {
+        Some(host) if config.advertise_host(host) => {
+            tracing::info!(%host, "detected default host for advertise");
+        }
+        Some(_) => {}
+        None => tracing::info!("failed to detect default host"),
+    }
+    match serve_on_runtimes(config) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(ServeError::Removed(removed)) => {
+            tracing::warn!("{removed}");
+            // For systemd, a process that exits before it is ready has failed, and is restarted again and again.
+            if let Ok(notify) = ServiceNotify::from_env() {
+                notify.ready("removed from its cluster");
+            }
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            tracing::error!(%error, hint = unknown_keys, "the member has stopped");
+            ExitCode::from(error.exit_code())
+        }
+    }
+}
+
+/// The runtimes for clients. Tasks of one runtime wait for each other, so neither is the runtime of the control plane:
+/// peer traffic, the metrics listeners and the member's background work.
+struct ClientRuntimes {
+    /// Accepts connections, and runs TLS handshakes and HTTP/1, which includes health checks.
+    listeners: Handle,
+    /// Runs gRPC calls that have a task, and gateway requests.
+    calls: Handle,
+}
+
+fn serve_on_runtimes(config: Config) -> Result<(), ServeError> {
+    let control = runtime("control")?;
+    let listeners = runtime("listeners")?;
+    let calls = runtime("calls")?;
+    let runtimes = ClientRuntimes {
+        listeners: listeners.handle().clone(),
+        calls: calls.handle().clone(),
+    };
+    control.block_on(serve(config, &runtimes))
+}
+
+fn runtime(name: &str) -> Result<Runtime, ServeError> {
+    let runtime = Builder::new_multi_thread()
+        .thread_name(name)
+        .enable_all()
+        .build();
+    runtime.map_err(ServeError::system("start the runtime"))
+}
+
+async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeError> {
+    ignore_sighup()?;
+    let notify =
+        ServiceNotify::from_env().map_err(ServeError::system("reach the service manager"))?;
+    settings_log::log(&config);
+
+    // 1. Open the data directory and start the threads.
+    notify.status("opening the data directory");
+    notify.extend_timeout(START_EXTENSION);
+    let metrics = Arc::new(Metrics::with_detail(config.metrics));
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let (node, config) = tokio::task::spawn_blocking({
+        let metrics = metrics.clone();
+        move || (Node::start(&config, &disk, metrics), config)
+    })
+    .await
+    .expect("opening does not panic");
+    let mut node = node?;
+    let identity = node.member().identity();
+    metrics.server.set_member_id(identity.member.0);
+    report_features(&config, &metrics);
+    defragment_at_start(&config, node.member());
+    metrics.server.quota_backend_bytes.set(
+        node.member()
+            .limits()
+            .quota
+            .map_or(-1, |quota| i64::try_from(quota).unwrap_or(i64::MAX)),
+    );
+    tracing::info!(
+        "local-member-id" = %identity.member,
+        "cluster-id" = format!("{:x}", identity.cluster.0),
+        new = node.is_new(),
+        "opened the data directory"
+    );
+
+    // 2. Serve and report readiness, until a signal or a failure. Before this point, a signal terminates the process
+    // immediately.
+    let mut signals = Signals::install()?;
+    let (mut client_listeners, mut peer_listeners) = (Listeners::new(), Listeners::new());
+    let member = node.member().clone();
+    let result = {
+        let serving = async {
+            let budget = ConnectionBudget::from_rlimit().map_err(io::Error::other);
+            let budget = budget.map_err(ServeError::system("serve"))?;
+            listen_to_peers(&config, &member, &notify, &budget, &mut peer_listeners).await?;
+            listen_and_publish(
+                &config,
+                &member,
+                &notify,
+                &budget,
+                runtimes,
+                &mut client_listeners,
+            )
+            .await?;
+            Box::pin(run_background_tasks(&config, &member, &notify)).await
+        };
+        tokio::select! {
+            result = serving => result,
+            failure = node.failure() => Err(handle_failure(failure).await),
+            signal = signals.next() => {
+                tracing::info!(signal, "received a signal; stopping");
+                member.transfer_leadership_on_shutdown().await;
+                Ok(())
+            }
+        }
+    };
+
+    // 3. Accept no new calls, let the running ones finish, close the connections to other members, stop the
+    // threads.
+    notify.stopping("stopping");
+    if result.is_err() {
+        // In-flight calls can no longer complete, so fail them immediately.
+        member.fail_calls();
+    }
+    member.begin_shutdown();
+    client_listeners.shutdown().await;
+    member.release_queued_keys().await;
+    member.transport().stop();
+    peer_listeners.shutdown().await;
+    drop(member);
+    let stopped = tokio::task::spawn_blocking(|| node.stop())
+        .await
+        .expect("stopping does not panic");
+    result?;
+    stopped?;
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// Defragments the database if that is configured and worthwhile. Clients are served meanwhile.
+fn defragment_at_start(config: &Config, member: &Arc<LocalMember>) {
+    let (threshold, state) = (config.defrag_threshold_bytes, member.state());
+    if threshold == 0 {
+        return;
+    }
+    if state.size - state.size_in_use < threshold {
+        tracing::info!(
+            "current-db-size-bytes" = state.size,
+            "current-db-size" = format_size(state.size),
+            "current-db-size-in-use-bytes" = state.size_in_use,
+            "current-db-size-in-use" = format_size(state.size_in_use),
+            "bootstrap-defrag-threshold-bytes" = threshold,
+            "bootstrap-defrag-threshold" = format_size(threshold),
+            "Skipping defragmentation"
+        );
+        return;
+    }
+    let member = member.clone();
+    tokio::spawn(async move {
+        if let Err(status) = member.defragment().await {
+            tracing::warn!(error = status.message(), "failed to defragment");
+        }
+    });
+}
+
+/// Reports the feature gates of etcd that have an effect here.
+fn report_features(config: &Config, metrics: &Metrics) {
+    let checks = &config.corruption_checks;
+    for (name, is_enabled) in [
+        ("CompactHashCheck", checks.compactions.is_some()),
+        ("InitialCorruptCheck", checks.at_start),
+        ("LeaseCheckpoint", config.lease_checkpoint),
+        ("LeaseCheckpointPersist", config.lease_checkpoint_persist),
+    ] {
+        metrics.server.set_feature(name, "ALPHA", is_enabled);
+    }
+}
+
+/// The background work of a serving member, which never ends.
+async fn run_background_tasks(
+    config: &Config,
+    member: &Arc<LocalMember>,
+    notify: &ServiceNotify,
+) -> Result<(), ServeError> {
+    let compaction = auto_compaction::run(config.auto_compaction, member.clone());
+    let nospace_disarm = nospace_disarm::run(config.nospace_auto_disarm, member.clone());
+    let corruption = corruption::run(config.corruption_checks, member.clone());
+    tokio::select! {
+        () = corruption => unreachable!("corruption checks never end"),
+        () = cluster_version::run(member.clone()) => unreachable!("it never ends"),
+        () = change_times::run(member.clone()) => unreachable!("it never ends"),
+        () = nospace_disarm => unreachable!("it never ends"),
+        () = compaction => unreachable!("compaction never ends"),
+        () = lease_expiry::run(member.clone()) => unreachable!("expiring leases never ends"),
+        () = feed_watchdog(notify, member) => unreachable!("the watchdog never ends"),
+    }
+}
+
+/// Converts the failure of a thread to the error that stops the server.
+async fn handle_failure(failure: NodeFailure) -> ServeError {
+    match failure {
+        NodeFailure::Removed => {
+            // The client that requested the removal gets its response, and the other members learn of it.
+            tokio::time::sleep(REMOVAL_GRACE_PERIOD).await;
+            ServeError::Removed(failure)
+        }
+        other => other.into(),
+    }
+}
+
+/// Reports to systemd's watchdog that the member works: all its threads have responded.
+async fn feed_watchdog(notify: &ServiceNotify, member: &LocalMember) {
+    let Some(interval) = notify.watchdog_ping_interval() else {
+        return std::future::pending().await;
+    };
+    loop {
+        tokio::time::sleep(interval).await;
+        if member.ping().await {
+            notify.ping_watchdog();
+        }
+    }
+}
