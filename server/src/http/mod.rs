@@ -1,5 +1,6 @@
 //! HTTP listeners that serve gRPC, the JSON gateway, health checks and metrics.
 
+mod accept;
 mod call_metrics;
 mod cancel_throttle;
 mod client_certificate;
@@ -22,6 +23,7 @@ mod status_page;
 mod tls;
 mod write_timeout;
 
+pub(crate) use accept::{ConnectionLimits, Encryption, ListenerConfig, accept_all};
 pub(crate) use call_metrics::CallBody;
 pub(crate) use call_metrics::PREFIX_BYTES;
 pub(crate) use client_certificate::ClientCertificate;
@@ -39,10 +41,7 @@ pub(crate) use http2::unary::{
 pub(crate) use listener::Listener;
 pub(crate) use listener::{Connection, dial};
 pub(crate) use request_body::RequestBody;
-pub(crate) use serve::accept_all;
-pub(crate) use serve::{
-    ConnectionLimits, Encryption, HttpPolicy, ListenerConfig, Protocols, serve, serve_metrics,
-};
+pub(crate) use serve::{HttpPolicy, Protocols, serve, serve_metrics};
 pub(crate) use tls::load_trusted_cas;
 pub(crate) use tls::{Tls, self_signed};
 

@@ -1,0 +1,428 @@
+//! Accepts connections, runs their TLS handshakes, and serves them with HTTP/1 or HTTP/2.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::{Request, Response};
+use hyper::body::{Body, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::BoxError;
+use super::call_metrics::RemoteAddress;
+use super::cancel_throttle::CancelThrottle;
+use super::client_certificate::ClientCertificate;
+use super::connection_workers::{ConnectionWorkers, WorkerSlot};
+use super::connections::ConnectionSlots;
+use super::half_close;
+use super::head_timer::{HeadTimer, ReceivedBytes};
+use super::http2::unary::FastPath;
+use super::http2::{self, Http2Server};
+use super::listener::{Connection, Listener};
+use super::pending_connections::PendingConnections;
+use super::protocol_detection::SniffedStream;
+use super::request_body::RequestBody;
+use super::tls::Tls;
+use super::write_timeout::WriteTimeout;
+use crate::rpc::response_memory::{MemoryPermit, detect_slow_reader};
+use crate::sys::clock;
+
+/// Maximum size of the headers of a request; tokens are the largest.
+const HEADER_BYTES_MAX: u32 = 64 << 10;
+/// Timeout for the TLS handshake and the first bytes of a connection, and for the rest of a partial HTTP/1 request
+/// head.
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
+/// At shutdown, calls in flight have this time to finish; streams never end on their own.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Pause after a failed accept, usually for lack of file descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// How many refused connections of a listener are closed gracefully at a time, and for how long; further ones are
+/// reset.
+const LINGERING_MAX: usize = 4;
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A listener at its limit of connections warns at most this often.
+const LIMIT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A listening socket with its settings.
+pub(crate) struct ListenerConfig {
+    pub listener: Listener,
+    /// Whether TLS is used.
+    pub encryption: Encryption,
+    /// The connection slots, shared by the listeners of one kind.
+    pub slots: ConnectionSlots,
+    pub limits: ConnectionLimits,
+    /// The worker threads for HTTP/2 connections; if `None`, connections are served on the accepting runtime.
+    pub workers: Option<ConnectionWorkers>,
+}
+
+/// Whether clients use TLS.
+#[derive(Clone)]
+pub(crate) enum Encryption {
+    /// Never.
+    Off,
+    /// The client decides.
+    Optional(Arc<Tls>),
+    /// Always.
+    Required(Arc<Tls>),
+}
+
+/// Marks a request that was received over TLS.
+#[derive(Clone, Copy)]
+pub(super) struct Encrypted;
+
+/// Limits for a connection from the operator's settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ConnectionLimits {
+    /// Maximum number of concurrent calls.
+    pub streams: u32,
+    /// Idle time before a keepalive ping; zero disables pings.
+    pub keepalive_interval: Duration,
+    /// Timeout for the response to a ping.
+    pub keepalive_timeout: Duration,
+    /// How long the client may read nothing while data is pending; `None` is unlimited.
+    pub write_stall_max: Option<Duration>,
+}
+
+/// The runtime for gRPC calls and gateway requests.
+pub(super) fn calls_runtime(workers: Option<&ConnectionWorkers>) -> Handle {
+    workers.map_or_else(Handle::current, |workers| workers.calls.clone())
+}
+
+/// Accepts connections and serves each in its own task until `shutdown` completes. Then waits for the tasks and aborts
+/// those that take too long.
+pub(crate) async fn accept_all<H, R, B>(
+    listener_config: ListenerConfig,
+    shutdown: impl Future<Output = ()>,
+    handle: H,
+    unary: Option<FastPath>,
+) where
+    H: Fn(Request<RequestBody>) -> R + Clone + Send + 'static,
+    R: Future<Output = Response<B>> + Send + 'static,
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<BoxError>,
+{
+    let ListenerConfig {
+        listener,
+        encryption,
+        slots,
+        limits,
+        workers,
+    } = listener_config;
+    let pending = PendingConnections::new(slots.total());
+    let (stop, stopped) = watch::channel(false);
+    let mut tasks = JoinSet::new();
+    let mut shutdown = pin!(shutdown);
+    let mut warned: Option<Instant> = None;
+    let lingering = ConnectionSlots::new(LINGERING_MAX);
+    loop {
+        while tasks.try_join_next().is_some() {}
+        let accepted = tokio::select! {
+            () = &mut shutdown => break,
+            accepted = listener.accept() => accepted,
+        };
+        let (stream, from) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection; retrying");
+                tokio::time::sleep(ACCEPT_RETRY).await;
+                continue;
+            }
+        };
+        // Closing the connection lets the client try another member at once.
+        let Some(slot) = slots.try_acquire() else {
+            let now = clock::monotonic();
+            if warned.is_none_or(|at| now - at >= LIMIT_WARNING_INTERVAL) {
+                warned = Some(now);
+                tracing::warn!(
+                    address = listener.address(),
+                    limit = slots.total(),
+                    "remote-addr" = from.map(|from| from.to_string()),
+                    "too many connections; refusing new ones; look for a client that leaks them, or \
+                     raise the file descriptor limit"
+                );
+            }
+            if let Some(slot) = lingering.try_acquire() {
+                tasks.spawn(close_gracefully(stream, slot));
+            }
+            continue;
+        };
+        let context = HandshakeContext {
+            from,
+            pending: pending.clone(),
+            encryption: encryption.clone(),
+            stop: stopped.clone(),
+            workers: workers.clone(),
+        };
+        let served = serve_socket(stream, context, limits, handle.clone(), unary.clone());
+        tasks.spawn(async move {
+            served.await;
+            drop(slot);
+        });
+    }
+    drop(listener);
+    let _ = stop.send(true);
+    let drained = timeout(DRAIN_TIMEOUT, async {
+        while tasks.join_next().await.is_some() {}
+    });
+    if drained.await.is_err() {
+        tracing::info!(
+            connections = tasks.len(),
+            "closing connections that did not finish in time"
+        );
+        tasks.shutdown().await;
+    }
+}
+
+/// Closes a connection and discards its input, so that the client reads the end instead of failing to write.
+async fn close_gracefully(mut stream: Connection, _slot: OwnedSemaphorePermit) {
+    let closed = async {
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    // The connection is dropped in any case.
+    let _ = timeout(LINGER_TIMEOUT, closed).await;
+}
+
+/// The context of a connection during its handshake.
+struct HandshakeContext {
+    from: Option<SocketAddr>,
+    pending: PendingConnections,
+    encryption: Encryption,
+    stop: watch::Receiver<bool>,
+    workers: Option<ConnectionWorkers>,
+}
+
+impl HandshakeContext {
+    /// Waits for a handshake; `None` if it times out, or if the connection must be closed for newer ones or a shutdown.
+    async fn finish<T>(&mut self, handshake: impl Future<Output = T>) -> Option<T> {
+        let pending = self.pending.register();
+        tokio::select! {
+            shaken = timeout(FIRST_BYTES_TIMEOUT, handshake) => shaken.ok(),
+            () = pending.evicted() => None,
+            () = stopped(&mut self.stop) => None,
+        }
+    }
+
+    /// Assigns an HTTP/2 connection to a worker thread, if there are any.
+    fn assign_worker(&self, is_http2: bool, connection: &mut Connection) -> Option<WorkerSlot> {
+        let workers = self.workers.as_ref().filter(|_| is_http2)?;
+        let slot = workers.assign(connection);
+        slot.inspect_err(|error| tracing::debug!(%error, "cannot move a connection"))
+            .ok()
+    }
+
+    fn accepted(self, certificate: Option<ClientCertificate>) -> ConnectionContext {
+        ConnectionContext {
+            stop: self.stop,
+            client: http2::ClientInfo {
+                remote: self.from,
+                certificate,
+            },
+            runtime: calls_runtime(self.workers.as_ref()),
+            http_runtime: Handle::current(),
+        }
+    }
+}
+
+/// The context of a connection after its handshake.
+struct ConnectionContext {
+    stop: watch::Receiver<bool>,
+    client: http2::ClientInfo,
+    /// The runtime for gRPC calls that have their own task.
+    runtime: Handle,
+    /// The runtime for all other requests.
+    http_runtime: Handle,
+}
+
+/// Serves one connection, with TLS if it is required or if it is optional and the client uses it. The connection state
+/// is allocated only after the handshake, since many connections may never complete it.
+async fn serve_socket<H, R, B>(
+    stream: Connection,
+    mut context: HandshakeContext,
+    limits: ConnectionLimits,
+    handle: H,
+    unary: Option<FastPath>,
+) where
+    H: Fn(Request<RequestBody>) -> R + Send + 'static,
+    R: Future<Output = Response<B>> + Send + 'static,
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<BoxError>,
+{
+    let mut stream = SniffedStream::new(stream);
+    let tls = match context.encryption.clone() {
+        Encryption::Off => None,
+        Encryption::Required(tls) => Some(tls),
+        Encryption::Optional(tls) => match context.finish(stream.detect_tls()).await {
+            Some(Ok(is_tls)) => Some(tls).filter(|_| is_tls),
+            _ => return,
+        },
+    };
+    let Some(tls) = tls else {
+        if let Some(Ok(mut stream)) = context.finish(stream.detect_http_version()).await {
+            let slot = context.assign_worker(stream.is_http2(), stream.get_mut());
+            let accepted = context.accepted(None);
+            let served = serve_connection(stream, limits, accepted, handle, unary);
+            run_on_worker(slot, Box::pin(served)).await;
+        }
+        return;
+    };
+    let from = context.from;
+    let handshake = async {
+        let stream = tls.acceptor().accept(stream).await?;
+        let (_, session) = stream.get_ref();
+        let client = tls
+            .authorize_client(session.peer_certificates(), from)
+            .await;
+        let client = client.map_err(io::Error::other)?;
+        Ok::<_, io::Error>((
+            client,
+            SniffedStream::new(stream).detect_http_version().await?,
+        ))
+    };
+    let (client, mut stream) = match context.finish(handshake).await {
+        Some(Ok(handshake)) => handshake,
+        Some(Err(error)) => {
+            tls.log_rejection(from, &error);
+            return;
+        }
+        None => return,
+    };
+    let certificate = client.clone();
+    let handle = move |mut request: Request<RequestBody>| {
+        request.extensions_mut().insert(Encrypted);
+        if let Some(client) = &client {
+            request.extensions_mut().insert(client.clone());
+        }
+        handle(request)
+    };
+    let is_http2 = stream.is_http2();
+    let (encrypted, _) = stream.get_mut().get_mut();
+    let slot = context.assign_worker(is_http2, encrypted.get_mut());
+    let accepted = context.accepted(certificate);
+    let served = serve_connection(stream, limits, accepted, handle, unary);
+    run_on_worker(slot, Box::pin(served)).await;
+}
+
+/// Serves a connection on its worker thread, or in the current task if it has none.
+async fn run_on_worker(slot: Option<WorkerSlot>, served: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    match slot {
+        Some(place) => place.run(served).await,
+        None => served.await,
+    }
+}
+
+/// Serves the requests of one connection over HTTP/1 or HTTP/2, according to its first bytes.
+async fn serve_connection<S, H, R, B>(
+    mut stream: SniffedStream<S>,
+    limits: ConnectionLimits,
+    accepted: ConnectionContext,
+    handle: H,
+    unary: Option<FastPath>,
+) where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    H: Fn(Request<RequestBody>) -> R,
+    R: Future<Output = Response<B>> + Send + 'static,
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<BoxError>,
+{
+    let ConnectionContext {
+        mut stop,
+        client,
+        runtime,
+        http_runtime,
+    } = accepted;
+    let disconnect = Arc::new(Notify::new());
+    let connection = disconnect.clone();
+    let throttle = CancelThrottle::default();
+    let from = client.remote.map(RemoteAddress);
+    let respond = move |mut request: Request<RequestBody>| {
+        if let Some(from) = from {
+            request.extensions_mut().insert(from);
+        }
+        // Box the future: it is kilobytes large, and every wrapping future would hold and move a copy.
+        let (response, connection) = (Box::pin(handle(request)), connection.clone());
+        let throttle = throttle.clone();
+        async move {
+            let response = throttle.run(response).await;
+            if let Some(permit) = response.extensions().get::<MemoryPermit>() {
+                permit.mark_sending(&connection);
+            }
+            response
+        }
+    };
+    let received = ReceivedBytes::default();
+    let is_http2 = stream.take_http2_preface();
+    let stream = WriteTimeout::new(stream, limits.write_stall_max, received.clone());
+    let sent = stream.sent.clone();
+    let served = async {
+        if is_http2 {
+            let settings = http2::Http2Settings {
+                streams: limits.streams,
+                head_bytes: HEADER_BYTES_MAX,
+                keepalive_interval: limits.keepalive_interval,
+                keepalive_timeout: limits.keepalive_timeout,
+                runtime,
+                http_runtime,
+            };
+            let client = (client, disconnect.clone());
+            let mut connection = Http2Server::new(stream, &settings, client, respond, unary);
+            tokio::select! {
+                ended = connection.run() => return ended.map_err(BoxError::from),
+                () = stopped(&mut stop) => {}
+            }
+            connection.begin_shutdown();
+            return connection.run().await.map_err(BoxError::from);
+        }
+        let half_close = stream.half_close.clone();
+        let of_requests = half_close.clone();
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            of_requests.start_request(&mut request);
+            let response = respond(request.map(RequestBody::Http1));
+            async move { Ok::<_, Infallible>(response.await) }
+        });
+        let connection = http1::Builder::new()
+            .timer(HeadTimer(received))
+            .header_read_timeout(FIRST_BYTES_TIMEOUT)
+            .max_buf_size(HEADER_BYTES_MAX as usize)
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades();
+        let mut connection = pin!(connection);
+        tokio::select! {
+            ended = connection.as_mut() => return ended.map_err(BoxError::from),
+            () = stopped(&mut stop) => {}
+            () = half_close.wait_for_eof() => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        let ended = timeout(half_close::RESPONSE_TIMEOUT, connection).await?;
+        ended.map_err(BoxError::from)
+    };
+    tokio::select! {
+        ended = served => {
+            if let Err(error) = ended {
+                tracing::debug!(%error, "a connection failed");
+            }
+        }
+        () = detect_slow_reader(&disconnect, &sent) => {
+            tracing::warn!("closed a connection: the client reads a large response too slowly \
+                            while others wait");
+        }
+    }
+}
+
+/// Waits until the listener stops.
+async fn stopped(stop: &mut watch::Receiver<bool>) {
+    // An error means that the listener is gone, which also means stop.
+    let _ = stop.wait_for(|stop| *stop).await;
+}
