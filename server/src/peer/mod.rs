@@ -16,7 +16,9 @@ mod clock_correction;
 mod connect;
 mod listener;
 mod pipeline;
+mod probe;
 mod queue;
+mod snapshot;
 mod streams;
 mod transport;
 

@@ -764,7 +764,7 @@ async fn stream_closes_when_peer_stops_reading() {
 async fn probe_measures_clock_difference() {
     let one = TestPeer::start(1).await;
     let shared = &one.transport.shared;
-    let own = pipeline::probe_one(shared, &one.url).await.unwrap();
+    let own = probe::probe_one(shared, &one.url).await.unwrap();
     assert!(own.clock_difference < Duration::from_secs(60));
 
     let silent = SilentServer::start().await;
@@ -778,7 +778,7 @@ async fn probe_measures_clock_difference() {
         stream.write_all(head.as_bytes()).await.unwrap();
         stream
     };
-    let (late, _) = tokio::join!(pipeline::probe_one(shared, &silent.url), respond);
+    let (late, _) = tokio::join!(probe::probe_one(shared, &silent.url), respond);
     let years = late.unwrap().clock_difference.as_secs() / (365 * 24 * 3600);
     assert!(years > 20, "{years}");
     one.shutdown().await;

@@ -13,9 +13,10 @@ use tokio::task::AbortHandle;
 
 use super::clock_correction::next_correction;
 use super::connect::Dialer;
-use super::pipeline::{self, SNAPSHOTS_MAX};
+use super::snapshot::{self, SNAPSHOTS_MAX};
 use super::streams::{self, OutboundStream, StreamKind};
 use super::{TransportHandler, TransportSettings};
+use super::{pipeline, probe};
 use crate::sys::clock;
 use crate::telemetry::logging::json_list;
 
@@ -124,7 +125,7 @@ impl Transport {
         let shared = self.shared.clone();
         peer.spawn(
             &self.shared,
-            pipeline::send_snapshot(shared, peer.clone(), envelope, database),
+            snapshot::send_snapshot(shared, peer.clone(), envelope, database),
         );
     }
 
@@ -145,7 +146,7 @@ impl Transport {
         );
         peer.spawn(
             &self.shared,
-            pipeline::probe(self.shared.clone(), peer.clone()),
+            probe::probe(self.shared.clone(), peer.clone()),
         );
         let remote = peers.insert(id, peer);
         drop(peers);
