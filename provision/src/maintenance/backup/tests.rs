@@ -1,6 +1,8 @@
 //! Backups from a mock member that speaks real gRPC and sends the given data.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -12,12 +14,19 @@ use proto::etcdserverpb::{
     MoveLeaderResponse, ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest,
     StatusResponse,
 };
+use sha2::{Digest, Sha256};
 use tonic::codegen::tokio_stream;
 use tonic::{Request, Response, Status};
 
+use super::create::write_sidecar_files;
+use super::meta::META_SCHEMA;
+use super::prune::remove_leftovers;
 use super::*;
-use crate::host::server_tool_built as built;
-use crate::member::MemberAddress;
+use crate::clock::Deadline;
+use crate::host::{KeyHash, server_tool_built as built};
+use crate::member::{MemberAddress, MemberClient};
+use crate::progress::ProgressLine;
+use crate::spec::Retention;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

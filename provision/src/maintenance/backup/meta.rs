@@ -1,0 +1,110 @@
+//! The metadata of a backup: `meta.json`, and its entry in a listing.
+
+use serde::{Deserialize, Serialize};
+
+use super::super::backup_name::BackupName;
+use crate::host::KeyHash;
+use crate::state::Sha256Hex;
+
+/// The format of `meta.json`; increases when a key changes its meaning.
+pub(super) const META_SCHEMA: u32 = 1;
+/// A backup without a completion time may contain entries up to this many seconds after the time in its name.
+const ASSUMED_SAVE_SECONDS: u64 = 5;
+
+/// Metadata recorded when the backup was verified.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BackupMeta {
+    pub(crate) schema: u32,
+    pub(crate) name: String,
+    /// RFC 3339, UTC.
+    pub(crate) time: String,
+    pub(crate) cluster_id: String,
+    /// 16 hexadecimal digits; absent if the member had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) incarnation: Option<String>,
+    /// The storage keys of this host's earlier incarnations.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) predecessors: Vec<String>,
+    /// The snapshot has no entry from after this second, on the clock of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) completed: Option<u64>,
+    pub(crate) member_id: String,
+    pub(crate) server_version: String,
+    /// Size of the snapshot file, including its trailer.
+    pub(crate) size: u64,
+    /// Hash of the snapshot file.
+    pub(crate) sha256: Sha256Hex,
+    pub(crate) revision: u64,
+    /// A log index that the snapshot includes; it may include later entries too. Not all backups record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) log_index: Option<u64>,
+    /// Number of pairs in all buckets and the hash over them, as reported by `holdfast snapshot status`.
+    pub(crate) pairs: u64,
+    pub(crate) content_hash: u32,
+    /// The hash reported by `etcdctl endpoint hashkv`.
+    pub(crate) key_hash: KeyHash,
+    pub(crate) provision_version: String,
+    pub(crate) config_sha256: Sha256Hex,
+    /// How the snapshot is stored in a remote; only in the remote copy of this file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stored: Option<StoredSnapshot>,
+}
+
+impl BackupMeta {
+    /// The name of its directory in a bucket, and of its log archive's directory.
+    pub(crate) fn storage_key(&self) -> String {
+        match &self.incarnation {
+            Some(incarnation) => format!("{}-{incarnation}", self.cluster_id),
+            None => self.cluster_id.clone(),
+        }
+    }
+
+    /// The first second that it can restore together with the log.
+    pub(crate) fn usable_from(&self) -> u64 {
+        self.completed
+            .map_or(self.unix_seconds() + ASSUMED_SAVE_SECONDS, |second| {
+                second + 1
+            })
+    }
+
+    /// When the backup was started, in seconds since 1970, according to its name.
+    pub(crate) fn unix_seconds(&self) -> u64 {
+        BackupName::parse(&self.name).map_or(0, |name| name.unix_seconds)
+    }
+}
+
+/// The snapshot as stored in a remote.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredSnapshot {
+    /// The object's name within the backup.
+    pub(crate) file: String,
+    pub(crate) size: u64,
+    pub(crate) sha256: Sha256Hex,
+    pub(crate) encrypted: bool,
+}
+
+/// A backup in the directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct BackupInfo {
+    pub(crate) name: String,
+    /// RFC 3339, UTC.
+    pub(crate) time: String,
+    pub(crate) size: u64,
+    /// At least the member's revision when the snapshot was taken.
+    pub(crate) revision: u64,
+    /// It was verified, still has the same size, and no later check failed.
+    pub(crate) verified: bool,
+    pub(crate) meta: Option<BackupMeta>,
+}
+
+impl BackupInfo {
+    /// When it was started, in seconds since 1970, according to its name.
+    pub(crate) fn unix_seconds(&self) -> u64 {
+        BackupName::parse(&self.name).map_or(0, |name| name.unix_seconds)
+    }
+
+    /// `meta` of a verified backup; otherwise `None`.
+    pub(crate) fn verified_meta(&self) -> Option<&BackupMeta> {
+        self.meta.as_ref().filter(|_| self.verified)
+    }
+}
