@@ -21,6 +21,7 @@ mod raw;
 mod tls;
 mod unsupported;
 mod validate;
+mod validated;
 mod values;
 mod version;
 
@@ -33,7 +34,7 @@ pub use listen_tls::ListenTls;
 pub use notice::Notice;
 pub use tls::TlsSettings;
 pub(crate) use tls::cipher_suite;
-pub use validate::{
+pub use validated::{
     AutoCompaction, Config, CorruptionChecks, InitialClusterState, Invocation, KeepFiles,
     LogFormat, LogLevel, LogOutput, Quota,
 };

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::address::{Address, BindAddress, ClientUrl, PeerUrl};
 use super::flags;
 use super::initial_cluster::InitialMember;
-use super::validate::Config;
+use super::validated::Config;
 
 impl Config {
     /// Replaces the default advertised URLs, which are only valid on this host, by URLs with the address `host`, if the
