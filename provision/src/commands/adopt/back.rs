@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::common::{server_tool, to_rolling_error, tool_message};
 use super::kubeadm::{self, ConfigUpdate};
 use super::rollback::AdoptionRecord;
-use super::{server_tool, to_rolling_error, tool_message};
-use crate::commands::cluster::restart;
-use crate::commands::host::{apply, plan};
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
 use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host, prepare};
+use crate::commands::shared::{plan, turn};
 use crate::commands::{CommandError, backup};
 use crate::exit_code::Exit;
 use crate::host::{Host, HostError, RunningEtcd, Supervisor, file_error, sync_parent};
@@ -78,7 +77,7 @@ pub(crate) fn run(
         rollback.roll_back(global)?;
         return finish(&rollback, &spec, output);
     }
-    let lock = restart::wait_for_turn(&spec, &endpoint, options.wait, PHASE, output)?;
+    let lock = turn::wait_for_turn(&spec, &endpoint, options.wait, PHASE, output)?;
     backup::before_change(global, &endpoint, paths::SERVER_BINARY.as_ref(), output)?;
     let _host = lock_host(global)?;
     if let Some(level) = lower {
@@ -250,7 +249,7 @@ impl ReturnToEtcd<'_> {
             dir.chown((ids.user, ids.group))?;
         }
         let plan = plan::make(&prepared, Goal::Serving, false);
-        apply::execute_plan(&mut prepared, &plan, self.output)?;
+        plan::execute_plan(&mut prepared, &plan, self.output)?;
         Ok(AdoptionRecord::mark_finished()?)
     }
 }

@@ -12,16 +12,17 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
-use super::{BackupDirArguments, TestPaths};
+use crate::clock;
 use crate::commands::CommandError;
-use crate::commands::shared::arguments::GlobalArguments;
+use crate::commands::shared::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
 use crate::commands::shared::prepare::{Configuration, WhenMissing, configuration};
 use crate::exit_code::Exit;
+use crate::host;
 use crate::maintenance::archive::{self, Segment, SegmentChain};
 use crate::maintenance::{self, ArchiveState, MaintenanceError, catalog};
 use crate::member::{LogPosition, MemberAddress, MemberClient};
 use crate::output::{Output, StepStatus};
-use crate::{clock, host, paths};
+use crate::paths;
 
 /// The name of the log lines in the journal.
 const PHASE: &str = "archive";

@@ -3,11 +3,13 @@
 use clap::Args;
 use serde_json::json;
 
+use super::common::SCRATCH;
 use super::point_in_time::{Recovery, RestoreTarget};
-use super::{BackupDirArguments, SCRATCH, TestPaths, deferred};
 use crate::clock::{self, Deadline};
 use crate::commands::CommandError;
+use crate::commands::shared::arguments::{BackupDirArguments, TestPaths};
 use crate::commands::shared::maintenance_lock::{LockAttempt, try_lock_maintenance};
+use crate::commands::shared::report::deferred;
 use crate::exit_code::Exit;
 use crate::maintenance::{
     self, BackupMeta, LastDrill, MaintenanceError, RemoteBackupInfo, RemoteBackups, ScratchDir,

@@ -3,9 +3,9 @@
 use clap::Args;
 
 use super::point_in_time::{BackupSelection, Recovery, parse_time};
-use super::{BackupDirArguments, TestPaths};
 use crate::clock::Deadline;
 use crate::commands::CommandError;
+use crate::commands::shared::arguments::{BackupDirArguments, TestPaths};
 use crate::commands::shared::maintenance_lock::lock_maintenance_or_fail;
 use crate::exit_code::Exit;
 use crate::host::HistoryQuery;

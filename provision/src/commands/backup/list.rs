@@ -3,9 +3,11 @@
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::common::remote_of;
 use super::point_in_time::{BackupSelection, Recovery};
-use super::{BackupDirArguments, TestPaths, remote_of};
 use crate::commands::CommandError;
+use crate::commands::shared::arguments::{BackupDirArguments, TestPaths};
+use crate::commands::shared::report::pluralize;
 use crate::exit_code::Exit;
 use crate::maintenance::catalog::{Incarnation, Lineage};
 use crate::maintenance::{self, RemoteBackups};
@@ -72,11 +74,6 @@ pub(crate) fn run(
         .map(|span| json!([span["from"], span["until"]]));
     output.result(json!({ "count": count, key: location, "archive": newest, "spans": spans }));
     Ok(Exit::Done)
-}
-
-/// `1 backup`, `2 backups`.
-pub(crate) fn pluralize(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// The incarnations that `restore --at` would choose from, or all those in the remote.

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::{SCRATCH, TestPaths};
+use super::common::SCRATCH;
 use crate::clock::{self, Deadline};
 use crate::commands::CommandError;
+use crate::commands::shared::arguments::TestPaths;
 use crate::host::{LogSources, ReplaySummary, ServerTool, file_error};
 use crate::maintenance::catalog::{
     BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage, RestorePlan,

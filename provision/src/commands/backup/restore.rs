@@ -6,12 +6,12 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
+use super::common::remote_of;
 use super::point_in_time::{BackupSelection, Recovery, RestoreTarget};
-use super::{BackupDirArguments, TestPaths, remote_of};
 use crate::clock::Deadline;
 use crate::cluster::cluster_id_from_flags;
 use crate::commands::CommandError;
-use crate::commands::shared::arguments::GlobalArguments;
+use crate::commands::shared::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
 use crate::commands::shared::confirm::confirm;
 use crate::commands::shared::local_member::{LocalMember, OwnUrls, ServiceArguments};
 use crate::commands::shared::maintenance_lock::lock_maintenance_or_fail;

@@ -5,18 +5,15 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::wait_for_members::has_data;
 use crate::check::{DataState, data_state};
 use crate::clock;
 use crate::cluster::{
     ClusterError, DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_removal,
     join_cluster, plan_steps,
 };
-use crate::commands::host::{apply, check, first_boot, plan};
 use crate::commands::shared::arguments::{
     GlobalArguments, JoinArguments, MembershipArguments, ReplaceArguments,
 };
-use crate::commands::shared::cluster_lock;
 use crate::commands::shared::confirm::{
     PlannedStep, finish_plan_only, prompt_yes_no, reject_root_flag, show_steps,
 };
@@ -24,14 +21,15 @@ use crate::commands::shared::contact::{ClusterContact, contact, contact_any, own
 use crate::commands::shared::prepare::{
     PreparedTarget, WhenMissing, configuration, lock_host, prepare,
 };
+use crate::commands::shared::wait_for_members::has_data;
+use crate::commands::shared::{check, cluster_lock, first_boot, plan};
 use crate::commands::{CommandError, backup};
 use crate::execute::record_cluster;
 use crate::exit_code::Exit;
 use crate::host::{Host, UnitAction, attach_data_disk, set_aside};
 use crate::member::{MemberAddress, MemberClient, MemberError, MembershipClient, health};
 use crate::output::{Output, StepLine, StepStatus};
-use crate::paths;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::plan::Goal;
 use crate::rolling::ClusterLock;
 use crate::spec::{HttpUrl, MemberName, size_warning};
@@ -363,7 +361,7 @@ impl<'a> HostJoinEnvironment<'a> {
             plan::show_conflicts(&plan, self.output);
             return Err(ClusterError::Conflicts);
         }
-        apply::execute_plan(&mut self.prepared, &plan, self.output)?;
+        plan::execute_plan(&mut self.prepared, &plan, self.output)?;
         self.prepared.refresh()
     }
 

@@ -7,4 +7,3 @@ pub(crate) mod recover_quorum;
 pub(crate) mod remove;
 pub(crate) mod restart;
 pub(crate) mod upgrade;
-pub(crate) mod wait_for_members;

@@ -9,8 +9,7 @@ use serde_json::json;
 
 use crate::clock::Deadline;
 use crate::commands::CommandError;
-use crate::commands::backup::{BackupDirArguments, TestPaths};
-use crate::commands::shared::arguments::GlobalArguments;
+use crate::commands::shared::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
 use crate::commands::shared::confirm::{confirm, finish_plan_only};
 use crate::commands::shared::local_member::{LocalMember, OwnUrls, ServiceArguments};
 use crate::commands::shared::maintenance_lock::lock_maintenance_or_fail;

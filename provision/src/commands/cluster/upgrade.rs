@@ -9,19 +9,18 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::{restart, wait_for_members};
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::confirm::finish_plan_only;
 use crate::commands::shared::maintenance_lock::wait_for_maintenance_lock;
 use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host};
+use crate::commands::shared::{turn, wait_for_members};
 use crate::commands::{CommandError, backup};
 use crate::exit_code::Exit;
 use crate::host::{Host, HostError, RealHost, ServerBinary, UnitAction, remove_binaries_except};
 use crate::maintenance::MaintenanceError;
 use crate::member::{MemberAddress, MemberClient};
 use crate::output::{Output, StepStatus};
-use crate::paths;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::rolling::{
     self, GateStep, LiveCluster, LocalOperation, LockHolder, RollingError, find_blockers,
 };
@@ -104,7 +103,7 @@ pub(crate) fn run(
         old.version
     );
     let back = "roll back if the new version does not become healthy";
-    let pending = restart::show_plan(&view, PHASE, arguments.no_backup, &[&work, back], output);
+    let pending = turn::show_plan(&view, PHASE, arguments.no_backup, &[&work, back], output);
     if arguments.plan {
         return Ok(pending);
     }
@@ -113,7 +112,7 @@ pub(crate) fn run(
     } else {
         Duration::ZERO
     };
-    let lock = restart::wait_for_turn(&spec, &endpoint, limit, PHASE, output)?;
+    let lock = turn::wait_for_turn(&spec, &endpoint, limit, PHASE, output)?;
     let failed = format!("{FAILED_PREFIX}{}", new.hash.as_str());
     if !arguments.again {
         refuse_failed(&endpoint, &failed, &new)?;

@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::recover_space;
-use super::{DefragArguments, PHASE, free_disk_space, history_path, report_decision};
+use super::common::{DefragArguments, PHASE, free_disk_space, history_path, report_decision};
 use crate::clock;
 use crate::commands::CommandError;
-use crate::commands::cluster::restart::no_space_message;
+use crate::commands::shared::turn::no_space_message;
 use crate::exit_code::Exit;
 use crate::maintenance::{self, DefragDecision, DefragInputs, LastDefrag, decide_defrag};
 use crate::member::{self, Alarm, MemberAddress, MemberClient, MemberStatus};
@@ -31,24 +30,9 @@ const OPERATION: &str = "defrag";
 /// Once all databases are below this share of their quota, the cluster accepts writes again for a while.
 pub(crate) const HEADROOM_THRESHOLD_PERCENT: u128 = 90;
 
-pub(crate) fn run(
-    spec: &Spec,
-    endpoint: &MemberAddress,
-    view: &ClusterView,
-    arguments: &DefragArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
-    let job = ClusterDefrag {
-        spec,
-        endpoint,
-        arguments,
-        history: history(endpoint, view, arguments)?,
-        output,
-    };
-    if arguments.recover_space {
-        return recover_space::run(&job, view);
-    }
-    if arguments.plan {
+pub(super) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, CommandError> {
+    let output = job.output;
+    if job.arguments.plan {
         return Ok(job.show_plan(view));
     }
     let decisions = job.decisions(view);
@@ -103,7 +87,23 @@ pub(crate) struct ClusterDefrag<'a> {
     pub(crate) output: &'a Output,
 }
 
-impl ClusterDefrag<'_> {
+impl<'a> ClusterDefrag<'a> {
+    pub(super) fn new(
+        spec: &'a Spec,
+        endpoint: &'a MemberAddress,
+        view: &ClusterView,
+        arguments: &'a DefragArguments,
+        output: &'a Output,
+    ) -> Result<Self, CommandError> {
+        Ok(ClusterDefrag {
+            spec,
+            endpoint,
+            arguments,
+            history: history(endpoint, view, arguments)?,
+            output,
+        })
+    }
+
     fn selected_member(&self, view: &ClusterView) -> Option<u64> {
         self.arguments.endpoint.as_ref().map(|_| view.local_id)
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::cluster::{ClusterDefrag, HEADROOM_THRESHOLD_PERCENT, has_headroom};
-use super::{PHASE, report_decision};
+use super::common::{PHASE, report_decision};
 use crate::clock;
 use crate::commands::CommandError;
 use crate::exit_code::Exit;

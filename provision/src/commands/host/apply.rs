@@ -3,18 +3,17 @@
 use serde_json::json;
 
 use super::rolling_apply::{self, ReadyPlan, RestartPolicy};
-use super::{bootstrap, metrics, plan};
+use super::{bootstrap, metrics};
 use crate::check;
 use crate::commands::CommandError;
-use crate::commands::cluster::wait_for_members;
 use crate::commands::shared::arguments::{ApplyArguments, GlobalArguments};
 use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
-use crate::execute::{ApplyError, ExecutedStep, execute};
+use crate::commands::shared::{plan, wait_for_members};
 use crate::exit_code::Exit;
 use crate::host::attach_data_disk;
-use crate::member::{MemberAddress, MemberClient, MemberStatus, peer_address};
-use crate::output::{Output, StepLine, StepStatus};
-use crate::plan::{Goal, Plan};
+use crate::member::{MemberAddress, MemberClient, MemberStatus};
+use crate::output::Output;
+use crate::plan::Goal;
 use crate::spec::CheckId;
 use crate::state::Stage;
 
@@ -116,38 +115,4 @@ fn record_bootstrapped_member(
 fn status_with_leader(endpoint: &MemberAddress) -> Option<MemberStatus> {
     let status = MemberClient::connect(endpoint).and_then(|mut client| client.status());
     status.ok().filter(|status| status.leader_id.is_some())
-}
-
-/// Executes a plan that has no conflicts, and prints each step.
-pub(crate) fn execute_plan(
-    prepared: &mut PreparedTarget,
-    plan: &Plan,
-    output: &Output,
-) -> Result<(), ApplyError> {
-    if plan.resumes && !plan.steps.is_empty() {
-        output.progress("An earlier run was interrupted; resuming it.");
-    }
-    let spec = &prepared.configuration.spec;
-    let others = spec
-        .cluster
-        .listed()
-        .iter()
-        .filter(|member| Some(member.name.as_str()) != spec.fixed_name())
-        .map(|member| peer_address(spec, member.peer.clone()));
-    let others = others.collect();
-    prepared.host.enable_progress(output, others);
-    let mut report = |executed: &ExecutedStep<'_>| {
-        output.step(&StepLine {
-            status: if executed.failed {
-                StepStatus::Failed
-            } else {
-                StepStatus::Changed
-            },
-            phase: executed.step.phase().name(),
-            detail: &executed.step.to_string(),
-            elapsed: Some(executed.elapsed),
-            facts: executed.step.to_json(),
-        });
-    };
-    execute(&mut prepared.host, &prepared.desired, plan, &mut report)
 }

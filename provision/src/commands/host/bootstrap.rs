@@ -3,22 +3,20 @@
 use serde_json::json;
 
 use super::rolling_apply::{self, RestartPolicy};
-use super::{apply, check, plan};
 use crate::clock;
 use crate::commands::CommandError;
-use crate::commands::cluster::wait_for_members;
 use crate::commands::pki::token;
 use crate::commands::shared::arguments::{BootstrapArguments, GlobalArguments};
 use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
+use crate::commands::shared::{check, plan, wait_for_members};
 use crate::exit_code::Exit;
 use crate::host::{Host, HostError, UnitAction, attach_data_disk};
 use crate::member::{self, MemberAddress, MemberClient};
 use crate::output::{Output, StepLine, StepStatus};
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::pki::{self, CertDir};
 use crate::plan::{Goal, Plan};
-use crate::spec::TlsMode;
-use crate::{paths, spec};
+use crate::spec::{self, TlsMode};
 
 pub(crate) fn run(
     global: &GlobalArguments,
@@ -101,7 +99,7 @@ fn ensure_certificates(
     }
     wait_for_members::refuse_existing_cluster(spec)?;
     let plan = plan::make(prepared, Goal::Configured, overwrite_drift);
-    apply::execute_plan(prepared, &plan, output)?;
+    plan::execute_plan(prepared, &plan, output)?;
     token::start_signing(&prepared.configuration.spec, output);
     Ok(prepared.refresh()?)
 }

@@ -5,15 +5,16 @@ use std::path::Path;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 
-use crate::check::{self, BaselineChoice, Finding, Fix, OtherMembers, Verdict};
-use crate::cluster::listed_by_dns;
+use crate::check;
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
+use crate::commands::shared::check::{
+    CheckOptions, FixMode, findings_and_fixes, has_failed, other_members, show_fix,
+};
 use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host};
 use crate::exit_code::Exit;
-use crate::host::HostError;
-use crate::output::{Output, StepLine, StepStatus};
-use crate::spec::{Cluster, HttpUrl, SkippedCheck, Spec};
+use crate::output::{Output, StepStatus};
+use crate::spec::{HttpUrl, SkippedCheck};
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArguments {
@@ -50,22 +51,6 @@ enum FixAction {
     Safe,
     /// Undo earlier fixes
     Undo,
-}
-
-/// Options for a run of the checks.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct CheckOptions {
-    pub(crate) others: OtherMembers,
-    pub(crate) new_baseline: bool,
-    fix: FixMode,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum FixMode {
-    #[default]
-    No,
-    Plan,
-    Apply,
 }
 
 pub(crate) fn run(
@@ -119,106 +104,12 @@ pub(crate) fn run(
     })
 }
 
-/// The other members, from the configuration or from DNS.
-pub(crate) fn other_members(spec: &Spec) -> OtherMembers {
-    let srv_domain = match &spec.cluster {
-        Cluster::Srv { domain, .. } => Some(domain.as_str().to_owned()),
-        _ => None,
-    };
-    // Errors in the records are reported by a check of their own.
-    let by_dns = srv_domain
-        .as_deref()
-        .map(|domain| listed_by_dns(spec, domain));
-    let by_dns = by_dns.and_then(Result::ok).unwrap_or_default();
-    OtherMembers {
-        peers: spec
-            .cluster
-            .listed()
-            .iter()
-            .chain(&by_dns)
-            .filter(|member| Some(member.name.as_str()) != spec.fixed_name())
-            .map(|member| member.peer.clone())
-            .collect(),
-        srv_domain,
-    }
-}
-
-/// Runs the checks, prints the findings, and saves the report if run as root.
-pub(crate) fn findings(spec: &Spec, output: &Output) -> Result<Vec<Finding>, CommandError> {
-    let options = CheckOptions {
-        others: other_members(spec),
-        ..CheckOptions::default()
-    };
-    Ok(findings_and_fixes(spec, &options, output)?.0)
-}
-
-fn findings_and_fixes(
-    spec: &Spec,
-    options: &CheckOptions,
-    output: &Output,
-) -> Result<(Vec<Finding>, Vec<Fix>), CommandError> {
-    let bar = output.bar("check");
-    let mut measured = check::measure(spec, &options.others, |what| bar.message(what));
-    bar.clear();
-    let mut findings = check::evaluate(spec, &measured);
-    let fixes = check::fixes(spec, &measured, &findings);
-    if options.fix != FixMode::No {
-        run_fixes(&fixes, options.fix, output)?;
-    }
-    if options.fix == FixMode::Apply && !fixes.is_empty() {
-        check::measure_again(spec, &mut measured);
-        findings = check::evaluate(spec, &measured);
-    }
-    check::print(&findings, spec.profile, output);
-    if options.fix == FixMode::No && !fixes.is_empty() {
-        output.line(&format!(
-            "{} of these can be fixed automatically, and undone. Next: provision check --fix --plan",
-            fixes.len()
-        ));
-    }
-    if nix::unistd::geteuid().is_root() {
-        let keep_baseline = if options.new_baseline {
-            BaselineChoice::Replace
-        } else {
-            BaselineChoice::Keep
-        };
-        match check::save_report(&findings, spec.profile, keep_baseline) {
-            Ok(path) => output.line(&format!("Report saved as {}", path.display())),
-            // The findings are on the screen, including a full or read-only disk.
-            Err(error) => output.progress(&format!("The report could not be saved: {error}")),
-        }
-    }
-    Ok((findings, fixes))
-}
-
-/// Prints the fixes, and applies them unless only the plan is wanted.
-fn run_fixes(fixes: &[Fix], mode: FixMode, output: &Output) -> Result<(), HostError> {
-    let status = match mode {
-        FixMode::Apply => StepStatus::Changed,
-        FixMode::No | FixMode::Plan => StepStatus::Pending,
-    };
-    if fixes.is_empty() {
-        output.line("There is nothing that --fix can fix.");
-        return Ok(());
-    }
-    if mode == FixMode::Apply {
-        check::apply_fixes(Path::new("/"), fixes)?;
-    }
-    for fix in fixes {
-        show(output, status, &fix.to_string(), fix);
-    }
-    if mode == FixMode::Apply {
-        output.line("The previous values are recorded; provision check --fix=undo restores them.");
-    }
-    Ok(())
-}
-
 fn undo(global: &GlobalArguments, is_plan: bool, output: &Output) -> Result<Exit, CommandError> {
     let root = Path::new("/");
     if is_plan {
         let recorded = check::recorded_fixes(root)?;
         for fix in &recorded {
-            show(output, StepStatus::Pending, &format!("undo: {fix}"), fix);
+            show_fix(output, StepStatus::Pending, &format!("undo: {fix}"), fix);
         }
         output.result(json!({ "pending": recorded.len() }));
         return Ok(if recorded.is_empty() {
@@ -236,7 +127,7 @@ fn undo(global: &GlobalArguments, is_plan: bool, output: &Output) -> Result<Exit
         } else {
             (StepStatus::Changed, "undone")
         };
-        show(output, status, &format!("{word}: {fix}"), fix);
+        show_fix(output, status, &format!("{word}: {fix}"), fix);
     }
     if recorded.is_empty() {
         output.line("Nothing was fixed on this host.");
@@ -246,21 +137,4 @@ fn undo(global: &GlobalArguments, is_plan: bool, output: &Output) -> Result<Exit
         "left_alone": left_alone.len(),
     }));
     Ok(Exit::Done)
-}
-
-fn show(output: &Output, status: StepStatus, detail: &str, fix: &Fix) {
-    output.step(&StepLine {
-        status,
-        phase: "fix",
-        detail,
-        elapsed: None,
-        facts: json!({ "check": fix.check(), "fix": fix }),
-    });
-}
-
-/// Whether a finding blocks further steps.
-pub(crate) fn has_failed(findings: &[Finding]) -> bool {
-    findings
-        .iter()
-        .any(|finding| finding.verdict == Verdict::Fail)
 }

@@ -29,15 +29,15 @@ use crate::commands::cluster::join;
 use crate::commands::shared::arguments::{
     BootstrapArguments, GlobalArguments, JoinArguments, MembershipArguments,
 };
+use crate::commands::shared::first_boot::{mark_done, write};
 use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host};
 use crate::exit_code::Exit;
 use crate::host::{
-    ChildCommand, Host, HostError, Ownership, RealHost, UnitAction, file_error, read_google_seed,
-    read_seed, replace_file, set_host_name,
+    ChildCommand, Host, HostError, RealHost, UnitAction, file_error, read_google_seed, read_seed,
+    set_host_name,
 };
 use crate::output::{Output, sanitize};
-use crate::paths;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::pki::{self, CertDir, JoinTarget, PkiError};
 use crate::spec::{Cluster, MemberName, Spec, TimeSpan, TlsMode};
 
@@ -176,20 +176,6 @@ fn authorize_root_keys(keys: &[String]) -> Result<(), HostError> {
         made.map_err(file_error("create", dir.display()))?;
     }
     write(paths::ROOT_KEYS, &text, 0o600)
-}
-
-/// Marks the first boot as done, however the host became a member. Does nothing on hosts that are not from an image.
-pub(crate) fn mark_done(source: &str) -> Result<(), HostError> {
-    if !Path::new(paths::FIRST_BOOT_UNIT).exists() || Path::new(paths::FIRST_BOOT_DONE).exists() {
-        return Ok(());
-    }
-    let done = json!({ "source": source }).to_string();
-    write(paths::FIRST_BOOT_DONE, &format!("{done}\n"), 0o644)?;
-    for path in [paths::ISSUE_FILE, paths::MOTD_FILE] {
-        // Usually there are none.
-        let _ = std::fs::remove_file(path);
-    }
-    Ok(())
 }
 
 fn start_as_baked() -> Result<Exit, CommandError> {
@@ -485,13 +471,6 @@ fn announce(text: &str) -> Result<(), HostError> {
     let issue = text.replace('\\', "/");
     write(paths::ISSUE_FILE, &format!("{issue}\n\n"), 0o644)?;
     write(paths::MOTD_FILE, &format!("{text}\n"), 0o644)
-}
-
-fn write(path: &str, text: &str, mode: u32) -> Result<(), HostError> {
-    let path = Path::new(path);
-    let dir = path.parent().unwrap_or(Path::new("/"));
-    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
-    replace_file(path, text.as_bytes(), Ownership { ids: None, mode })
 }
 
 #[cfg(test)]

@@ -5,11 +5,11 @@ use std::path::Path;
 use clap::Args;
 use serde_json::json;
 
-use super::plan;
 use crate::check;
 use crate::clock;
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
+use crate::commands::shared::plan;
 use crate::commands::shared::prepare::{WhenMissing, configuration, prepare};
 use crate::exit_code::Exit;
 use crate::host::{Ownership, replace_file};

@@ -3,7 +3,7 @@
 pub(crate) mod apply;
 pub(crate) mod bootstrap;
 pub(crate) mod check;
-pub(crate) mod cloud_config;
+mod cloud_config;
 pub(crate) mod explain;
 pub(crate) mod first_boot;
 pub(crate) mod grow_disk;
@@ -15,6 +15,6 @@ pub(crate) mod package;
 pub(crate) mod plan;
 pub(crate) mod render;
 pub(crate) mod report;
-pub(crate) mod rolling_apply;
+mod rolling_apply;
 pub(crate) mod status;
-pub(crate) mod status_archive;
+mod status_archive;

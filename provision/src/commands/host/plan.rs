@@ -1,21 +1,12 @@
 //! `provision plan`: shows what apply would do, step by step.
 
-use serde_json::json;
-
-use crate::clock;
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::{GlobalArguments, PlanArguments};
-use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, prepare};
+use crate::commands::shared::plan;
+use crate::commands::shared::prepare::{WhenMissing, prepare};
 use crate::exit_code::Exit;
-use crate::host::Host;
-use crate::member::MemberAddress;
-use crate::output::{Output, StepLine, StepStatus};
-use crate::paths::SERVER_UNIT;
-use crate::pki::{self, CertDir, MissingCertificates};
-use crate::plan::{Conflict, FileDiff, Goal, Plan, PlanOptions, Step, plan};
-
-/// Lines to show per file; an upgrade may rewrite a whole file of rules.
-const CHANGED_LINES_MAX: usize = 40;
+use crate::output::Output;
+use crate::plan::Goal;
 
 pub(crate) fn run(
     global: &GlobalArguments,
@@ -23,131 +14,10 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let prepared = prepare(global, WhenMissing::Refuse)?;
-    let plan = make(&prepared, Goal::Configured, arguments.overwrite_drift);
-    let exit = show(&plan, output, "provision apply");
-    if plan.conflicts.is_empty() && !is_server_running_if_enabled(&prepared) {
+    let plan = plan::make(&prepared, Goal::Configured, arguments.overwrite_drift);
+    let exit = plan::show(&plan, output, "provision apply");
+    if plan.conflicts.is_empty() && !plan::is_server_running_if_enabled(&prepared) {
         output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");
     }
     Ok(exit)
-}
-
-/// Whether the server of this host runs, or is not meant to.
-pub(crate) fn is_server_running_if_enabled(prepared: &PreparedTarget) -> bool {
-    let wanted = prepared.desired.units.iter();
-    let mut wanted = wanted.filter(|unit| unit.name == SERVER_UNIT && unit.enabled);
-    !prepared.facts.is_live()
-        || wanted.next().is_none()
-        || prepared
-            .host
-            .unit(SERVER_UNIT)
-            .is_ok_and(|unit| unit.active)
-}
-
-/// The plan for a prepared target.
-pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool) -> Plan {
-    let client = MemberAddress::local(&prepared.configuration.spec);
-    plan(
-        &prepared.desired,
-        &prepared.facts,
-        &PlanOptions {
-            goal,
-            overwrite_drift,
-            client,
-            certificates: certificates(prepared),
-        },
-    )
-}
-
-/// Only for this host itself: a directory tree has no certificates.
-fn certificates(prepared: &PreparedTarget) -> Option<MissingCertificates> {
-    if !prepared.facts.is_live() {
-        return None;
-    }
-    let spec = &prepared.configuration.spec;
-    let dir = CertDir::for_host(&spec.tls);
-    pki::missing_certificates(spec, &dir, &pki::host_name(), clock::unix_seconds())
-}
-
-/// Prints a plan; `next` is the command that executes it.
-pub(crate) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
-    for step in &plan.steps {
-        let changes = match step {
-            Step::WriteFile { file, .. } => plan.changes.get(&file.path),
-            _ => None,
-        };
-        let mut facts = step.to_json();
-        if let Some(changes) = changes {
-            facts["changes"] = changes.to_json();
-        }
-        output.step(&StepLine {
-            status: StepStatus::Pending,
-            phase: step.phase().name(),
-            detail: &step.to_string(),
-            elapsed: None,
-            facts,
-        });
-        show_changes(changes, output);
-    }
-    show_conflicts(plan, output);
-    output.result(json!({
-        "in_sync": plan.is_empty(),
-        "steps": plan.steps.len(),
-        "conflicts": plan.conflicts.len(),
-        "resumes": plan.resumes,
-    }));
-    if plan.is_empty() {
-        output.line("In sync: nothing to do.");
-        return Exit::Done;
-    }
-    if plan.resumes {
-        output.line("An earlier run was interrupted; these steps complete it.");
-    }
-    let steps = plan.steps.len();
-    match plan.conflicts.is_empty() {
-        true => output.line(&format!("{steps} steps pending. Next: {next}")),
-        false if plan.conflicts.iter().all(Conflict::can_be_overwritten) => output.line(&format!(
-            "{steps} steps pending, {} conflicting files. Next: move the changes into the configuration, or: {next} --overwrite-drift",
-            plan.conflicts.len()
-        )),
-        false => output.line(&format!(
-            "{steps} steps pending, blocked by the conflicts above. Resolve them, then: {next}"
-        )),
-    }
-    Exit::ChangesPending
-}
-
-/// Prints the lines of a file that would change.
-fn show_changes(changes: Option<&FileDiff>, output: &Output) {
-    let Some(changes) = changes else {
-        return;
-    };
-    let mut lines = changes.lines();
-    for (mark, line) in lines.by_ref().take(CHANGED_LINES_MAX) {
-        let colour = if mark == '+' { "32" } else { "31" };
-        output.line(&format!("         {}", output.paint(colour, &line)));
-    }
-    let more = lines.count();
-    if more > 0 {
-        output.line(&format!(
-            "               and {more} more lines; all of them: provision plan --json"
-        ));
-    }
-}
-
-/// Prints the conflicts that block a plan.
-pub(crate) fn show_conflicts(plan: &Plan, output: &Output) {
-    for conflict in &plan.conflicts {
-        let changes = plan.changes.get(&conflict.path);
-        output.step(&StepLine {
-            status: StepStatus::Warning,
-            phase: "drift",
-            detail: &conflict.to_string(),
-            elapsed: None,
-            facts: match changes {
-                Some(changes) => json!({ "path": conflict.path, "changes": changes.to_json() }),
-                None => json!({ "path": conflict.path }),
-            },
-        });
-        show_changes(changes, output);
-    }
 }

@@ -3,18 +3,16 @@
 
 use std::time::Duration;
 
-use super::apply;
 use crate::commands::CommandError;
-use crate::commands::cluster::restart;
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::maintenance_lock::lock_maintenance_or_fail;
 use crate::commands::shared::prepare::{PreparedTarget, lock_host};
+use crate::commands::shared::{plan, turn};
 use crate::execute::ApplyError;
 use crate::host::{Entry, lock};
 use crate::member::{MemberAddress, MemberClient};
 use crate::output::Output;
-use crate::paths;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::plan::Plan;
 use crate::rolling::{self, ClusterLock, LiveCluster, LocalOperation, RollingError};
 use crate::spec::{Cluster, HttpUrl};
@@ -71,7 +69,7 @@ pub(crate) fn prepare_plan(
         // Waiting must not block other commands on this host; the plan is made again afterwards.
         drop(host);
         let spec = &prepared.configuration.spec;
-        let taken = restart::wait_for_turn(spec, &endpoint, limit, OPERATION, output)
+        let taken = turn::wait_for_turn(spec, &endpoint, limit, OPERATION, output)
             .map_err(suggest_now_flag)?;
         turn = Some((endpoint, taken));
     }
@@ -136,7 +134,7 @@ struct ApplyWork<'a> {
 
 impl LocalOperation for ApplyWork<'_> {
     fn execute(&mut self) -> Result<(), RollingError> {
-        apply::execute_plan(self.prepared, self.plan, self.output).map_err(|error| {
+        plan::execute_plan(self.prepared, self.plan, self.output).map_err(|error| {
             let why = vec![error.to_string()];
             self.failed = Some(error);
             RollingError::Deferred(why)
@@ -151,7 +149,7 @@ impl ReadyPlan {
     /// When a step fails, or another member is unhealthy.
     pub(crate) fn execute(&mut self, output: &Output) -> Result<(), CommandError> {
         let Some((endpoint, lock)) = &self.turn else {
-            return Ok(apply::execute_plan(&mut self.prepared, &self.plan, output)?);
+            return Ok(plan::execute_plan(&mut self.prepared, &self.plan, output)?);
         };
         let _maintenance = lock_maintenance_or_fail(paths::MAINTENANCE_DIR.as_ref())?;
         let spec = self.prepared.configuration.spec.clone();

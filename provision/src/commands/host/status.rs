@@ -6,20 +6,20 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::plan;
 use crate::clock;
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::contact::other_peer_urls;
+use crate::commands::shared::plan;
 use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
+use crate::commands::shared::report::pluralize;
 use crate::exit_code::Exit;
 use crate::host::{ChildCommand, Host, HostError, unit_failure};
 use crate::live_status::{self, ClusterQuery, leader_name, responding_summary};
 use crate::maintenance::{self, fragmentation};
 use crate::member::{self, MemberAddress, MemberClient, MemberStatus};
 use crate::output::{Output, StepLine, StepStatus};
-use crate::paths;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::plan::Goal;
 use crate::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER,
@@ -412,7 +412,7 @@ fn show_backups(spec: &Spec, output: &Output) {
                 let size = ByteSize::from_bytes(newest.size).rounded();
                 let text = format!(
                     "{}, the newest from {} ({size}, revision {}){}{failed}",
-                    crate::commands::backup::list::pluralize(backups.len(), "backup"),
+                    pluralize(backups.len(), "backup"),
                     newest.time,
                     newest.revision,
                     if is_old { ", which is too old" } else { "" }

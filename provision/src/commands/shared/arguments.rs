@@ -1,11 +1,12 @@
 //! Arguments that several commands take.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use crate::host::ServerTool;
 use crate::paths;
-use crate::spec::{HttpUrl, Profile, TimeSpan};
+use crate::spec::{HttpUrl, Profile, Spec, TimeSpan};
 
 /// Arguments that every command takes.
 #[derive(Debug, Args)]
@@ -110,4 +111,40 @@ pub(crate) struct MembersArguments {
     /// Query the member at this peer URL instead of this host's own
     #[arg(long, value_name = "URL")]
     pub(crate) peer: Option<HttpUrl>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BackupDirArguments {
+    /// The backup directory; defaults to backup.dir
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: Option<PathBuf>,
+}
+
+/// Paths that tests replace.
+#[derive(Debug, Args)]
+pub(crate) struct TestPaths {
+    /// Directory of the lock and of the recorded state
+    #[arg(long, value_name = "DIR", default_value = paths::MAINTENANCE_DIR, hide = true)]
+    pub(crate) state_dir: PathBuf,
+    /// The server's binary, which contains the tools
+    #[arg(long, value_name = "FILE", default_value = paths::SERVER_BINARY, hide = true)]
+    pub(crate) server: PathBuf,
+}
+
+impl BackupDirArguments {
+    pub(crate) fn dir<'a>(&'a self, spec: &'a Spec) -> &'a Path {
+        self.dir.as_deref().unwrap_or(spec.backup.dir.as_path())
+    }
+}
+
+impl TestPaths {
+    pub(crate) fn tool(&self) -> ServerTool {
+        ServerTool::new(&self.server)
+    }
+
+    /// The file in the state directory that corresponds to `path` on a host.
+    pub(crate) fn state_file(&self, path: &str) -> PathBuf {
+        self.state_dir
+            .join(Path::new(path).file_name().unwrap_or_default())
+    }
 }

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use proto::holdfastpb::PastMoment;
 use serde_json::json;
 
-use super::super::base_for_archive;
 use super::{Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
 use crate::clock;
 use crate::commands::CommandError;
+use crate::commands::backup::create::base_for_archive;
 use crate::maintenance::archive::{self, ArchiveStore, Segment, SegmentChain, SegmentWriter};
 use crate::maintenance::catalog::{BackupRepository, BaseBackup, HostIdentity};
 use crate::maintenance::{self, BackupMeta, MaintenanceError};

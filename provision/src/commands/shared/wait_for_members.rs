@@ -1,4 +1,4 @@
-//! The cluster part of `provision bootstrap`: waits for the other initial members, never creates a second cluster,
+//! Starting a new cluster: waits for the other initial members, never creates a second cluster,
 //! and records that this host is a member.
 
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use crate::cluster::{
 };
 use crate::commands::CommandError;
 use crate::commands::shared::local_member::OwnUrls;
+use crate::commands::shared::plan;
 use crate::commands::shared::prepare::PreparedTarget;
 use crate::execute::record_cluster;
 use crate::facts::{Facts, recorded_state};
@@ -308,12 +309,12 @@ pub(crate) fn record_member(
         record_cluster(&mut prepared.host, Some(record))?;
     }
     prepared.refresh()?;
-    let plan = crate::commands::host::plan::make(prepared, Goal::Configured, false);
+    let plan = plan::make(prepared, Goal::Configured, false);
     if !plan.conflicts.is_empty() {
-        crate::commands::host::plan::show_conflicts(&plan, output);
+        plan::show_conflicts(&plan, output);
         return Err(ClusterError::Conflicts);
     }
-    crate::commands::host::apply::execute_plan(prepared, &plan, output)?;
+    plan::execute_plan(prepared, &plan, output)?;
     Ok(())
 }
 

@@ -1,0 +1,256 @@
+//! `provision backup create`, and the backups that other commands make.
+
+use std::path::Path;
+
+use clap::Args;
+use serde_json::json;
+
+use super::common::{PHASE, SCRATCH};
+use super::prune::remove_old;
+use crate::clock::{self, Deadline};
+use crate::commands::CommandError;
+use crate::commands::shared::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
+use crate::commands::shared::maintenance_lock::{
+    LockAttempt, try_lock_maintenance, wait_for_maintenance_lock,
+};
+use crate::commands::shared::prepare::{Configuration, WhenMissing, configuration};
+use crate::commands::shared::report::{deferred, record_run};
+use crate::exit_code::Exit;
+use crate::host::{chown_like, file_error};
+use crate::maintenance::{
+    self, BackupMeta, BackupOptions, CreatedBackup, MaintenanceError, RemoteBackups, ScratchDir,
+    SnapshotSource, catalog,
+};
+use crate::member::MemberAddress;
+use crate::output::{Output, StepStatus};
+use crate::paths;
+use crate::spec::{ByteSize, HttpUrl, Remote, Spec};
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArguments {
+    #[command(flatten)]
+    place: BackupDirArguments,
+    /// The client URL of the member to save; defaults to the first one in the configuration, or to a follower if that
+    /// member is the leader
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<HttpUrl>,
+    /// Keep the backup on this host only, even if backup.remote is set
+    #[arg(long)]
+    local: bool,
+    #[command(flatten)]
+    means: TestPaths,
+}
+
+pub(super) fn run(
+    configuration: &Configuration,
+    arguments: &CreateArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let result = create(configuration, arguments, output);
+    let state = &arguments.means.state_dir;
+    record_run(state, paths::BACKUP_RUNS, &result, output);
+    result
+}
+
+fn create(
+    configuration: &Configuration,
+    arguments: &CreateArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.means.state_dir, true)?
+    else {
+        return Ok(deferred(PHASE, output));
+    };
+    let endpoint = MemberAddress::local(&configuration.spec);
+    let result = save(configuration, arguments, &endpoint, output)?;
+    output.result(result);
+    Ok(Exit::Done)
+}
+
+/// Makes a local backup through the member at `endpoint`, before a command changes the cluster. `server` is the binary
+/// that verifies it.
+pub(crate) fn before_change(
+    global: &GlobalArguments,
+    endpoint: &MemberAddress,
+    server: &Path,
+    output: &Output,
+) -> Result<(), CommandError> {
+    let configuration = configuration(global, WhenMissing::Refuse)?;
+    // A host that is not a member yet has neither directory.
+    let dirs = [
+        configuration.spec.backup.dir.as_path(),
+        Path::new(paths::MAINTENANCE_DIR),
+    ];
+    for dir in dirs {
+        std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
+    }
+    let arguments = CreateArguments {
+        place: BackupDirArguments { dir: None },
+        endpoint: None,
+        local: true,
+        means: TestPaths {
+            state_dir: paths::MAINTENANCE_DIR.into(),
+            server: server.to_owned(),
+        },
+    };
+    let timeout = configuration.spec.backup.timeout.as_duration();
+    let _lock = wait_for_maintenance_lock(&arguments.means.state_dir, timeout, output)?;
+    save(&configuration, &arguments, endpoint, output)?;
+    Ok(())
+}
+
+/// Makes the base backup of a log archive.
+pub(super) fn base_for_archive(
+    configuration: &Configuration,
+    place: &BackupDirArguments,
+    means: &TestPaths,
+    output: &Output,
+) -> Result<(), CommandError> {
+    let arguments = CreateArguments {
+        place: BackupDirArguments {
+            dir: place.dir.clone(),
+        },
+        // A follower may not have the entry after which the archive begins.
+        endpoint: Some(configuration.spec.local_client()),
+        local: false,
+        means: TestPaths {
+            state_dir: means.state_dir.clone(),
+            server: means.server.clone(),
+        },
+    };
+    let spec = &configuration.spec;
+    let timeout = spec.backup.timeout.as_duration();
+    let _lock = wait_for_maintenance_lock(&means.state_dir, timeout, output)?;
+    save(
+        configuration,
+        &arguments,
+        &MemberAddress::local(spec),
+        output,
+    )?;
+    Ok(())
+}
+
+/// Changes the owner of files that [`before_change`] made before the service account existed to the owner of their
+/// directory, so that the timers can use them.
+pub(crate) fn fix_ownership(spec: &Spec) -> Result<(), MaintenanceError> {
+    // The directory may also contain unrelated files.
+    let dir = spec.backup.dir.as_path();
+    for backup in maintenance::list(dir)? {
+        chown_like(&dir.join(backup.name), dir)?;
+    }
+    let dir = Path::new(paths::MAINTENANCE_DIR);
+    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
+    for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
+        chown_like(&path, dir)?;
+    }
+    Ok(())
+}
+
+/// Saves a backup and returns the JSON result. Without `--endpoint`, saves from the member at `endpoint` or from one of
+/// its followers.
+fn save(
+    configuration: &Configuration,
+    arguments: &CreateArguments,
+    endpoint: &MemberAddress,
+    output: &Output,
+) -> Result<serde_json::Value, CommandError> {
+    let spec = &configuration.spec;
+    let SnapshotSource {
+        mut client,
+        address,
+        why,
+    } = match &arguments.endpoint {
+        Some(url) => {
+            let address = MemberAddress::new(spec, url.clone());
+            SnapshotSource {
+                client: maintenance::connect(&address)?,
+                address,
+                why: "as requested",
+            }
+        }
+        None => maintenance::choose_source(spec, endpoint)?,
+    };
+    let bar = output.bar(PHASE);
+    let backup_job = BackupOptions {
+        dir: arguments.place.dir(spec),
+        tool: &arguments.means.tool(),
+        config: &configuration.text,
+        incarnations: &catalog::recorded_incarnations(&arguments.means.state_dir),
+        deadline: Deadline::within(spec.backup.timeout.as_duration()),
+        bar: &bar,
+    };
+    if let Err(error) = ScratchDir::clear(&backup_job.dir.join(SCRATCH)) {
+        output.progress(&format!(
+            "Files of an earlier test could not be removed: {error}"
+        ));
+    }
+    let created = match maintenance::create(&mut client, &backup_job) {
+        // The previous run may have stopped after its backup, before it removed older ones.
+        Err(error @ MaintenanceError::InsufficientSpace { .. }) => {
+            match remove_old(backup_job.dir, spec, output)? {
+                0 => return Err(error.into()),
+                _ => maintenance::create(&mut client, &backup_job)?,
+            }
+        }
+        created => created?,
+    };
+    let CreatedBackup {
+        path,
+        meta,
+        elapsed: took,
+    } = created;
+    bar.clear();
+    let text = format!(
+        "saved {} from {address}: {why} ({}, revision {}, verified, took {:.3} s)",
+        path.display(),
+        ByteSize::from_bytes(meta.size).rounded(),
+        meta.revision,
+        took.as_secs_f64()
+    );
+    output.log(
+        StepStatus::Changed,
+        PHASE,
+        &text,
+        json!({ "path": path, "size": meta.size, "from": address.to_string() }),
+    );
+    let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
+    let uploaded = remote.map(|remote| upload(remote, &path, &meta, backup_job.deadline, output));
+    if let Some(Err(_)) = &uploaded {
+        // The local backup counts anyway. Prune, so that local backups do not fill the disk while the remote is
+        // unavailable.
+        remove_old(backup_job.dir, spec, output)?;
+    }
+    let uploaded = uploaded.transpose()?;
+    Ok(json!({ "path": path, "backup": meta, "remote": uploaded }))
+}
+
+fn upload(
+    remote: &Remote,
+    path: &Path,
+    meta: &BackupMeta,
+    deadline: Deadline,
+    output: &Output,
+) -> Result<String, CommandError> {
+    let start_time = clock::now();
+    let backups = RemoteBackups::open(remote, output.bar(PHASE))?;
+    let stored = backups.upload(path, meta, deadline)?;
+    let location = format!(
+        "{}{}/{}",
+        backups.display_url(),
+        meta.storage_key(),
+        meta.name
+    );
+    let text = format!(
+        "sent to {location} ({}{}, read back and compared, took {:.3} s)",
+        ByteSize::from_bytes(stored.size).rounded(),
+        if stored.encrypted { ", encrypted" } else { "" },
+        start_time.elapsed().as_secs_f64()
+    );
+    output.log(
+        StepStatus::Changed,
+        PHASE,
+        &text,
+        json!({ "stored": stored }),
+    );
+    Ok(location)
+}

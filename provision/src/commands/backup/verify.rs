@@ -1,0 +1,137 @@
+//! `provision backup verify`: reads and opens backups completely.
+
+use clap::Args;
+use serde_json::json;
+
+use super::common::{PHASE, SCRATCH, remote_of};
+use crate::clock::Deadline;
+use crate::commands::CommandError;
+use crate::commands::shared::arguments::{BackupDirArguments, TestPaths};
+use crate::commands::shared::maintenance_lock::{LockAttempt, try_lock_maintenance};
+use crate::commands::shared::report::deferred;
+use crate::exit_code::Exit;
+use crate::maintenance::{
+    self, BackupInfo, BackupMeta, MaintenanceError, RemoteBackupInfo, RemoteBackups, ScratchDir,
+};
+use crate::output::{Output, StepStatus};
+use crate::spec::{ByteSize, Spec};
+
+#[derive(Debug, Args)]
+pub(crate) struct VerifyArguments {
+    /// Names as printed by `provision backup list`; defaults to the newest
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+    /// Verify all backups
+    #[arg(long, conflicts_with = "names")]
+    all: bool,
+    /// Verify the backups in backup.remote: fetch and open each
+    #[arg(long)]
+    remote: bool,
+    #[command(flatten)]
+    place: BackupDirArguments,
+    #[command(flatten)]
+    means: TestPaths,
+}
+
+pub(super) fn run(
+    spec: &Spec,
+    arguments: &VerifyArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.means.state_dir, true)?
+    else {
+        return Ok(deferred(PHASE, output));
+    };
+    let dir = arguments.place.dir(spec);
+    let deadline = Deadline::within(spec.backup.timeout.as_duration());
+    let tool = arguments.means.tool();
+    let results = if arguments.remote {
+        let remote = RemoteBackups::open(remote_of(spec)?, output.bar(PHASE))?;
+        let available = remote.list(None)?;
+        let chosen = select_backups(
+            arguments,
+            &available,
+            |backup| &backup.name,
+            &remote.display_url(),
+        )?;
+        let verify_one = |backup: &RemoteBackupInfo| {
+            // The encrypted and the decrypted copy exist at the same time.
+            let space_needed = ByteSize::from_bytes(backup.size.saturating_mul(2));
+            let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed)?;
+            remote.verify(backup, &scratch.path().join("snapshot.db"), &tool, deadline)
+        };
+        let results = chosen
+            .into_iter()
+            .map(|one| (one.name.clone(), verify_one(one)));
+        results.collect::<Vec<_>>()
+    } else {
+        let available = maintenance::list(dir)?;
+        let shown = dir.display().to_string();
+        let chosen = select_backups(
+            arguments,
+            &available,
+            |backup: &BackupInfo| &backup.name,
+            &shown,
+        )?;
+        let verify_one = |name: &str| maintenance::verify(dir, name, &tool, deadline);
+        let results = chosen
+            .into_iter()
+            .map(|one| (one.name.clone(), verify_one(&one.name)));
+        results.collect()
+    };
+    report_verification(results, output)
+}
+
+/// The named backups; otherwise all, or the newest.
+fn select_backups<'a, B>(
+    arguments: &VerifyArguments,
+    available: &'a [B],
+    name: impl Fn(&B) -> &String,
+    location: &str,
+) -> Result<Vec<&'a B>, CommandError> {
+    if arguments.all {
+        return Ok(available.iter().collect());
+    }
+    if arguments.names.is_empty() {
+        return Ok(available.last().into_iter().collect());
+    }
+    let find = |wanted: &String| {
+        available
+            .iter()
+            .find(|one| name(one) == wanted)
+            .ok_or_else(|| {
+                CommandError::Usage(format!(
+                    "there is no backup {wanted:?} in {location}; see: provision backup list"
+                ))
+            })
+    };
+    arguments.names.iter().map(find).collect()
+}
+
+fn report_verification(
+    results: Vec<(String, Result<BackupMeta, MaintenanceError>)>,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let (mut intact, mut damaged) = (0, Vec::new());
+    for (name, verdict) in results {
+        let (status, text) = match verdict {
+            Ok(meta) => {
+                intact += 1;
+                let text = format!("{name} is intact, revision {}", meta.revision);
+                (StepStatus::Ok, text)
+            }
+            Err(error @ MaintenanceError::Damaged { .. }) => {
+                damaged.push(name.clone());
+                (StepStatus::Failed, error.to_string())
+            }
+            Err(error) => return Err(error.into()),
+        };
+        output.log(status, PHASE, &text, json!({ "name": name }));
+    }
+    output.result(json!({ "verified": intact, "damaged": damaged }));
+    Ok(if damaged.is_empty() {
+        Exit::Done
+    } else {
+        Exit::VerificationFailed
+    })
+}

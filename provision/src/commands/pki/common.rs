@@ -1,0 +1,26 @@
+//! Definitions that several pki commands use.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::output::{Output, StepStatus};
+use crate::paths;
+use crate::pki::IssuedCertificate;
+
+/// The name of the log lines in the journal.
+pub(super) const PHASE: &str = "pki";
+
+/// Whether this host runs the first boot of an image, which retries until the host is a member.
+pub(super) fn is_first_boot_pending() -> bool {
+    Path::new(paths::FIRST_BOOT_UNIT).exists() && !Path::new(paths::FIRST_BOOT_DONE).exists()
+}
+
+pub(super) fn show_issued(made: &[IssuedCertificate], output: &Output) {
+    for made in made {
+        let until = timespec::format_utc(u64::try_from(made.not_after).unwrap_or(0));
+        let text = format!("{} is valid until {until} ({})", made.role, made.why);
+        let facts = json!({ "role": made.role.name(), "not_after": made.not_after });
+        output.log(StepStatus::Changed, PHASE, &text, facts);
+    }
+}

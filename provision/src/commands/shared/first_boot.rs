@@ -1,0 +1,29 @@
+//! Files that record the state of the first boot, which `provision join` can also complete.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::host::{HostError, Ownership, file_error, replace_file};
+use crate::paths;
+
+/// Marks the first boot as done, however the host became a member. Does nothing on hosts that are not from an image.
+pub(crate) fn mark_done(source: &str) -> Result<(), HostError> {
+    if !Path::new(paths::FIRST_BOOT_UNIT).exists() || Path::new(paths::FIRST_BOOT_DONE).exists() {
+        return Ok(());
+    }
+    let done = json!({ "source": source }).to_string();
+    write(paths::FIRST_BOOT_DONE, &format!("{done}\n"), 0o644)?;
+    for path in [paths::ISSUE_FILE, paths::MOTD_FILE] {
+        // Usually there are none.
+        let _ = std::fs::remove_file(path);
+    }
+    Ok(())
+}
+
+pub(crate) fn write(path: &str, text: &str, mode: u32) -> Result<(), HostError> {
+    let path = Path::new(path);
+    let dir = path.parent().unwrap_or(Path::new("/"));
+    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
+    replace_file(path, text.as_bytes(), Ownership { ids: None, mode })
+}
