@@ -9,13 +9,26 @@ use crate::project_layout::{files, read};
 #[test]
 fn server_has_no_import_cycles() {
     let imports = acyclic_imports("server/src");
-    assert!(imports["node"].contains("apply_thread"), "{imports:?}");
+    assert!(imports.len() > 10, "the modules were not found");
+    assert!(imports["node"].contains("threads"), "{imports:?}");
 }
 
 #[test]
 fn provisioner_has_no_import_cycles() {
     let imports = acyclic_imports("provision/src");
+    assert!(imports.len() > 20, "the modules were not found");
     assert!(imports["plan"].contains("host"), "{imports:?}");
+}
+
+#[test]
+fn provisioner_commands_have_no_import_cycles() {
+    let groups = acyclic_imports("provision/src/commands");
+    assert!(groups["cluster"].contains("backup"), "{groups:?}");
+    for group in groups.keys() {
+        acyclic_imports(&format!("provision/src/commands/{group}"));
+    }
+    let backup = acyclic_imports("provision/src/commands/backup");
+    assert!(backup["create"].contains("prune"), "{backup:?}");
 }
 
 fn is_production_code(path: &Path) -> bool {
@@ -31,16 +44,18 @@ fn acyclic_imports(dir: &str) -> BTreeMap<String, BTreeSet<String>> {
         let below = path.strip_prefix(dir).expect("it is below");
         let module = below.iter().next().expect("not the directory itself");
         let module = module.to_string_lossy().trim_end_matches(".rs").to_owned();
-        if module == "lib" || module == "main" {
+        if module == "lib" || module == "main" || module == "mod" {
             continue;
         }
         let text = read(&path);
         let code = text.split("#[cfg(test)]\nmod tests {").next();
-        let found = imported_modules(code.unwrap_or_default());
-        let others = found.into_iter().filter(|other| *other != module);
+        let prefixes = import_prefixes(dir, below);
+        let found = prefixes
+            .iter()
+            .flat_map(|prefix| imported_modules(code.unwrap_or_default(), prefix));
+        let others = found.filter(|other| *other != module);
         imports.entry(module.clone()).or_default().extend(others);
     }
-    assert!(imports.len() > 20, "the modules were not found");
     let found = imports.clone();
     // Topological sort: a module that imports only modules already removed is not part of a cycle.
     loop {
@@ -57,12 +72,22 @@ fn acyclic_imports(dir: &str) -> BTreeMap<String, BTreeSet<String>> {
     found
 }
 
-/// The modules that follow `crate::` in code.
-fn imported_modules(code: &str) -> Vec<String> {
+/// The absolute and the relative path by which the file `below` names the module of `dir`.
+fn import_prefixes(dir: &str, below: &Path) -> [String; 2] {
+    let (_, module) = dir.split_once("/src").expect("a source directory");
+    let depth = below.iter().count() - usize::from(below.ends_with("mod.rs"));
+    [
+        format!("crate{}::", module.replace('/', "::")),
+        "super::".repeat(depth),
+    ]
+}
+
+/// The modules that follow `prefix` in code.
+fn imported_modules(code: &str, prefix: &str) -> Vec<String> {
     let lines = code.lines().map(|line| line.split("//").next());
     let code: String = lines.flatten().collect();
     let mut found = Vec::new();
-    for part in code.split("crate::").skip(1) {
+    for part in code.split(prefix).skip(1) {
         let names = match part.strip_prefix('{') {
             None => part,
             Some(group) => group.split('}').next().unwrap_or_default(),
@@ -81,5 +106,18 @@ fn imported_modules(code: &str) -> Vec<String> {
 fn imports_are_found_in_each_form() {
     let code =
         "use crate::clock;\nuse crate::{api, watch};\n// crate::no\nlet a = crate::wire::put();";
-    assert_eq!(imported_modules(code), ["clock", "api", "watch", "wire"]);
+    assert_eq!(
+        imported_modules(code, "crate::"),
+        ["clock", "api", "watch", "wire"]
+    );
+}
+
+#[test]
+fn relative_prefix_depends_on_the_depth_of_the_file() {
+    let prefixes = |below: &str| import_prefixes("provision/src/commands", Path::new(below));
+    assert_eq!(prefixes("pki/mod.rs"), ["crate::commands::", "super::"]);
+    assert_eq!(
+        prefixes("pki/token.rs"),
+        ["crate::commands::", "super::super::"]
+    );
 }
