@@ -473,7 +473,7 @@ mod tests {
             value["caller"]
                 .as_str()
                 .expect("text")
-                .starts_with("src/logging.rs:")
+                .starts_with("telemetry/logging.rs:")
         );
     }
 
