@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use time::OffsetDateTime;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Subscriber};
@@ -383,37 +384,15 @@ pub(crate) fn format_time(since_unix_epoch: Duration) -> String {
 
 /// The time of day in UTC with microseconds, in etcd's layout.
 fn write_time(line: &mut String, since_unix_epoch: Duration) -> fmt::Result {
-    const SECONDS_PER_DAY: u64 = 86_400;
-    let seconds = since_unix_epoch.as_secs();
-    let (year, month, day) = civil_date(seconds / SECONDS_PER_DAY);
-    let of_day = seconds % SECONDS_PER_DAY;
+    let elapsed = since_unix_epoch.try_into().unwrap_or(time::Duration::MAX);
+    let utc = OffsetDateTime::UNIX_EPOCH.saturating_add(elapsed);
+    let (year, month, day) = utc.to_calendar_date();
+    let (hour, minute, second, micros) = utc.to_hms_micro();
     write!(
         line,
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}Z",
-        of_day / 3600,
-        of_day / 60 % 60,
-        of_day % 60,
-        since_unix_epoch.subsec_micros(),
+        "{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z",
+        u8::from(month),
     )
-}
-
-/// Year, month and day of a number of days since 1970. Years begin in March here, so that the leap
-/// day is the last one; an era is the 400 years after which the calendar repeats.
-fn civil_date(days: u64) -> (u64, u64, u64) {
-    const DAYS_PER_ERA: u64 = 146_097;
-    const DAYS_FROM_YEAR_0_TO_1970: u64 = 719_468;
-    let days = days + DAYS_FROM_YEAR_0_TO_1970;
-    let (era, of_era) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
-    let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 {
-        month_from_march + 3
-    } else {
-        month_from_march - 9
-    };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
 }
 
 #[cfg(test)]
