@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::dynamic_client::{Call, CallProtocol, DynamicClient, all_methods};
 use holdfast_tests::member::Product;
@@ -69,24 +70,7 @@ fn outcome(response: &str) -> Outcome {
 }
 
 fn encode_key(text: &str) -> String {
-    base64(text.as_bytes())
-}
-
-/// Encodes bytes for JSON.
-fn base64(bytes: &[u8]) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for part in bytes.chunks(3) {
-        let word = (0..3).fold(0u32, |word, at| {
-            word << 8 | u32::from(*part.get(at).unwrap_or(&0))
-        });
-        for letter in 0..4 {
-            let index = (word >> (18 - 6 * letter) & 63) as usize;
-            let is_there = letter <= part.len();
-            text.push(if is_there { LETTERS[index].into() } else { '=' });
-        }
-    }
-    text
+    BASE64_STANDARD.encode(text)
 }
 
 /// The first lease has keys that only root may write, the second has keys that the user may write.

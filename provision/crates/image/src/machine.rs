@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use nix::unistd::{SysconfVar, sysconf};
 
 use super::accelerator::Accelerator;
@@ -195,7 +196,7 @@ impl MachinePlan {
             .iter()
             .map(|(name, text)| (*name, text));
         for (name, text) in short.chain([("ssh.authorized_keys.root", &key)]) {
-            let text = base64(text.as_bytes());
+            let text = BASE64_STANDARD.encode(text.as_bytes());
             add(
                 "-smbios",
                 format!("type=11,value=io.systemd.credential.binary:{name}={text}"),
@@ -399,25 +400,6 @@ fn escaped(value: &str) -> String {
     value.replace(',', ",,")
 }
 
-fn base64(bytes: &[u8]) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for group in bytes.chunks(3) {
-        let bits = (0..3).fold(0_u32, |bits, index| {
-            bits << 8 | u32::from(group.get(index).copied().unwrap_or_default())
-        });
-        for position in 0..4 {
-            let letter = LETTERS[(bits >> (18 - 6 * position) & 63) as usize];
-            text.push(if position <= group.len() {
-                char::from(letter)
-            } else {
-                '='
-            });
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -540,19 +522,6 @@ mod tests {
         assert_eq!(value_of(&arguments, "-M"), ["virt"]);
         assert_eq!(value_of(&arguments, "-cpu"), ["max"]);
         assert!(value_of(&arguments, "-bios")[0].contains("aarch64"));
-    }
-
-    #[test]
-    fn base64_padding_follows_the_standard() {
-        for (plain, coded) in [
-            ("", ""),
-            ("f", "Zg=="),
-            ("fo", "Zm8="),
-            ("foo", "Zm9v"),
-            ("foob", "Zm9vYg=="),
-        ] {
-            assert_eq!(base64(plain.as_bytes()), coded);
-        }
     }
 
     #[test]
