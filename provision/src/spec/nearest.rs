@@ -20,17 +20,7 @@ pub(crate) fn nearest<'a>(
 
 /// The Levenshtein distance in bytes; a transposition counts as two.
 fn distance(left: &str, right: &str) -> usize {
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (i, a) in left.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in right.bytes().enumerate() {
-            let replace = diagonal + usize::from(a != b);
-            diagonal = row[j + 1];
-            row[j + 1] = replace.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[right.len()]
+    strsim::generic_levenshtein(&Vec::from(left), &Vec::from(right))
 }
 
 #[cfg(test)]

@@ -163,26 +163,10 @@ pub(super) fn nearest_of(
     let input = input.to_lowercase().replace('_', "-");
     let max_distance = (input.chars().count() / 3).clamp(1, 4);
     names
-        .map(|name| (edit_distance(&input, name), name))
+        .map(|name| (strsim::levenshtein(&input, name), name))
         .min()
         .filter(|(distance, _)| *distance <= max_distance)
         .map(|(_, name)| name)
-}
-
-/// The Levenshtein distance between `a` and `b`.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut previous: Vec<usize> = (0..=b.len()).collect();
-    for (i, letter) in a.chars().enumerate() {
-        let mut current = Vec::with_capacity(b.len() + 1);
-        current.push(i + 1);
-        for (j, other) in b.iter().enumerate() {
-            let changed = previous[j] + usize::from(letter != *other);
-            current.push(changed.min(previous[j + 1] + 1).min(current[j] + 1));
-        }
-        previous = current;
-    }
-    previous[b.len()]
 }
 
 #[cfg(test)]
