@@ -12,6 +12,7 @@
 use std::fmt;
 
 use bytes::{Bytes, BytesMut};
+use prost::encoding;
 use raft::eraftpb;
 use thiserror::Error;
 
@@ -144,13 +145,11 @@ impl ConfigurationChange {
     pub fn encode(&self) -> Bytes {
         let context_length = self.context.as_ref().map_or(0, Bytes::len);
         let mut out = BytesMut::with_capacity(context_length + 4 * (1 + VARINT_BYTES_MAX));
-        put_scalar(&mut out, 1, self.id);
-        put_scalar(&mut out, 2, self.kind as u64);
-        put_scalar(&mut out, 3, self.node_id.0);
+        encoding::uint64::encode(1, &self.id, &mut out);
+        encoding::uint64::encode(2, &(self.kind as u64), &mut out);
+        encoding::uint64::encode(3, &self.node_id.0, &mut out);
         if let Some(context) = &self.context {
-            put_varint(&mut out, 4 << 3 | u64::from(WIRE_BYTES));
-            put_varint(&mut out, context.len() as u64);
-            out.extend_from_slice(context);
+            encoding::bytes::encode(4, context, &mut out);
         }
         out.freeze()
     }
@@ -225,19 +224,6 @@ const WIRE_FIXED64: u8 = 1;
 const WIRE_BYTES: u8 = 2;
 const WIRE_FIXED32: u8 = 5;
 
-fn put_scalar(out: &mut BytesMut, field: u64, value: u64) {
-    put_varint(out, field << 3 | u64::from(WIRE_VARINT));
-    put_varint(out, value);
-}
-
-fn put_varint(out: &mut BytesMut, mut value: u64) {
-    while value >= 0x80 {
-        out.extend_from_slice(&[value as u8 | 0x80]);
-        value >>= 7;
-    }
-    out.extend_from_slice(&[value as u8]);
-}
-
 enum FieldValue {
     Scalar(u64),
     Bytes(Bytes),
@@ -269,24 +255,11 @@ impl FieldReader<'_> {
     }
 
     fn varint(&mut self) -> Result<u64, MalformedChange> {
-        let start = self.at;
-        let truncated = MalformedChange::Truncated { at: start };
-        let mut value = 0u64;
-        for group in 0..VARINT_BYTES_MAX {
-            let Some(&byte) = self.data.get(start + group) else {
-                return Err(truncated);
-            };
-            // The tenth byte has only one remaining bit.
-            if group == VARINT_BYTES_MAX - 1 && byte > 1 {
-                return Err(truncated);
-            }
-            value |= u64::from(byte & 0x7f) << (7 * group);
-            if byte < 0x80 {
-                self.at = start + group + 1;
-                return Ok(value);
-            }
-        }
-        Err(truncated)
+        let mut rest = &self.data[self.at..];
+        let value = encoding::decode_varint(&mut rest)
+            .map_err(|_| MalformedChange::Truncated { at: self.at })?;
+        self.at = self.data.len() - rest.len();
+        Ok(value)
     }
 
     fn take(&mut self, length: u64) -> Result<Bytes, MalformedChange> {
