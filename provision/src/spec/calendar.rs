@@ -1,7 +1,6 @@
 //! Timer schedules in systemd's calendar notation.
 
 mod notation;
-mod suggest;
 
 use std::fmt;
 
@@ -50,12 +49,9 @@ impl TryFrom<String> for Calendar {
         {
             return Ok(Calendar(expression.to_owned()));
         }
-        let instead = match suggest::suggest_expression(expression) {
-            Some(suggestion) => format!("write {suggestion:?} instead"),
-            None => "write a time such as \"Sun 03:00\", \"*-*-* 02:00\" or \"daily\" (see: man systemd.time)".to_owned(),
-        };
         Err(format!(
-            "{text:?} is not a time in systemd's calendar notation; {instead}"
+            "{text:?} is not a time in systemd's calendar notation; \
+             write a time such as \"Sun 03:00\", \"*-*-* 02:00\" or \"daily\" (see: man systemd.time)"
         ))
     }
 }
@@ -80,31 +76,12 @@ mod tests {
     }
 
     #[test]
-    fn invalid_calendar_is_rejected_with_suggestion() {
-        for (input, instead) in [
-            ("0 2 * * *", "*-*-* 02:00:00"),
-            ("*/15 * * * *", "*-*-* *:00/15:00"),
-            ("30 1 1 * *", "*-*-01 01:30:00"),
-            ("0 3 * * 0", "Sun *-*-* 03:00:00"),
-            ("0 3 * * mon-fri", "Mon..Fri *-*-* 03:00:00"),
-            ("@daily", "daily"),
-            ("Sunday 3am", "Sun 03:00"),
-            ("every day", "daily"),
-            ("every day at 14:30", "*-*-* 14:30"),
-            ("Sundays at 3:15 pm", "Sun 15:15"),
-            ("every hour", "hourly"),
-            ("weekdays 12am", "Mon..Fri 00:00"),
-        ] {
-            let text = error_for(input);
-            assert!(
-                text.contains(&format!("write {instead:?} instead")),
-                "{text}"
-            );
-            assert!(Calendar::try_from(instead.to_owned()).is_ok(), "{instead}");
-        }
-        // No suggestion if the meaning is unclear: cron runs the first one on Mondays and on the first of the month.
+    fn invalid_calendar_is_rejected_with_examples() {
         for input in [
-            "0 2 1 * 1",
+            "0 2 * * *",
+            "@daily",
+            "Sunday 3am",
+            "every day",
             "soon",
             "",
             "  ",

@@ -19,7 +19,7 @@ const KEYWORDS: [&str; 13] = [
     "anually",
 ];
 /// The first three letters are sufficient.
-pub(super) const WEEKDAYS: [&str; 7] = [
+const WEEKDAYS: [&str; 7] = [
     "monday",
     "tuesday",
     "wednesday",
