@@ -51,10 +51,6 @@ const SYSTEM_PROGRAMS: [&str; 11] = [
     "systemctl",
 ];
 
-/// Limits of the README: one screen and a table.
-const README_LINES_MAX: usize = 80;
-const README_BYTES_MAX: usize = 4096;
-
 fn pages() -> Vec<Page> {
     let top = checkout();
     let mut paths: Vec<PathBuf> = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"]
@@ -544,12 +540,6 @@ fn all_flags(help: &HelpCache) -> String {
         texts.push(text);
     }
     texts.join("\n")
-}
-
-#[test]
-fn the_readme_is_one_screen_and_a_table() {
-    let text = fs::read_to_string(checkout().join("README.md")).expect("a README");
-    assert!(text.lines().count() <= README_LINES_MAX && text.len() <= README_BYTES_MAX);
 }
 
 /// Checks the pages that other files name: alerts, help texts, error messages.

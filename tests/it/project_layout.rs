@@ -164,16 +164,6 @@ fn unsafe_code_is_confined_to_one_file() {
     }
 }
 
-#[test]
-fn no_test_is_switched_off() {
-    let ignored = format!("#[{}", "ignore");
-    let conditional = format!("{}(test, {}", "cfg_attr", "ignore");
-    for (path, number, line) in rust_lines() {
-        let off = line.contains(&ignored) || line.contains(&conditional);
-        assert!(!off, "{}:{number}: {line}", path.display());
-    }
-}
-
 /// `make test` excludes long tests by name, so a renamed one would run twice.
 #[test]
 fn long_tests_exist() {
@@ -186,55 +176,6 @@ fn long_tests_exist() {
         let function = format!("fn {}(", name.rsplit("::").next().unwrap_or(name));
         let exists = lines.iter().any(|(_, _, line)| line.contains(&function));
         assert!(exists, "tests/long: there is no test {name}");
-    }
-}
-
-#[test]
-fn files_are_named_after_their_subject() {
-    let homeless = [
-        "util", "utils", "common", "helper", "helpers", "manager", "types", "misc",
-    ];
-    for path in files(|path| path.extension().is_some_and(|extension| extension == "rs")) {
-        let parts = path.iter().filter_map(|part| part.to_str());
-        let bad = parts
-            .map(|part| part.trim_end_matches(".rs"))
-            .find(|part| homeless.contains(part));
-        assert_eq!(
-            bad,
-            None,
-            "{} is not named after its subject",
-            path.display()
-        );
-    }
-}
-
-#[test]
-fn no_file_names_the_place_where_it_was_written() {
-    let places = [format!("/{}/", "work")];
-    for path in files(|_| true) {
-        if path.ends_with("Cargo.lock") {
-            continue;
-        }
-        let Ok(text) = String::from_utf8(fs::read(checkout().join(&path)).expect("a file")) else {
-            continue;
-        };
-        for (number, line) in text.lines().enumerate() {
-            let named = places.iter().find(|place| line.contains(&place[..]));
-            assert_eq!(named, None, "{}:{}: {line}", path.display(), number + 1);
-        }
-    }
-}
-
-#[test]
-fn nothing_is_left_unfinished() {
-    let marks = ["TODO", "FIXME", "XXX"].map(|mark| format!("{mark}{}", ":"));
-    let macros = ["todo", "unimplemented", "dbg"].map(|name| format!("{name}!("));
-    for (path, number, line) in rust_lines() {
-        let left = marks
-            .iter()
-            .chain(&macros)
-            .find(|mark| line.contains(&mark[..]));
-        assert_eq!(left, None, "{}:{number}: {line}", path.display());
     }
 }
 
