@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use bytes::Bytes;
+use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::curl::curl;
 use holdfast_tests::etcdctl::etcdctl;
@@ -105,16 +106,6 @@ fn ok<T>(_: T) -> String {
     "ok".to_owned()
 }
 
-fn with_token<T>(token: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    if !token.is_empty() {
-        request
-            .metadata_mut()
-            .insert("token", token.parse().expect("ASCII"));
-    }
-    request
-}
-
 fn key(text: &str) -> Bytes {
     text.to_owned().into()
 }
@@ -127,17 +118,17 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
     let name = ToString::to_string;
     match what {
         AuthCall::Enable => describe(
-            auth.auth_enable(with_token(token, AuthEnableRequest {}))
+            auth.auth_enable(with_token(AuthEnableRequest {}, token))
                 .await,
             ok,
         ),
         AuthCall::Disable => describe(
-            auth.auth_disable(with_token(token, AuthDisableRequest {}))
+            auth.auth_disable(with_token(AuthDisableRequest {}, token))
                 .await,
             ok,
         ),
         AuthCall::Status => describe(
-            auth.auth_status(with_token(token, AuthStatusRequest {}))
+            auth.auth_status(with_token(AuthStatusRequest {}, token))
                 .await,
             |response| format!("{} at {}", response.enabled, response.auth_revision),
         ),
@@ -147,7 +138,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 password: name(&password),
                 ..Default::default()
             };
-            describe(auth.user_add(with_token(token, request)).await, ok)
+            describe(auth.user_add(with_token(request, token)).await, ok)
         }
         AuthCall::UserAddNoPassword(user) => {
             let request = AuthUserAddRequest {
@@ -155,23 +146,23 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 options: Some(UserAddOptions { no_password: true }),
                 ..Default::default()
             };
-            describe(auth.user_add(with_token(token, request)).await, ok)
+            describe(auth.user_add(with_token(request, token)).await, ok)
         }
         AuthCall::UserGet(user) => {
             let request = AuthUserGetRequest { name: name(&user) };
             describe(
-                auth.user_get(with_token(token, request)).await,
+                auth.user_get(with_token(request, token)).await,
                 |response| response.roles.join(","),
             )
         }
         AuthCall::UserList => describe(
-            auth.user_list(with_token(token, AuthUserListRequest {}))
+            auth.user_list(with_token(AuthUserListRequest {}, token))
                 .await,
             |response| response.users.join(","),
         ),
         AuthCall::UserDelete(user) => {
             let request = AuthUserDeleteRequest { name: name(&user) };
-            describe(auth.user_delete(with_token(token, request)).await, ok)
+            describe(auth.user_delete(with_token(request, token)).await, ok)
         }
         AuthCall::ChangePassword(user, password) => {
             let request = AuthUserChangePasswordRequest {
@@ -180,30 +171,30 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 ..Default::default()
             };
             describe(
-                auth.user_change_password(with_token(token, request)).await,
+                auth.user_change_password(with_token(request, token)).await,
                 ok,
             )
         }
         AuthCall::GrantRole(user, role) => {
             let (user, role) = (name(&user), name(&role));
             let request = AuthUserGrantRoleRequest { user, role };
-            describe(auth.user_grant_role(with_token(token, request)).await, ok)
+            describe(auth.user_grant_role(with_token(request, token)).await, ok)
         }
         AuthCall::RevokeRole(user, role) => {
             let request = AuthUserRevokeRoleRequest {
                 name: name(&user),
                 role: name(&role),
             };
-            describe(auth.user_revoke_role(with_token(token, request)).await, ok)
+            describe(auth.user_revoke_role(with_token(request, token)).await, ok)
         }
         AuthCall::RoleAdd(role) => {
             let request = AuthRoleAddRequest { name: name(&role) };
-            describe(auth.role_add(with_token(token, request)).await, ok)
+            describe(auth.role_add(with_token(request, token)).await, ok)
         }
         AuthCall::RoleGet(role) => {
             let request = AuthRoleGetRequest { role: name(&role) };
             describe(
-                auth.role_get(with_token(token, request)).await,
+                auth.role_get(with_token(request, token)).await,
                 |response| {
                     let permission = |permission: &Permission| {
                         let (key, end) = (&permission.key, &permission.range_end);
@@ -215,13 +206,13 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
             )
         }
         AuthCall::RoleList => describe(
-            auth.role_list(with_token(token, AuthRoleListRequest {}))
+            auth.role_list(with_token(AuthRoleListRequest {}, token))
                 .await,
             |response| response.roles.join(","),
         ),
         AuthCall::RoleDelete(role) => {
             let request = AuthRoleDeleteRequest { role: name(&role) };
-            describe(auth.role_delete(with_token(token, request)).await, ok)
+            describe(auth.role_delete(with_token(request, token)).await, ok)
         }
         AuthCall::Grant(role, permission) => {
             let perm = permission.map(|(kind, from, end)| Permission {
@@ -234,7 +225,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 perm,
             };
             describe(
-                auth.role_grant_permission(with_token(token, request)).await,
+                auth.role_grant_permission(with_token(request, token)).await,
                 ok,
             )
         }
@@ -245,7 +236,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 range_end: key(end),
             };
             describe(
-                auth.role_revoke_permission(with_token(token, request))
+                auth.role_revoke_permission(with_token(request, token))
                     .await,
                 ok,
             )
@@ -257,14 +248,14 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 serializable: from.len() % 2 == 0,
                 ..Default::default()
             };
-            describe(kv.range(with_token(token, request)).await, ok)
+            describe(kv.range(with_token(request, token)).await, ok)
         }
         AuthCall::Put(at) => {
             let request = PutRequest {
                 key: key(at),
                 ..Default::default()
             };
-            describe(kv.put(with_token(token, request)).await, ok)
+            describe(kv.put(with_token(request, token)).await, ok)
         }
         AuthCall::PutPrevious(at) => {
             let request = PutRequest {
@@ -272,7 +263,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 prev_kv: true,
                 ..Default::default()
             };
-            describe(kv.put(with_token(token, request)).await, ok)
+            describe(kv.put(with_token(request, token)).await, ok)
         }
         AuthCall::PutOn(at, lease) => {
             let request = PutRequest {
@@ -280,7 +271,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 lease,
                 ..Default::default()
             };
-            describe(kv.put(with_token(token, request)).await, ok)
+            describe(kv.put(with_token(request, token)).await, ok)
         }
         AuthCall::Delete(from, end) => {
             let request = DeleteRangeRequest {
@@ -288,7 +279,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 range_end: key(end),
                 prev_kv: false,
             };
-            describe(kv.delete_range(with_token(token, request)).await, ok)
+            describe(kv.delete_range(with_token(request, token)).await, ok)
         }
         AuthCall::DeletePrevious(at) => {
             let request = DeleteRangeRequest {
@@ -296,7 +287,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 prev_kv: true,
                 ..Default::default()
             };
-            describe(kv.delete_range(with_token(token, request)).await, ok)
+            describe(kv.delete_range(with_token(request, token)).await, ok)
         }
         AuthCall::Txn {
             compare,
@@ -330,33 +321,33 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                     ..Default::default()
                 }))],
             };
-            describe(kv.txn(with_token(token, request)).await, ok)
+            describe(kv.txn(with_token(request, token)).await, ok)
         }
         AuthCall::Compact(revision) => {
             let request = CompactionRequest {
                 revision,
                 physical: false,
             };
-            describe(kv.compact(with_token(token, request)).await, ok)
+            describe(kv.compact(with_token(request, token)).await, ok)
         }
         AuthCall::LeaseGrant(id) => {
             let request = LeaseGrantRequest { id, ttl: 600 };
-            describe(lease.lease_grant(with_token(token, request)).await, ok)
+            describe(lease.lease_grant(with_token(request, token)).await, ok)
         }
         AuthCall::LeaseRevoke(id) => {
             let request = LeaseRevokeRequest { id };
-            describe(lease.lease_revoke(with_token(token, request)).await, ok)
+            describe(lease.lease_revoke(with_token(request, token)).await, ok)
         }
         AuthCall::LeaseTimeToLive(id, keys) => {
             let request = LeaseTimeToLiveRequest { id, keys };
             describe(
-                lease.lease_time_to_live(with_token(token, request)).await,
+                lease.lease_time_to_live(with_token(request, token)).await,
                 ok,
             )
         }
         AuthCall::LeaseList => describe(
             lease
-                .lease_leases(with_token(token, LeaseLeasesRequest {}))
+                .lease_leases(with_token(LeaseLeasesRequest {}, token))
                 .await,
             ok,
         ),
@@ -366,32 +357,32 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 client
                     .cluster
                     .clone()
-                    .member_list(with_token(token, request))
+                    .member_list(with_token(request, token))
                     .await,
                 ok,
             )
         }
         AuthCall::MemberStatus => describe(
             maintenance
-                .status(with_token(token, StatusRequest {}))
+                .status(with_token(StatusRequest {}, token))
                 .await,
             ok,
         ),
         AuthCall::AlarmList => describe(
             maintenance
-                .alarm(with_token(token, AlarmRequest::default()))
+                .alarm(with_token(AlarmRequest::default(), token))
                 .await,
             ok,
         ),
         AuthCall::Defragment => describe(
             maintenance
-                .defragment(with_token(token, DefragmentRequest {}))
+                .defragment(with_token(DefragmentRequest {}, token))
                 .await,
             ok,
         ),
         AuthCall::HashKv => describe(
             maintenance
-                .hash_kv(with_token(token, HashKvRequest { revision: 0 }))
+                .hash_kv(with_token(HashKvRequest { revision: 0 }, token))
                 .await,
             ok,
         ),
@@ -832,7 +823,7 @@ async fn leases_expire_with_auth_enabled() {
         client
             .lease
             .clone()
-            .lease_grant(with_token(&root, request))
+            .lease_grant(with_token(request, &root))
             .await
             .expect("granted");
         expect_responses(
@@ -857,7 +848,7 @@ async fn wait_for_expiry(product: Product, client: &Client, root: &str, name: &s
         let found = client
             .kv
             .clone()
-            .range(with_token(root, request))
+            .range(with_token(request, root))
             .await
             .expect("root reads");
         if found.into_inner().kvs.is_empty() {
@@ -887,7 +878,7 @@ async fn leases_expire_after_restore_with_auth_enabled() {
     for (id, name) in [(5, "a"), (6, "b")] {
         let request = LeaseGrantRequest { id, ttl: 3 };
         let mut lease = client.lease.clone();
-        let granted = lease.lease_grant(with_token(&user, request)).await;
+        let granted = lease.lease_grant(with_token(request, &user)).await;
         granted.expect("granted");
         expect_responses(
             ours,
@@ -924,7 +915,7 @@ async fn leases_expire_after_restore_with_auth_enabled() {
         revision: 3,
         ..Default::default()
     };
-    let before = client.kv.clone().range(with_token(&root, before)).await;
+    let before = client.kv.clone().range(with_token(before, &root)).await;
     assert_eq!(before.expect("root reads").into_inner().count, 2);
 }
 
@@ -1055,7 +1046,7 @@ async fn a_lock_needs_permission_for_its_keys() {
                 lease: 0,
             };
             describe(
-                client.lock.clone().lock(with_token(token, request)).await,
+                client.lock.clone().lock(with_token(request, token)).await,
                 ok,
             )
         };

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_tests::curl::curl;
+use holdfast_tests::dynamic_client::framed;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -14,11 +15,6 @@ use proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The memory that the server may use in addition.
 const MEMORY_BYTES_MAX: u64 = 64 << 20;
-
-fn framed(message: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(message.len()).expect("small");
-    [&[0][..], &length.to_be_bytes(), message].concat()
-}
 
 /// A gRPC call with a raw message. The response may arrive, and the stream may be reset, before the whole body is sent.
 async fn try_call(
@@ -73,17 +69,17 @@ async fn malformed_calls_return_a_clear_status() {
         let member = Member::start(product).await;
         let plain = ("x-nothing", "1");
         let put = "/etcdserverpb.KV/Put";
-        let unknown = call(&member, "/etcdserverpb.KV/Nonsense", &framed(b""), plain).await;
+        let unknown = call(&member, "/etcdserverpb.KV/Nonsense", &framed(0, b""), plain).await;
         let text = "unknown method Nonsense for service etcdserverpb.KV";
         assert_eq!(unknown, ("12".to_owned(), text.to_owned()), "{product:?}");
-        let unknown = call(&member, "/nonsense.Service/Put", &framed(b""), plain).await;
+        let unknown = call(&member, "/nonsense.Service/Put", &framed(0, b""), plain).await;
         let text = "unknown service nonsense.Service";
         assert_eq!(unknown, ("12".to_owned(), text.to_owned()), "{product:?}");
         let zstd = ("grpc-encoding", "zstd");
-        let encoded = call(&member, put, &framed(b""), zstd).await;
+        let encoded = call(&member, put, &framed(0, b""), zstd).await;
         let text = "grpc: Decompressor is not installed for grpc-encoding \"zstd\"";
         assert_eq!(encoded, ("12".to_owned(), text.to_owned()), "{product:?}");
-        let (code, _) = call(&member, put, &framed(b"\xff\xff\xff"), plain).await;
+        let (code, _) = call(&member, put, &framed(0, b"\xff\xff\xff"), plain).await;
         assert_eq!(code, "13", "{product:?}: no message at all");
         let large = [&[0][..], &(64u32 << 20).to_be_bytes(), &[0; 1000]].concat();
         let refused = call(&member, put, &large, plain).await;
@@ -150,7 +146,7 @@ async fn floods_of_headers_and_bytes_are_cut_off() {
     }
     let huge = "x".repeat(200_000);
     let header = ("x-huge", huge.as_str());
-    let response = try_call(&member, "/etcdserverpb.KV/Put", &framed(b""), header).await;
+    let response = try_call(&member, "/etcdserverpb.KV/Put", &framed(0, b""), header).await;
     // The server either responds with 431 or closes the connection.
     let refused = response.map_or(true, |response| response.status() == 431);
     assert!(refused, "a header of 200 kB is rejected");
@@ -246,7 +242,7 @@ async fn calls_need_post_and_the_content_type_of_grpc() {
                 .expect("a request");
             let mut client = client.clone().ready().await.expect("a connection");
             let (response, mut body) = client.send_request(request, false).expect("sent");
-            drop(body.send_data(framed(b"").into(), true));
+            drop(body.send_data(framed(0, b""), true));
             let status = response.await.expect("a response").status();
             assert_eq!(status, expected, "{product:?}: {method} {content_type}");
         }

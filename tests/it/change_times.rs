@@ -11,7 +11,6 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::run;
 use holdfast_tests::tools::EtcdVersion;
 use nix::sys::signal::Signal;
-use proto::etcdserverpb::MoveLeaderRequest;
 use proto::holdfastpb::past_client::PastClient;
 use proto::holdfastpb::{PastPositionRequest, PastRevisionRequest, PastUnknown};
 
@@ -43,16 +42,6 @@ async fn incarnation(client: Client) -> u64 {
     let mut past = PastClient::new(client.channel);
     let position = past.position(PastPositionRequest {}).await;
     position.expect("a position").into_inner().incarnation
-}
-
-async fn make_leader(cluster: &Cluster, index: usize) {
-    let status = cluster.members[index].client().status().await;
-    let target_id = status.header.expect("a header").member_id;
-    retry(async || {
-        let mut leader = cluster.leader().await.client().maintenance;
-        leader.move_leader(MoveLeaderRequest { target_id }).await
-    })
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,7 +107,7 @@ async fn etcd_leaves_time_gap_and_forcing_changes_incarnation() {
 async fn with_etcd_leader_times_come_from_most_advanced_member() {
     let flags = ["--election-timeout=5000", "--heartbeat-interval=100"];
     let mut cluster = Cluster::start(&[Product::Holdfast, Product::Holdfast, ETCD], &flags).await;
-    make_leader(&cluster, 2).await;
+    cluster.make_leader(2).await;
     write_and_wait(&cluster.members[0]).await;
     cluster.members[1].signal(Signal::SIGSTOP);
     let (second, revision) = write_and_wait(&cluster.members[0]).await;
@@ -180,7 +169,7 @@ async fn a_leader_with_a_wrong_clock_stamps_the_time_of_the_majority() {
     // etcd applies the entries that mark the steps, too.
     let mut cluster = Cluster::start_in(&[Product::Holdfast; 2], &[], options).await;
     cluster.join(ETCD).await;
-    make_leader(&cluster, 0).await;
+    cluster.make_leader(0).await;
     clocks.set(0, 1);
     let leader = &cluster.members[0];
     retry(async || {

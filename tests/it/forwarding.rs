@@ -10,7 +10,6 @@ use holdfast_tests::tools::EtcdVersion;
 use nix::sys::signal::Signal;
 use proto::etcdserverpb::{
     LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest,
-    MoveLeaderRequest,
 };
 use proto::v3lockpb::LockRequest;
 use tonic::Status;
@@ -32,16 +31,6 @@ fn peer_connections(member: &Member) -> BTreeSet<String> {
         Some(ends[1 - own].to_owned())
     });
     others.collect()
-}
-
-async fn make_leader(cluster: &Cluster, index: usize) {
-    let status = cluster.members[index].client().status().await;
-    let target_id = status.header.expect("a header").member_id;
-    retry(async || {
-        let mut calls = cluster.leader().await.client().maintenance;
-        calls.move_leader(MoveLeaderRequest { target_id }).await
-    })
-    .await;
 }
 
 /// [LE-9]
@@ -72,7 +61,7 @@ async fn renew_through_a_follower(https: bool) {
                 cluster.members[leader].launch();
                 cluster.wait_until_ready().await;
             }
-            make_leader(&cluster, leader).await;
+            cluster.make_leader(leader).await;
             let before = peer_connections(&cluster.members[leader]);
             let left = retry(async || renew(&follower, &ids).await).await;
             assert_eq!(left, [600, 800, 0].repeat(RENEWALS / 3));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
     self as wire, AlarmRequest, HashKvRequest, MemberAddRequest, MemberListRequest,
-    MemberPromoteRequest, MemberRemoveRequest, StatusRequest,
+    MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest,
 };
 use tonic::{Code, Status};
 
@@ -208,6 +208,20 @@ impl Cluster {
             assert!(now() < deadline, "there is no leader");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Transfers leadership to the member at `index`.
+    ///
+    /// # Panics
+    /// If the transfer keeps failing.
+    pub async fn make_leader(&self, index: usize) {
+        let status = self.members[index].client().status().await;
+        let target_id = status.header.expect("a header").member_id;
+        retry(async || {
+            let mut leader = self.leader().await.client().maintenance;
+            leader.move_leader(MoveLeaderRequest { target_id }).await
+        })
+        .await;
     }
 
     /// Waits until all members have the same history, and returns its hash.

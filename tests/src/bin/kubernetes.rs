@@ -12,14 +12,13 @@
 
 use std::fs::{self, File};
 use std::io::Read as _;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use clap::Parser as _;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::rng::Rng;
 use holdfast_tests::tools::{EtcdVersion, checkout};
 
@@ -233,11 +232,6 @@ fn start_server(programs: &Path, dir: &Path, etcd: &str, port: u16) -> Child {
         .stderr(log)
         .spawn()
         .expect("the program was built")
-}
-
-fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("an address").port()
 }
 
 /// A child process that is killed on drop.
