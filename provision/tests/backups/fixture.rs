@@ -225,16 +225,10 @@ impl Member {
         let url = self.url.clone();
         block_on(async move {
             let mut client = KvClient::new(channel(url).await.expect("a member"));
-            let mut state = 1_u64;
+            let mut rng = fastrand::Rng::with_seed(1);
             for number in 0..count {
-                let value: Vec<u8> = std::iter::repeat_with(|| {
-                    state = state
-                        .wrapping_mul(6_364_136_223_846_793_005)
-                        .wrapping_add(1);
-                    (state >> 33) as u8
-                })
-                .take(bytes)
-                .collect();
+                let mut value = vec![0; bytes];
+                rng.fill(&mut value);
                 let request = PutRequest {
                     key: format!("key-{number}").into_bytes().into(),
                     value: value.into(),
