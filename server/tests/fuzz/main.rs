@@ -68,7 +68,7 @@ fn decoders_survive_mutated_input() {
             run_input(target, seed);
             continue;
         }
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let started = Instant::now();
         let (mut tried, mut accepted) = (0, 0);
         while tried < INPUTS_MIN || tried < inputs_max && started.elapsed() < share {
@@ -81,7 +81,7 @@ fn decoders_survive_mutated_input() {
 
 /// Creates the input of `seed` and reads it; returns whether it was accepted.
 fn run_input(target: &FuzzTarget, seed: u64) -> bool {
-    let input = mutated_input(&target.corpus, &mut Rng(seed));
+    let input = mutated_input(&target.corpus, &mut Rng::new(seed));
     let read = || catch_unwind(AssertUnwindSafe(|| (target.read)(&input)));
     let (result, peak) = monitored(target.name, seed, read);
     let reproduce = format!("{}; reproduce with FUZZ_INPUT={seed}", target.name);

@@ -3,19 +3,21 @@
 /// Maximum size of a mutated input; inputs read from files may be larger.
 pub(crate) const INPUT_BYTES_MAX: usize = 64 << 10;
 
-/// A seeded random generator (splitmix64).
-pub(crate) struct Rng(pub(crate) u64);
+/// A seeded random generator.
+pub(crate) struct Rng(fastrand::Rng);
 
 impl Rng {
-    pub(crate) fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let word = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        word ^ (word >> 31)
+    pub(crate) fn new(seed: u64) -> Rng {
+        Rng(fastrand::Rng::with_seed(seed))
     }
 
+    pub(crate) fn next_u64(&mut self) -> u64 {
+        self.0.u64(..)
+    }
+
+    /// A number below `limit`, or 0 if `limit` is 0.
     pub(crate) fn below(&mut self, limit: usize) -> usize {
-        usize::try_from(self.next_u64() % limit.max(1) as u64).expect("small")
+        self.0.usize(..limit.max(1))
     }
 }
 
