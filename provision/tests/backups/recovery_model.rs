@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
+use fastrand::Rng;
 use nix::sys::signal::Signal;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -29,18 +30,6 @@ const KEEP: u64 = 16;
 const COUNTER: &str = "/model/counter";
 
 type Keys = BTreeMap<String, String>;
-
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) as usize % limit
-    }
-}
 
 /// One write of the only client.
 struct AckedWrite {
@@ -65,7 +54,7 @@ impl Model {
             .last()
             .map(|last| last.keys.clone())
             .unwrap_or_default();
-        let (key, number) = (format!("/model/{}", rng.below(12)), self.0.len() + 1);
+        let (key, number) = (format!("/model/{}", rng.usize(..12)), self.0.len() + 1);
         let put = |key: &str| {
             Request::RequestPut(PutRequest {
                 key: key.to_owned().into(),
@@ -73,7 +62,7 @@ impl Model {
                 ..Default::default()
             })
         };
-        let change = if rng.below(4) == 0 {
+        let change = if rng.usize(..4) == 0 {
             keys.remove(&key);
             Request::RequestDeleteRange(DeleteRangeRequest {
                 key: key.into(),
@@ -101,7 +90,7 @@ impl Model {
         };
         let sent = wall_clock();
         wait_for("a write", || {
-            let url = &urls[rng.below(urls.len())];
+            let url = &urls[rng.usize(..urls.len())];
             call(url, async |channel| {
                 KvClient::new(channel).txn(request.clone()).await
             })
@@ -258,9 +247,9 @@ impl Fixture {
             .iter()
             .position(|node| node.member.id() == leader);
         let index = leader_index
-            .filter(|_| rng.below(2) == 0)
-            .unwrap_or_else(|| rng.below(3));
-        let downtime = Duration::from_millis(500 + rng.below(2_000) as u64);
+            .filter(|_| rng.usize(..2) == 0)
+            .unwrap_or_else(|| rng.usize(..3));
+        let downtime = Duration::from_millis(500 + rng.u64(..2_000));
         eprintln!(
             "{}: fault {kind} on {}, leader {leader_index:?}",
             now(),
@@ -317,7 +306,7 @@ fn write_with_faults(fixture: &mut Fixture, model: &mut Model, rng: &mut Rng) ->
         .iter()
         .map(|it| it.member.url.clone())
         .collect();
-    let mut own = Rng(rng.below(1 << 30) as u64);
+    let mut own = rng.fork();
     let has_ended = AtomicBool::new(false);
     // Each of the seven kinds occurs once in every seven faults; they run in random order.
     let mut kinds: Vec<usize> = (0..number_from("RECOVERY_FAULTS", 8) as usize)
@@ -326,17 +315,17 @@ fn write_with_faults(fixture: &mut Fixture, model: &mut Model, rng: &mut Rng) ->
     std::thread::scope(|scope| {
         let faults = scope.spawn(|| {
             while !kinds.is_empty() {
-                fixture.inject(kinds.swap_remove(rng.below(kinds.len())), rng);
+                fixture.inject(kinds.swap_remove(rng.usize(..kinds.len())), rng);
                 next_second();
             }
             has_ended.store(true, Ordering::Relaxed);
         });
         while !has_ended.load(Ordering::Relaxed) && !faults.is_finished() {
             model.write(&urls, &mut own);
-            let pause = if own.below(60) == 0 {
+            let pause = if own.usize(..60) == 0 {
                 1_500
             } else {
-                own.below(40)
+                own.usize(..40)
             };
             std::thread::sleep(Duration::from_millis(pause as u64));
         }
@@ -348,7 +337,7 @@ fn write_with_faults(fixture: &mut Fixture, model: &mut Model, rng: &mut Rng) ->
 fn undo_and_restore_return_what_was_acknowledged() {
     let seed = number_from("TEST_SEED", 36);
     eprintln!("TEST_SEED={seed}");
-    let mut rng = Rng(seed);
+    let mut rng = Rng::with_seed(seed);
     let directory = tempfile::tempdir().expect("a directory");
     let store = S3Server::plain();
     let section = store.section(&credentials(directory.path(), SECRET), "");
@@ -392,7 +381,7 @@ fn undo_and_restore_return_what_was_acknowledged() {
                 &format!("undo through {}", node.name),
             );
         }
-        let node = &fixture.nodes[rng.below(3)];
+        let node = &fixture.nodes[rng.usize(..3)];
         let plan = run(
             &node.host,
             "restore",
@@ -412,7 +401,7 @@ fn undo_and_restore_return_what_was_acknowledged() {
             &format!("restore on {}", node.name),
         );
     }
-    let mut any_second = || kept_from + rng.below((last - kept_from + 1) as usize) as u64;
+    let mut any_second = || rng.u64(kept_from..=last);
     let second = any_second();
     let undo = [
         "undo",
