@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 
 use consensus::{ConfigurationChangeKind, Envelope, NodeId, Role, Term};
+use fastrand::Rng;
 
-use crate::member::{Disk, Member, Rng, change, text};
+use crate::member::{Disk, Member, change, text};
 
 const IDS: [u64; 3] = [1, 2, 3];
 const SEEDS: u64 = 60;
@@ -125,7 +126,7 @@ impl Cluster {
         let start = |id: &u64| Member::start(*id, seed, Disk::bootstrapped(&IDS));
         Cluster {
             seed,
-            rng: Rng::new(seed),
+            rng: Rng::with_seed(seed),
             members: IDS.iter().map(start).collect(),
             in_transit: Vec::new(),
             leaders: HashMap::new(),
@@ -136,8 +137,8 @@ impl Cluster {
 
     fn run_with_faults(&mut self) {
         for _ in 0..STEPS {
-            let member_index = self.rng.below(IDS.len() as u64) as usize;
-            match self.rng.below(16) {
+            let member_index = self.rng.usize(..IDS.len());
+            match self.rng.u64(..16) {
                 0..=2 => self.members[member_index].node.tick(),
                 3..=5 => {
                     self.members[member_index].take_work();
@@ -146,9 +147,9 @@ impl Cluster {
                     self.members[member_index].finish_write();
                 }
                 9 => self.propose(member_index),
-                10 if self.rng.one_in(20) => self.crash(member_index),
-                11 if self.rng.one_in(4) => {
-                    let lost = self.rng.below(self.in_transit.len() as u64 + 1) as usize;
+                10 if self.rng.u64(..20) == 0 => self.crash(member_index),
+                11 if self.rng.u64(..4) == 0 => {
+                    let lost = self.rng.usize(..=self.in_transit.len());
                     self.in_transit.truncate(lost);
                 }
                 _ => self.deliver_one(),
@@ -213,7 +214,7 @@ impl Cluster {
 
     fn crash(&mut self, member_index: usize) {
         let mut disk = self.members[member_index].disk.clone();
-        disk.lose_unsynced(self.rng.below(disk.unsynced() as u64 + 1) as usize);
+        disk.lose_unsynced(self.rng.usize(..=disk.unsynced()));
         self.members[member_index] = Member::start(IDS[member_index], self.seed, disk);
     }
 
@@ -221,7 +222,7 @@ impl Cluster {
         if self.in_transit.is_empty() {
             return;
         }
-        let which = self.rng.below(self.in_transit.len().min(4) as u64) as usize;
+        let which = self.rng.usize(..self.in_transit.len().min(4));
         let envelope = self.in_transit.remove(which);
         let to = envelope.to();
         let receiver = IDS

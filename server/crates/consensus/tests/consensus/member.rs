@@ -8,26 +8,6 @@ use consensus::{
     Index, InitialState, Node, NodeId, Options, ReadReady, SnapshotMark, Term, Work, WorkNumber,
 };
 
-/// Reproducible random numbers.
-pub(crate) struct Rng(u64);
-
-impl Rng {
-    pub(crate) fn new(seed: u64) -> Rng {
-        Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
-    }
-
-    pub(crate) fn below(&mut self, limit: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 11) % limit
-    }
-
-    pub(crate) fn one_in(&mut self, odds: u64) -> bool {
-        self.below(odds) == 0
-    }
-}
-
 #[derive(Clone)]
 enum Record {
     Entry(Entry),

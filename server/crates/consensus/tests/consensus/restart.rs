@@ -2,8 +2,9 @@
 //! entry may be lost or changed.
 
 use consensus::{Entry, Role};
+use fastrand::Rng;
 
-use crate::member::{Disk, Member, Rng, text};
+use crate::member::{Disk, Member, text};
 
 const SEEDS: u64 = 300;
 const STEPS: u64 = 200;
@@ -18,12 +19,12 @@ fn delivered_entries_survive_crashes() {
 }
 
 fn run_with_crashes(seed: u64) -> u64 {
-    let mut rng = Rng::new(seed);
+    let mut rng = Rng::with_seed(seed);
     let mut member = Member::start(1, seed, Disk::bootstrapped(&[1]));
     let mut delivered: Vec<Entry> = Vec::new();
     let mut crashes = 0;
     for step in 0..STEPS {
-        match rng.below(8) {
+        match rng.u64(..8) {
             0 | 1 => {
                 // Refused while there is no leader.
                 let _ = member.node.propose(text(format!("{seed}/{step}")));
@@ -35,11 +36,11 @@ fn run_with_crashes(seed: u64) -> u64 {
                 member.finish_write();
             }
             6 => member.node.tick(),
-            _ if rng.one_in(2) => member.node.campaign(),
+            _ if rng.u64(..2) == 0 => member.node.campaign(),
             _ => {
                 check_and_record(&mut delivered, &member, seed);
                 let unsynced = member.disk.unsynced() as u64;
-                member.disk.lose_unsynced(rng.below(unsynced + 1) as usize);
+                member.disk.lose_unsynced(rng.u64(..=unsynced) as usize);
                 member = Member::start(1, seed, member.disk);
                 crashes += 1;
             }
