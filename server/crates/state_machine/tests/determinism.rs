@@ -37,15 +37,16 @@ const SETTINGS: StateMachineSettings = StateMachineSettings {
 /// Number of records per compaction step.
 const COMPACTION_STEP: usize = 3;
 
-/// Random numbers from a seed (splitmix64).
-struct Rng(u64);
+/// Random numbers from a seed.
+struct Rng(fastrand::Rng);
 
 impl Rng {
+    fn new(seed: u64) -> Rng {
+        Rng(fastrand::Rng::with_seed(seed))
+    }
+
     fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let word = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (word ^ (word >> 31)) % limit
+        self.0.u64(..limit)
     }
 
     fn one_in(&mut self, odds: u64) -> bool {
@@ -199,7 +200,7 @@ impl ReplicaSet {
             eager: Replica::new(),
             restarted: Replica::new(),
             offline: Replica::new(),
-            rng: Rng(seed),
+            rng: Rng::new(seed),
         }
     }
 
@@ -636,7 +637,7 @@ fn lagging_members_make_same_permission_decisions() {
     let (mut allowed, mut denied) = (0, 0);
     for seed in 0..15 {
         let mut replicas = ReplicaSet::new(seed);
-        let mut rng = Rng(!seed);
+        let mut rng = Rng::new(!seed);
         let grant = AuthUserGrantRoleRequest {
             user: "root".to_owned(),
             role: "root".to_owned(),
