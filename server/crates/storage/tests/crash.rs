@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use fastrand::Rng;
 use storage::disk::simulated::{FailedSync, PowerLoss, SimulatedDisk};
 use storage::disk::{Disk, OpenMode};
 use storage::{Batch, Committed, SizeSteps, StorageError, Store, Vacuum, check};
@@ -30,40 +31,26 @@ const SIZE_STEPS: SizeSteps = SizeSteps {
 
 type Model = BTreeMap<Bytes, Bytes>;
 
-/// A deterministic pseudo-random generator.
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self, below: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % below
-    }
-
-    /// Returns a batch of puts and deletes, and applies it to the model.
-    fn batch(&mut self, model: &mut Model) -> Batch {
-        let mut batch = Batch::new();
-        for _ in 0..self.next(30) + 1 {
-            let key = Bytes::from(format!("{:05}", self.next(200)));
-            if self.next(4) == 0 {
-                batch.delete("key", key.clone());
-                model.remove(&key);
+/// Returns a batch of puts and deletes, and applies it to the model.
+fn random_batch(rng: &mut Rng, model: &mut Model) -> Batch {
+    let mut batch = Batch::new();
+    for _ in 0..rng.usize(1..=30) {
+        let key = Bytes::from(format!("{:05}", rng.usize(..200)));
+        if rng.usize(..4) == 0 {
+            batch.delete("key", key.clone());
+            model.remove(&key);
+        } else {
+            let size = if rng.usize(..10) == 0 {
+                9000
             } else {
-                let size = if self.next(10) == 0 {
-                    9000
-                } else {
-                    self.next(600)
-                };
-                let value =
-                    vec![u8::try_from(self.next(256)).unwrap(); usize::try_from(size).unwrap()];
-                batch.put("key", key.clone(), value.clone().into());
-                model.insert(key, value.into());
-            }
+                rng.usize(..600)
+            };
+            let value = vec![rng.u8(..); size];
+            batch.put("key", key.clone(), value.clone().into());
+            model.insert(key, value.into());
         }
-        batch
     }
+    batch
 }
 
 /// The result of a run: the state after each commit, and how many were acknowledged.
@@ -92,13 +79,13 @@ fn run(disk: &SimulatedDisk, seed: u64) -> RunResult {
 }
 
 fn run_workload(disk: &SimulatedDisk, seed: u64, run: &mut RunResult) -> Result<(), StorageError> {
-    let mut rng = Rng(seed);
+    let mut rng = Rng::with_seed(seed);
     let mut model = Model::new();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let mut store = Store::create(shared, Path::new(DB))?;
     store.set_size_steps(SIZE_STEPS);
     for number in 0..COMMITS {
-        let mut batch = rng.batch(&mut model);
+        let mut batch = random_batch(&mut rng, &mut model);
         match number {
             LARGE_PUT_AT => {
                 let value = Bytes::from(vec![b'l'; LARGE_BYTES]);
