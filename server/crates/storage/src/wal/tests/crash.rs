@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use fastrand::Rng;
+
 use super::*;
 use crate::disk::simulated::{FailedSync, PowerLoss};
 
@@ -59,37 +61,24 @@ impl LogModel {
     }
 }
 
-/// Deterministic random numbers.
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % bound
-    }
-}
-
 /// Appends random batches until the end or an error, with new segments, unsynced hard states, replaced entries,
 /// snapshots and purges.
 fn run_workload(disk: &SimulatedDisk, seed: u64, model: &mut LogModel) -> Result<(), StorageError> {
-    let mut rng = Rng(seed);
+    let mut rng = Rng::with_seed(seed);
     let mut log = create(disk, SMALL)?;
     model.created = true;
     let (mut last, mut hard_state) = (0, HardState::default());
     for _ in 0..40 {
-        match rng.below(10) {
+        match rng.u64(..10) {
             // A new leader replaces uncommitted entries.
             0 => {
-                last = hard_state.commit.0 + rng.below(last - hard_state.commit.0 + 1);
+                last = hard_state.commit.0 + rng.u64(..=last - hard_state.commit.0);
                 hard_state.term.0 += 1;
-                hard_state.vote = NodeId(rng.below(3));
+                hard_state.vote = NodeId(rng.u64(..3));
             }
             // Only a commit index, not synced.
             1 | 2 => {
-                hard_state.commit.0 += rng.below(last - hard_state.commit.0 + 1);
+                hard_state.commit.0 += rng.u64(..=last - hard_state.commit.0);
                 hard_state.term.0 = hard_state.term.0.max(1);
                 model.record_batch(&[], Some(hard_state));
                 log.append(&[], Some(&hard_state))?;
@@ -111,22 +100,22 @@ fn run_workload(disk: &SimulatedDisk, seed: u64, model: &mut LogModel) -> Result
             _ => {}
         }
         hard_state.term.0 = hard_state.term.0.max(1);
-        let count = 1 + rng.below(4);
+        let count = 1 + rng.u64(..4);
         let mut new_entry = |index| {
-            let size = [0, 30, 300, 1700][rng.below(4) as usize];
-            let byte = rng.below(4) as u8;
+            let size = [0, 30, 300, 1700][rng.usize(..4)];
+            let byte = rng.u8(..4);
             entry(hard_state.term.0, index, vec![byte; size])
         };
         let entries: Vec<_> = (last + 1..=last + count).map(&mut new_entry).collect();
         last += count;
-        let with_state = rng.below(4) > 0;
+        let with_state = rng.u64(..4) > 0;
         if with_state {
-            hard_state.commit.0 += rng.below(last - hard_state.commit.0 + 1);
+            hard_state.commit.0 += rng.u64(..=last - hard_state.commit.0);
         }
         let state = with_state.then_some(hard_state);
         model.record_batch(&entries, state);
         log.append(&entries, state.as_ref())?;
-        if rng.below(5) > 0 {
+        if rng.u64(..5) > 0 {
             log.sync()?;
             model.synced = model.records.len();
         }
