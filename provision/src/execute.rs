@@ -108,7 +108,7 @@ pub(crate) fn execute(
 ) -> Result<(), ApplyError> {
     assert!(
         plan.conflicts.is_empty(),
-        "a plan with conflicts must not be carried out"
+        "a plan with conflicts must not be executed"
     );
     let before = recorded_state(host)?;
     if !plan.steps.is_empty() {
@@ -133,7 +133,7 @@ pub(crate) fn execute(
         let has_started = plan.steps.iter().any(|step| step.phase() >= Phase::Start);
         if !has_started {
             undo_all(host, undos);
-            // If this fails, too, the recorded unfinished run identifies our files.
+            // If restoring the state fails too, the record of the unfinished run still identifies our files.
             let _ = restore_state(host, &before);
         }
         error.into()
@@ -269,7 +269,7 @@ fn execute_step(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Resu
             }
             host.set_access(path, *access)
         }
-        // A rollback keeps them: nothing uses them before the server starts.
+        // A rollback keeps the certificates: nothing uses them before the server starts.
         Step::MakeCertificates(wanted) => {
             let dir = wanted.spec.tls.ca_file().to_string();
             host.make_certificates(&dir, &|| Ok(wanted.issue()?))

@@ -17,7 +17,8 @@ pub(crate) struct Facts {
     pub(crate) units: BTreeMap<String, UnitFacts>,
     /// The state recorded by earlier runs.
     pub(crate) state: State,
-    /// The directory that still has the member's data, if the server is about to start in another one that is empty.
+    /// The old data directory, if it still holds the member's data and the server is about to start in a different,
+    /// empty directory.
     pub(crate) abandoned_data_dir: Option<String>,
 }
 

@@ -27,9 +27,9 @@ pub(crate) struct State {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterRecord {
     pub(crate) stage: Stage,
-    /// In hexadecimal digits, as etcdctl prints it; absent until known.
+    /// The cluster ID in hexadecimal, as etcdctl prints it; absent until known.
     pub(crate) cluster_id: Option<String>,
-    /// In the same form as `cluster_id`.
+    /// The member ID, in the same format as `cluster_id`.
     pub(crate) member_id: Option<String>,
     /// All members at the time this one started.
     pub(crate) members: Vec<RecordedMember>,

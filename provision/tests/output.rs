@@ -29,7 +29,7 @@ fn closed_pipe() -> std::io::PipeWriter {
 }
 
 #[test]
-fn full_disk_fails_but_closed_pipe_does_not() {
+fn command_fails_if_stdout_is_full_but_not_if_pipe_is_closed() {
     let tree = tempfile::tempdir().expect("temporary directory");
     let root = tree.path().to_str().expect("UTF-8");
     let config = format!("{root}/provision.toml");
@@ -74,7 +74,7 @@ fn full_disk_fails_but_closed_pipe_does_not() {
 }
 
 #[test]
-fn report_is_written_on_a_broken_host() {
+fn report_is_written_even_if_config_is_missing() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let path = dir.path().join("report");
     let path = path.to_str().expect("UTF-8");

@@ -11,12 +11,12 @@ use holdfast::console::{print, print_error};
 use holdfast::serve;
 use holdfast::tools::{self, Tool};
 
-/// glibc's allocator stalls for up to 0.2 s after a compaction frees a large part of the key index, and makes puts take
-/// twice as long; measured with mvcc's example `costs`.
+/// mimalloc replaces glibc's allocator, which stalls for up to 0.2 s after a compaction frees a large part of the key
+/// index, and makes puts take twice as long. Measured with mvcc's example `costs`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Half of the time for which mimalloc keeps free memory.
+/// Interval between purges: half of the time for which mimalloc keeps free memory.
 const PURGE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Makes mimalloc return free memory to the kernel. It purges only during allocations or when a thread exits, so a
@@ -32,7 +32,7 @@ fn purge_free_memory() {
     }
 }
 
-/// Everything runs on a thread with the stack that deeply nested transactions in the log need.
+/// Runs everything on a thread whose stack is large enough for deeply nested transactions in the log.
 fn main() -> ExitCode {
     let main = thread::Builder::new().stack_size(state_machine::TXN_STACK_BYTES);
     match main.spawn(run).map(thread::JoinHandle::join) {

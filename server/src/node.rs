@@ -58,7 +58,8 @@ use crate::threads::watch::WatchHub;
 /// How long a request may take, in addition to two election timeouts; etcd's value.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The receiver of a snapshot responds only after it has written the whole database to disk.
+/// Timeout for sending a snapshot. It is long because the receiver responds only after it has written the whole
+/// database to disk.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A member whose threads are running.
@@ -392,7 +393,7 @@ fn start_consensus(
     })
 }
 
-/// Must be called within a runtime, which then runs the transport's tasks.
+/// Starts the peer transport. Must be called within a runtime, which then runs the transport's tasks.
 fn start_transport(
     config: &Config,
     identity: NodeIdentity,
@@ -416,7 +417,7 @@ fn start_transport(
     Transport::start(settings, handler, tokio::runtime::Handle::current())
 }
 
-/// etcd's value.
+/// The timeout for connecting to a peer, computed as in etcd.
 fn dial_timeout(config: &Config) -> Duration {
     Duration::from_secs(1) + config.election_timeout
 }

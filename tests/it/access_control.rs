@@ -23,7 +23,7 @@ struct ConfiguredServer {
 }
 
 impl ConfiguredServer {
-    /// The admitted clients, as soon as the one that must be admitted succeeds.
+    /// Waits until the client that must be admitted succeeds, then returns all admitted clients.
     async fn admitted_clients(&self, certificates: &Certificates) -> Vec<String> {
         let mut waited = 0;
         while !self.accepts(certificates, HOSTS[0], Some("client")) {
@@ -171,7 +171,8 @@ async fn etcd_sample_config_admits_same_clients_as_etcd() {
     }
 }
 
-/// The flags of kubeadm's static pod, and those that it wrote for etcd 3.5; Kubernetes 1.34 to 1.37 use no others.
+/// The flags of kubeadm's static pod, both the current ones and the ones for etcd 3.5; Kubernetes 1.34 to 1.37 use no
+/// others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubeadm_flags_admit_same_clients_as_etcd() {
     if !has_ipv6() {

@@ -413,7 +413,7 @@ async fn expect_responses(
     }
 }
 
-/// The lowest cost, so that hashing is fast.
+/// The lowest bcrypt cost, so that hashing is fast.
 const MIN_BCRYPT_COST: [&str; 2] = ["--bcrypt-cost", "4"];
 
 async fn start(product: Product) -> (Member, Client) {
@@ -1248,8 +1248,8 @@ async fn login_fails_without_signing_key_or_token_provider() {
     }
 }
 
-/// [A7]: neither in the log at debug level, nor in any response, page or file, except the response that returns a
-/// token.
+/// [A7]: no secret appears in the debug log, or in any response, HTTP endpoint or file. The only exception is the
+/// response that returns a token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn passwords_and_tokens_never_leak() {
     let keys = MemberDir::new();

@@ -13,7 +13,7 @@ use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The memory that the server may use in addition.
+/// Allowed growth of the server's memory use.
 const MEMORY_BYTES_MAX: u64 = 64 << 20;
 
 /// A gRPC call with a raw message. The response may arrive, and the stream may be reset, before the whole body is sent.
@@ -121,7 +121,7 @@ async fn idle_and_garbage_connections_do_not_affect_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn floods_of_headers_and_bytes_are_cut_off() {
+async fn header_and_byte_floods_are_rejected() {
     let member = Member::start(Product::subject()).await;
     member.client().put("a", "1").await.expect("a put");
     let before = member.resident_bytes();
@@ -222,7 +222,7 @@ async fn gateway_rejects_malformed_json() {
 
 /// [GR-1]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_need_post_and_the_content_type_of_grpc() {
+async fn grpc_calls_require_post_and_grpc_content_type() {
     for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_5)] {
         let member = Member::start(product).await;
         let connection = tokio::net::TcpStream::connect(member.endpoint()).await;

@@ -16,12 +16,13 @@ use proto::holdfastpb::{PastPositionRequest, PastRevisionRequest, PastUnknown};
 
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_7);
 
-/// Writes, and waits for the next second. Returns that second, and the revision of the write.
+/// Puts a key, then waits for the clock to reach the next whole second. Returns that Unix time and the revision of the
+/// put.
 async fn write_and_wait(member: &Member) -> (i64, i64) {
     let client = member.client();
     retry(async || client.put("key", "value").await).await;
     let revision = client.status().await.header.expect("a header").revision;
-    // Other members apply the write a moment later, which matters for entries without a stamp.
+    // Other members apply the write a moment later, which matters for entries without a timestamp.
     tokio::time::sleep(Duration::from_millis(200)).await;
     let now = UNIX_EPOCH.elapsed().expect("a clock after 1970");
     let next = Duration::from_secs(now.as_secs() + 1);
@@ -45,7 +46,7 @@ async fn incarnation(client: Client) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn times_and_incarnation_survive_replacing_all_members() {
+async fn revision_times_and_incarnation_survive_replacing_all_members() {
     let flags = [
         "--snapshot-count=1",
         "--snapshot-catchup-entries=1",
@@ -61,7 +62,7 @@ async fn times_and_incarnation_survive_replacing_all_members() {
         member.wait_for_log_line("applied snapshot", 0).await;
         assert_eq!(revision_at(member, second).await, Ok(revision));
         assert_eq!(incarnation(member.client()).await, before);
-        // The history shows only the member's own records.
+        // `history` takes its timestamps only from the queried member's own records.
         retry(async || {
             let history = run([
                 "history",
@@ -81,7 +82,7 @@ async fn times_and_incarnation_survive_replacing_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_leaves_time_gap_and_forcing_changes_incarnation() {
+async fn running_etcd_leaves_timestamp_gap_and_force_new_cluster_changes_incarnation() {
     let member = Member::start(Product::Holdfast).await;
     let first = incarnation(member.client()).await;
     let (before, revision) = write_and_wait(&member).await;
@@ -93,7 +94,8 @@ async fn etcd_leaves_time_gap_and_forcing_changes_incarnation() {
     assert_eq!(revision_at(&member, during).await, Err(PastUnknown::Gap));
     assert_eq!(incarnation(member.client()).await, first);
 
-    // Other members may have acknowledged writes in this second.
+    // After `--force-new-cluster`, the revision at this time is unknown: other members may have acknowledged writes
+    // around then.
     let (unseen, _) = write_and_wait(&member).await;
     let forced = Member::start_on(Product::Holdfast, member.kill(), &["--force-new-cluster"]).await;
     let second = incarnation(forced.client()).await;
@@ -104,7 +106,7 @@ async fn etcd_leaves_time_gap_and_forcing_changes_incarnation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_etcd_leader_times_come_from_most_advanced_member() {
+async fn revision_at_time_under_etcd_leader_comes_from_most_up_to_date_member() {
     let flags = ["--election-timeout=5000", "--heartbeat-interval=100"];
     let mut cluster = Cluster::start(&[Product::Holdfast, Product::Holdfast, ETCD], &flags).await;
     cluster.make_leader(2).await;
@@ -158,7 +160,7 @@ async fn clock_step_invalidates_only_the_affected_times() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_with_a_wrong_clock_stamps_the_time_of_the_majority() {
+async fn leader_with_wrong_clock_uses_majority_time_for_timestamps() {
     let Some(clocks) = FileSystem::or_skip(FakeClocks::new(2), "a wrong clock") else {
         return;
     };
@@ -166,7 +168,7 @@ async fn a_leader_with_a_wrong_clock_stamps_the_time_of_the_majority() {
         clocks: Some(&clocks),
         ..ClusterOptions::default()
     };
-    // etcd applies the entries that mark the steps, too.
+    // The etcd member also applies the no-op entries that mark the clock steps.
     let mut cluster = Cluster::start_in(&[Product::Holdfast; 2], &[], options).await;
     cluster.join(ETCD).await;
     cluster.make_leader(0).await;

@@ -157,8 +157,8 @@ fn cluster_stays_consistent_under_replacements() {
     });
 }
 
-/// The steps of a cautious operator: first with the existing directories, then with new members in place of the old
-/// ones.
+/// Migrates as a cautious operator would: first by switching products on the existing data directories, then by
+/// replacing the old members with new ones.
 #[test]
 fn migration_from_etcd_and_back_under_load() {
     run_in_namespace(&ChaosPlan {

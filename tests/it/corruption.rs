@@ -86,7 +86,7 @@ async fn periodic_check_raises_alarm_for_corrupt_member() {
     assert!(log.contains("one of the two is corrupted"), "{log}");
 }
 
-/// [D20] The same with the hashes of compactions, which need no extra work of the members.
+/// [D20] The leader also detects a corrupt member by the hashes from compactions, which cost the members no extra work.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compaction_hash_check_finds_corrupt_member() {
     let checks = [

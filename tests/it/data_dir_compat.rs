@@ -18,7 +18,8 @@ use storage::open_read_only;
 const WRITES: usize = 400;
 const ROUNDS: usize = 6;
 
-/// The database is committed for a compaction, and then not before the end: later changes are only in the log.
+/// With these flags, the database is committed for a compaction and then not again until shutdown, so later changes are
+/// only in the log.
 const RARE_COMMIT_FLAGS: [&str; 2] = ["--backend-batch-interval", "60s"];
 
 #[derive(Clone, Copy, Debug)]

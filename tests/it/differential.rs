@@ -282,7 +282,7 @@ fn without_leases_of_bare_keys(mut response: CallResponse) -> CallResponse {
     response
 }
 
-/// 3.5 and 3.6 differ in these points from 3.7, which Holdfast follows.
+/// The known differences of etcd 3.5 and 3.6 from 3.7, which Holdfast follows.
 fn difference_from_older(
     request: &Request,
     ours: &CallResponse,
@@ -339,7 +339,7 @@ fn difference_from_older(
     None
 }
 
-/// Errors of a transaction after its compares and before its first change.
+/// Errors that a transaction can return after its compares are evaluated and before it makes its first change.
 const TXN_PRECHECK_ERRORS: [&str; 4] = [
     "etcdserver: key not found",
     "etcdserver: requested lease not found",
@@ -453,7 +453,7 @@ impl WatchRecorder {
             ..watch("always", "", 0)
         };
         let mut stream = WatchSession::open(client, first).await;
-        // Otherwise the creation of this watcher could be taken for that of the next one.
+        // Wait here, or this watcher's creation response could be mistaken for the next watcher's.
         stream.created().await;
         WatchRecorder {
             stream,
@@ -651,8 +651,8 @@ fn normalize_txn(request: &TxnRequest, found: &mut TxnResponse) {
     }
 }
 
-/// KV-14: the order of pairs with equal sort keys is unspecified, and with a limit also which of them are returned.
-/// Then only the sequence of sort keys is compared.
+/// KV-14: the order of pairs with equal sort keys is unspecified; with a limit, so is the choice of returned pairs. In
+/// that case only the sequence of sort keys is compared.
 fn normalize_range(request: &RangeRequest, found: &mut RangeResponse) {
     normalize_header(&mut found.header);
     let Ok(target) = SortTarget::try_from(request.sort_target) else {

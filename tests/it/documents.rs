@@ -66,7 +66,7 @@ fn pages() -> Vec<Page> {
     paths.iter().map(|path| Page::read(&top, path)).collect()
 }
 
-/// Every command of the pages, from code blocks and inline code, with its location.
+/// Every command in the documentation, from code blocks and inline code, with its location.
 fn all_commands(pages: &[Page]) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for page in pages {
@@ -133,7 +133,7 @@ async fn documented_commands_work() {
     }
 }
 
-/// Runs a command in `work_dir`, whose programs come first in `PATH`.
+/// Runs a command in `work_dir`. The programs in that directory come first in `PATH`.
 fn shell(work_dir: &Path, url: &str, command: &str) -> Output {
     let path = format!(
         "{}:{}",
@@ -406,7 +406,7 @@ fn every_code_block_has_a_known_language() {
 }
 
 #[test]
-fn links_lead_to_pages_and_headings() {
+fn doc_links_resolve_to_existing_pages_and_headings() {
     let pages = pages();
     let top = checkout();
     for page in &pages {
@@ -438,9 +438,9 @@ fn same_file(one: &Path, other: &Path) -> bool {
     real(one) == real(other)
 }
 
-/// Checks the files, directories, units, settings, flags and metrics that the text names.
+/// Checks that the files, directories, units, settings, flags and metrics mentioned in the documentation exist.
 #[test]
-fn names_in_the_text_exist() {
+fn documented_paths_units_settings_and_metrics_exist() {
     let help = HelpCache::default();
     let explained = Command::new(tools::provision())
         .arg("explain")
@@ -542,7 +542,7 @@ fn all_flags(help: &HelpCache) -> String {
     texts.join("\n")
 }
 
-/// Checks the pages that other files name: alerts, help texts, error messages.
+/// Checks that the documentation pages mentioned in alerts, help texts and error messages exist.
 #[test]
 fn doc_pages_referenced_in_code_exist() {
     let top = checkout();

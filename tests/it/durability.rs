@@ -53,7 +53,8 @@ async fn every_acknowledged_write_survives_kill_9() {
     member.stop();
 }
 
-/// A leader may send a database that the member no longer needs when it arrives; each is as large as the member's own.
+/// A leader may send a snapshot database that the member no longer needs when it arrives. Each such file is as large as
+/// the member's own database.
 #[tokio::test]
 async fn stale_snapshot_databases_are_removed_at_runtime() {
     let member = Member::start_on(

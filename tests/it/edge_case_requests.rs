@@ -163,7 +163,8 @@ impl EdgeCaseRequest {
     }
 }
 
-/// Requests with one extreme number each. In the second round, the leases of the first exist, and some of them end.
+/// Requests with one extreme number each. In the second round, the leases from the first round exist, and some are
+/// revoked.
 fn edge_case_requests(number: i64, is_second: bool) -> Vec<EdgeCaseRequest> {
     let small = i32::try_from(number).unwrap_or(if number < 0 { i32::MIN } else { i32::MAX });
     let put = |key: String, lease| PutRequest {

@@ -14,7 +14,7 @@ use proto::etcdserverpb::request_op::Request as Operation;
 use crate::differential::{CallResponse, Request, normalize};
 use crate::random_requests::{any_change, contains_delete, revision_of};
 
-/// Requests through each release of etcd, and how often the members are compared.
+/// The number of requests sent through each etcd release. The members are compared every `COMPARED_EVERY` requests.
 const REQUESTS: usize = 1_000;
 const COMPARED_EVERY: usize = 100;
 

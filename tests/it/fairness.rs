@@ -14,7 +14,7 @@ use proto::etcdserverpb::{
 };
 
 const MIB: usize = 1 << 20;
-/// A window that no response fills.
+/// A flow-control window that no response fills.
 const LARGE_WINDOW: u32 = 1 << 30;
 
 /// A member with keys below `k/`.
@@ -77,7 +77,7 @@ async fn delete_all(client: &Client) -> i64 {
 
 /// [W11] The list is far larger than the socket's buffers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn renewals_and_events_overtake_a_list_that_fills_the_socket() {
+async fn large_range_response_does_not_block_keepalives_or_watch_events() {
     let (member, client) = member_with(48, MIB, &[]).await;
     let grant = LeaseGrantRequest { id: 7, ttl: 600 };
     client
@@ -115,7 +115,7 @@ async fn renewals_and_events_overtake_a_list_that_fills_the_socket() {
 
 /// [X11] Each of these reads visits all keys, although its response may be small.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_get_overtakes_long_reads_on_its_connection() {
+async fn slow_ranges_do_not_block_a_get_on_the_same_connection() {
     let (member, client) = member_with(30_000, 1, &[]).await;
     let revision = client
         .range(get("x"))
@@ -174,7 +174,7 @@ async fn write_responses_wait_for_memory_budget() {
     for _ in 0..60 {
         raw.call("KV/Txn", &request);
     }
-    // It is applied, and its response is built, after the others.
+    // This last transaction is applied, and its response is built, after all the others.
     let last = raw.call("KV/Txn", &txn([put("last", Bytes::new())]));
     raw.wait_for(HEADERS, last);
     let more = member.resident_bytes().saturating_sub(before);
@@ -198,7 +198,7 @@ async fn unread_small_responses_are_refused_past_the_limit() {
         for _ in 0..400 {
             raw.call_with("KV/Range", metadata, &get("k/0"));
         }
-        // Without a window, only errors can end a call.
+        // With a flow-control window of zero, only errors can end a call.
         let mut frames = std::iter::repeat_with(|| raw.next_frame());
         let error_frame = frames.find(|frame| frame.is_last).expect("a frame");
         assert_eq!(error_frame.kind, HEADERS);
@@ -208,7 +208,7 @@ async fn unread_small_responses_are_refused_past_the_limit() {
 
 /// [X4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unread_range_stream_lets_the_database_shrink() {
+async fn unread_range_stream_does_not_prevent_database_shrinking() {
     let (member, mut client) = member_with(200, 100_000, &[]).await;
     client
         .maintenance
@@ -234,7 +234,7 @@ async fn an_unread_range_stream_lets_the_database_shrink() {
 
 /// [X5] Without the limit, every member would hold 100 million pairs while it applies the entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn txn_reading_too_many_keys_writes_but_returns_error() {
+async fn txn_over_read_limit_applies_its_writes_but_returns_error() {
     // The request timeout grows with the election timeout.
     let (_member, mut client) = member_with(25_000, 1, &["--election-timeout=20000"]).await;
     let ranges = vec![Operation::RequestRange(list()); 4_000];

@@ -86,7 +86,7 @@ async fn failed_wal_sync_stops_member_without_data_loss() {
     fixture.assert_recovers().await;
 }
 
-/// [D14] The same for the database.
+/// [D14] Like the previous test, but a sync of the database fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_database_sync_stops_member_without_data_loss() {
     let Some((backing, mut disk)) = failing_disk(16, "a failed sync of the database") else {
@@ -111,7 +111,7 @@ async fn damaged_page_stops_member_and_logs_the_file() {
         let value = if number == 30 { VALUE } else { &[b'v'; 600] };
         client.put("k", value).await.expect("a put");
     }
-    // The hash covers committed data; after it, the value is read from the file.
+    // The hash covers committed data, so after this call the value is read from the file.
     let hash = client.maintenance.clone().hash(HashRequest {}).await;
     hash.expect("an intact file");
     let path = member.dir().database();
@@ -136,7 +136,7 @@ async fn damaged_page_stops_member_and_logs_the_file() {
     assert!(last.contains(text(&path)), "{log}");
 }
 
-/// [D2], [D10] Before a response is sent, its data must be on the disk, together with all metadata that leads there:
+/// [D2], [D10] Before a response is sent, its data must be on the disk, together with all metadata needed to find it:
 /// file names, sizes, blocks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_acknowledged_write_survives_a_power_loss() {
@@ -173,8 +173,8 @@ async fn every_acknowledged_write_survives_a_power_loss() {
     fixture.assert_recovers().await;
 }
 
-/// [D2], [D10], [D11] The same on a disk that keeps a random part of the unsynced data: nothing, or some pages and some
-/// file names, in any order.
+/// [D2], [D10], [D11] A power loss on a disk that keeps a random part of the unsynced data: nothing, or some pages and
+/// some file names, in any order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_loss_of_unsynced_data() {
     const ROUNDS: u64 = 12;
@@ -358,7 +358,7 @@ impl Fixture {
     }
 }
 
-/// An ext4 file system on a disk that fails after `mebibytes` MiB, and that disk.
+/// Returns an ext4 file system on a disk that fails after `mebibytes` MiB, together with that backing disk.
 fn failing_disk(mebibytes: u64, test: &str) -> Option<(FileSystem, FileSystem)> {
     let backing = FileSystem::or_skip(FileSystem::in_memory(mebibytes), test)?;
     let made = FileSystem::ext4(&backing.path().join("image"), 512);
@@ -366,8 +366,8 @@ fn failing_disk(mebibytes: u64, test: &str) -> Option<(FileSystem, FileSystem)> 
     Some((backing, disk))
 }
 
-/// The first call that fails varies: a sync, or, after a failed sync of the thread that prepares the log, a write,
-/// because the file system is then read-only.
+/// Whether the log line reports a failed sync or write. Either can fail first: after a failed sync on the thread that
+/// preallocates log segments, the file system is read-only, so the next write fails.
 fn reports_io_failure(last: &str, path: &Path) -> bool {
     ["sync", "write"]
         .iter()

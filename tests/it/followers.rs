@@ -193,7 +193,7 @@ fn any_call(rng: &mut Rng, revision: i64) -> Request {
 
 /// [LE-8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_in_turn_respond_like_etcd() {
+async fn round_robin_requests_to_three_members_match_etcd() {
     // An election would fail requests.
     let flags = [
         "--unsafe-no-fsync",
@@ -228,7 +228,7 @@ async fn three_members_in_turn_respond_like_etcd() {
             Request::Compact(compaction) if unsafe_revisions.contains(&compaction.revision) => {
                 continue;
             }
-            // Most requests would be denied after these.
+            // Most later requests would be denied after one of these calls.
             Request::Call(path, _)
                 if is_early && (path.ends_with("Delete") || path.ends_with("RevokeRole")) =>
             {

@@ -35,7 +35,7 @@ fn peer_connections(member: &Member) -> BTreeSet<String> {
 
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn renewals_reuse_connections_also_after_a_restart_of_the_leader() {
+async fn forwarded_renewals_reuse_connections_even_after_leader_restart() {
     // Closed TLS connections may be reset, and the kernel then forgets them at once.
     for https in [false, true] {
         renew_through_a_follower(https).await;
@@ -74,7 +74,7 @@ async fn renew_through_a_follower(https: bool) {
 
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_leader_renews_a_batch() {
+async fn batched_lease_renewals_are_served_only_by_the_leader() {
     let cluster = Cluster::start(&[OURS; 2], &["--election-timeout=1000"]).await;
     grant(&cluster.members[0].client(), 7, 100)
         .await
@@ -98,7 +98,7 @@ async fn only_the_leader_renews_a_batch() {
 
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_member_lists_megabytes_of_keys_of_a_lease() {
+async fn time_to_live_returns_large_key_list_through_every_member() {
     let flags = ["--election-timeout=1000", "--answer-memory-bytes=16777216"];
     let cluster = Cluster::start(&[OURS; 3], &flags).await;
     let leader = cluster.leader().await.client();
@@ -116,7 +116,7 @@ async fn every_member_lists_megabytes_of_keys_of_a_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_promotion_through_a_follower_lists_the_new_voter() {
+async fn promote_response_from_follower_lists_the_new_voter() {
     let mut cluster = Cluster::start(&[OURS; 2], &[]).await;
     let (_learner, id) = cluster.join_as_learner(OURS).await;
     let mut follower = cluster.members[1 - cluster.leader_index().await].client();
@@ -172,7 +172,7 @@ async fn a_deposed_leader_forwards_lease_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopping_follower_deletes_the_keys_of_its_waiting_locks() {
+async fn follower_shutdown_deletes_keys_of_pending_lock_calls() {
     let mut cluster = Cluster::start(&[OURS; 3], &["--election-timeout=2000"]).await;
     let index = (cluster.leader_index().await + 1) % 3;
     let (client, mut waiter) = (

@@ -1,4 +1,4 @@
-//! The JSON gateway and the HTTP pages, called with curl on the server under test and on real etcd.
+//! The JSON gateway and the HTTP endpoints, called with curl on the server under test and on real etcd.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -450,8 +450,8 @@ async fn host_whitelist_and_cors_are_enforced() {
     }
 }
 
-/// [HT-14], [HT-15], [HT-16], [HT-17] are checked page by page in the server's own tests, and against real etcd in
-/// `service.rs`. This test covers the remaining page.
+/// [HT-14], [HT-15], [HT-16], [HT-17] are checked endpoint by endpoint in the server's own tests, and against real etcd
+/// in `service.rs`. This test covers the remaining endpoint.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn debug_vars_reports_process_variables() {
     for product in both_products() {

@@ -46,7 +46,7 @@ async fn call_with(
     response.await.expect("a response")
 }
 
-/// [GR-10] gRPC's C library sends its whole target.
+/// [GR-10] gRPC's C library sends its whole target string as the `:authority`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_authority_is_accepted_and_calls_need_no_half_close() {
     for product in both_products() {
@@ -90,7 +90,8 @@ async fn calls_end_at_their_deadline() {
     let last =
         std::iter::repeat_with(|| raw.next_frame()).find(|it| it.stream == stream && it.is_last);
     assert_ne!(last.expect("a frame").kind, DATA);
-    // Without a quorum, these would fail only after the member's own timeout, and as `Unavailable`.
+    // Without a quorum and without a deadline, these calls would fail only after the member's own timeout, with
+    // `Unavailable`.
     cluster.members[1].signal(Signal::SIGSTOP);
     let connection = DynamicClient::connect(&member.endpoint()).await;
     let grant = LeaseGrantRequest { id: 0, ttl: 5 };
@@ -206,7 +207,7 @@ async fn oversized_metadata_fails_only_its_own_call() {
 
 /// [X6]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_after_the_highest_index_does_not_panic() {
+async fn log_request_with_max_after_index_does_not_panic() {
     let member = Member::start(Product::Holdfast).await;
     let connection = DynamicClient::connect(&member.endpoint()).await;
     let request = PastLogRequest {

@@ -113,7 +113,7 @@ async fn du_sizes_are_exact_across_pagination() {
     for product in PRODUCTS {
         let member = Member::start(product).await;
         let client = member.client();
-        // The first page is not representative: many small keys, then large ones.
+        // The first page of results is not representative: many small keys come before the large ones.
         for number in 0..400 {
             client
                 .put(format!("/a/{number:03}"), "1")

@@ -103,7 +103,7 @@ fn imported_modules(code: &str, prefix: &str) -> Vec<String> {
 }
 
 #[test]
-fn imports_are_found_in_each_form() {
+fn import_parser_recognizes_every_use_syntax() {
     let code =
         "use crate::clock;\nuse crate::{api, watch};\n// crate::no\nlet a = crate::wire::put();";
     assert_eq!(

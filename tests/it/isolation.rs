@@ -21,7 +21,7 @@ fn has_response(stream: &TcpStream) -> bool {
 
 /// [HT-19]
 #[tokio::test]
-async fn probes_overtake_queued_client_requests() {
+async fn health_probes_are_not_blocked_by_queued_client_requests() {
     let [peer, metrics] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let flags = [
         format!("--listen-peer-urls=http://{peer}"),
@@ -32,7 +32,7 @@ async fn probes_overtake_queued_client_requests() {
     let mut member = Member::spawn_in(Product::Holdfast, MemberDir::new(), &flags, &one_worker);
     member.wait_until_ready().await;
 
-    // Parsing all of these takes the only worker much longer than all probes need.
+    // The only worker thread needs much longer to parse all these requests than the probes take in total.
     let txn = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(90_000));
     let length = txn.len();
     let request =

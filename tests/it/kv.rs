@@ -57,8 +57,8 @@ async fn kv_responses_match_etcd() {
     );
 }
 
-/// In etcd, the check before a transaction finds the key, but the later put does not, and the process exits; this
-/// repeats at every start, because the request is in the log.
+/// In etcd, the check before the transaction finds the key, but the put no longer does, and the process exits. It exits
+/// again at every start, because the request is in the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn txn_ignore_value_after_delete_fails_without_crash() {
     let member = Member::start(Product::Holdfast).await;
@@ -109,7 +109,7 @@ async fn txn_ignore_value_after_delete_fails_without_crash() {
     assert_eq!(again.client().all_keys().await.kvs, before);
 }
 
-/// etcd 3.5 loses such a key, and exits when it is read.
+/// etcd 3.5 loses a key that one transaction deleted and put again, and exits when the key is read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_deleted_and_put_in_one_txn_survives_compaction() {
     let member = Member::start(Product::Holdfast).await;
@@ -148,10 +148,10 @@ async fn key_deleted_and_put_in_one_txn_survives_compaction() {
     assert_eq!(again.client().hash_kv(0).await.hash, hash);
 }
 
-/// KV-37 and KV-41, on separate servers: etcd remembers the hash of a compaction at 0, and later returns it for every
-/// request for the hash at 0, which should be the newest.
+/// KV-37 and KV-41. This needs its own pair of servers: etcd caches the hash of a compaction at revision 0, and then
+/// returns it for every hash request at revision 0, which should mean the newest revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn negative_revisions_are_compacted_on_a_fresh_store() {
+async fn negative_revisions_return_compacted_error_on_a_fresh_store() {
     let mut pair = ServerPair::start().await;
     let txn_at = |revision| {
         let read = RangeRequest {

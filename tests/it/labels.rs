@@ -10,7 +10,7 @@ use holdfast_tests::tools::checkout;
 const PAGE: &str = "docs/compatibility.md";
 
 #[test]
-fn every_rule_is_named_by_a_test() {
+fn every_compatibility_rule_is_referenced_by_a_test() {
     let rules = rules();
     let tests = files_with_tests();
     let named: BTreeSet<String> = tests
@@ -31,7 +31,7 @@ fn every_rule_is_named_by_a_test() {
 }
 
 #[test]
-fn every_label_in_a_test_is_a_rule() {
+fn every_rule_label_in_tests_is_documented() {
     let rules = rules();
     let mut unknown = Vec::new();
     for file in files_with_tests() {
@@ -96,8 +96,8 @@ fn rules() -> Vec<Rule> {
     rules
 }
 
-/// The labels in a text, with their line numbers. Labels with a hyphen need no brackets; others do, because code
-/// contains such names, too.
+/// The rule labels in a text, with their line numbers. Labels with a hyphen need no brackets; other labels do, because
+/// identifiers in code can look the same.
 fn labels_in(text: &str, rules: &[Rule]) -> Vec<(usize, String)> {
     let kinds: BTreeSet<&str> = rules.iter().map(Rule::kind).collect();
     let mut found = Vec::new();
@@ -124,7 +124,7 @@ fn read(file: &Path) -> String {
     fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
 }
 
-/// The tests in a file: all of a test file; of a source file, the tests at its end.
+/// The test code in a file: the whole of a test file, or the tests at the end of a source file.
 fn tests_in(file: &Path) -> String {
     let text = read(file);
     let is_tests_only =

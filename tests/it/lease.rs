@@ -287,7 +287,7 @@ async fn leases_expire_in_order_unless_renewed() {
     }
 }
 
-/// A new leader adds the duration of an election to existing leases, but not to those that it grants. [LE-11]
+/// A new leader adds the election timeout to existing leases, but not to leases that it grants itself. [LE-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_granted_after_start_is_not_extended() {
     let flags = ["--heartbeat-interval=100", "--election-timeout=3000"];

@@ -140,7 +140,7 @@ enum LeadershipLoss {
 /// leader, only that leader's clock counts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deposed_leader_stops_revoking_leases() {
-    // Seven batches of revocations, of which the last ones are renewed.
+    // Enough leases for seven batches of revocations; the leases of the last batches are renewed.
     const LEASES: i64 = 896;
     const RENEWED: usize = 256;
     const TTL: Duration = Duration::from_secs(3);

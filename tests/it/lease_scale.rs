@@ -101,7 +101,7 @@ async fn mass_expiry_finishes_before_new_lease_expires() {
         if leases(&client).await.len() < LEASES as usize {
             return Err(Status::unknown("some expired before all were granted"));
         }
-        // All expire during the pause.
+        // All leases expire during the pause.
         member.signal(Signal::SIGSTOP);
         tokio::time::sleep(Duration::from_secs(ttl as u64)).await;
         member.signal(Signal::SIGCONT);
@@ -164,7 +164,7 @@ fn leases_and_roles_do_not_keep_log_entries_in_memory() {
 
 /// [E3]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keepalive_overtakes_slow_entry_but_not_revocation() {
+async fn keepalive_waits_for_pending_revocation_but_not_for_slow_entry() {
     let flags = ["--unsafe-no-fsync", "--election-timeout=1000"];
     let cluster = Cluster::start(&[Product::Holdfast; 2], &flags).await;
     let client = cluster.leader().await.client();

@@ -258,7 +258,7 @@ async fn removed_member_cannot_rejoin_with_old_data() {
 /// with a snapshot from the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_miss_no_events_across_snapshot_install() {
-    // More entries than the leader sends without an acknowledgement, and than it keeps in memory.
+    // More entries than the leader sends without an acknowledgement, and more than it keeps in memory.
     const PUTS: i64 = 1200;
     let cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG).await;
     let index = cluster.leader_index().await;
@@ -330,7 +330,7 @@ async fn watchers_miss_no_events_across_snapshot_install() {
 /// went to a deleted file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defrag_during_snapshot_install_loses_no_data() {
-    // More entries than the leader sends without an acknowledgement, and than it keeps in memory.
+    // More entries than the leader sends without an acknowledgement, and more than it keeps in memory.
     const PUTS: usize = 1200;
     // More entries than between two raft snapshots.
     const PUTS_AFTER: usize = 120;
@@ -397,8 +397,8 @@ async fn defrag_during_snapshot_install_loses_no_data() {
     }
 }
 
-/// Waits until the leader no longer keeps entries for a member: it does so for two election timeouts after the member's
-/// last response.
+/// Waits until the leader no longer retains log entries for a member. It retains them for two election timeouts after
+/// the member's last response.
 async fn wait_until_considered_inactive() {
     tokio::time::sleep(Duration::from_millis(2500)).await;
 }

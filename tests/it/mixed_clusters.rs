@@ -223,7 +223,7 @@ async fn replace_all_members_and_back(etcd: Product) {
     assert_eq!(client.all_keys().await.kvs.len(), 201);
 }
 
-/// Each server starts on the directories of the one before, member by member, while clients write.
+/// Each version starts on the data directories of the previous version, member by member, while clients write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upgrade_3_5_to_3_7_and_downgrade_to_3_6_lose_nothing() {
     let [etcd_3_5, etcd_3_6, etcd_3_7] = EtcdVersion::MIXED_CLUSTER_VERSIONS;
@@ -262,7 +262,8 @@ async fn upgrade_3_5_to_3_7_and_downgrade_to_3_6_lose_nothing() {
     }
 }
 
-/// Creates keys with the numbers from `next` on, through each member in turn, and at least ten. Returns the next number.
+/// Creates at least ten keys, numbered from `next`, through each member in turn until it is stopped. Returns the next
+/// unused number.
 async fn write_until(
     stopped: watch::Receiver<bool>,
     clients: Vec<Client>,

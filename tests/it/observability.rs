@@ -280,8 +280,8 @@ async fn log_messages_have_etcd_fields() {
     }
 }
 
-/// Fields of etcd's log lines that have no equivalent here: those of Go, of discovery, and of settings that do not
-/// exist.
+/// Fields of etcd's log lines that have no equivalent here: fields about Go, about discovery, and about settings that
+/// do not exist.
 const ABSENT_FIELDS: [&str; 32] = [
     "git-sha",
     "go-version",

@@ -348,7 +348,7 @@ async fn large_responses_wait_for_memory_budget() {
 
 /// [X4] Otherwise a stalled or malicious client would block the large reads of all others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_reader_loses_its_memory_budget_to_waiters() {
+async fn stalled_reader_releases_memory_budget_to_waiting_readers() {
     let (member, _) = start(&["--answer-memory-bytes", &(4 << 20).to_string()]).await;
     let client = member.client();
     for number in 0..6 {

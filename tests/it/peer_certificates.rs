@@ -113,7 +113,7 @@ async fn peer_certificate_san_must_match_the_host() {
     }
 }
 
-/// As created by `openssl req -x509`, and recommended by many guides.
+/// All members share one certificate created by `openssl req -x509`, as many guides recommend.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shared_self_signed_certificate_works_as_ca_and_leaf() {
     let certificates = Certificates::new();

@@ -82,7 +82,7 @@ fn lock_request(name: &str, lease: i64) -> Value {
     json!({"name": encode_key(name), "lease": lease.to_string()})
 }
 
-/// The table. Calls with side effects come after those that they would affect; `AuthDisable` is last.
+/// The permission table. A call with side effects comes after the calls that it would affect; `AuthDisable` is last.
 fn table() -> Vec<(&'static str, Value, Row)> {
     let of_key = |name: &str| json!({"key": encode_key(name)});
     let of_lease = |id: i64| json!({"ID": id.to_string()});
@@ -632,10 +632,10 @@ impl Fixture {
     }
 }
 
-/// [A10]: once a role is revoked or its user deleted, no member accepts the user's requests any more, not even those in
-/// flight, and all members make the same decisions.
+/// [A10]: once a role is revoked or its user deleted, no member accepts the user's requests any more, not even requests
+/// in flight, and all members make the same decisions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revocation_takes_effect_on_all_members_at_once() {
+async fn role_revocation_takes_effect_on_all_members_at_once() {
     let fixture = Fixture::new(&[Product::Holdfast; 3]).await;
     let endpoints: Vec<String> = fixture
         .cluster

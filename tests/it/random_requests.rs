@@ -282,8 +282,9 @@ async fn expire(
     pair.wait_for_lease_expiry(id, user).await
 }
 
-/// Raises an alarm, sends requests that it blocks, and clears it. Leaves out transactions, because etcd 3.5 does not
-/// detect the puts of nested ones, and all users except root, because it does not check their permissions then.
+/// Raises an alarm, sends requests that it blocks, and clears it. Transactions are left out, because etcd 3.5 does not
+/// detect puts in nested transactions. Only root sends requests, because etcd 3.5 does not check permissions during the
+/// alarm.
 async fn out_of_space(
     pair: &mut ServerPair,
     state: &mut RunState,

@@ -48,7 +48,7 @@ async fn log_after(client: &Client, index: u64) -> Vec<PastLogResponse> {
     chunks
 }
 
-/// Stores the log in several files, each with some messages.
+/// Archives the log in several files, each holding some of the chunks.
 fn store(dir: &Path, chunks: &[PastLogResponse], rng: &mut Rng) {
     std::fs::create_dir(dir).expect("a directory");
     let mut rest = chunks;
@@ -95,8 +95,8 @@ async fn write_something(client: &Client, rng: &mut Rng) {
     }
 }
 
-/// Replaying the log onto a backup yields the state at the start of any second: the revision that the members had, with
-/// the same history. etcd starts on the result.
+/// Replaying the log onto a backup up to any whole-second timestamp yields the revision and the history that the
+/// members had at that time. etcd can start on the result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replay_restores_any_point_in_time() {
     let mut rng = Rng::new(rng::seed(20_261_222));
@@ -140,7 +140,7 @@ async fn replay_restores_any_point_in_time() {
     }
     assert!(revisions.len() > 3, "each second had writes: {revisions:?}");
 
-    // etcd starts on the last one.
+    // etcd starts on the output of the last replay.
     let (data, second) = (path("etcd"), began + 5);
     let etcdutl = std::process::Command::new(etcd_program(EtcdVersion::V3_7, "etcdutl"))
         .args(["snapshot", "restore", &output, "--data-dir", &data])
@@ -233,7 +233,7 @@ async fn replay_rejects_log_gap_and_too_new_backup() {
     assert!(error.contains("expected a time such as"), "{error}");
 }
 
-/// A client whose history has diverged, or that needs compacted entries, gets an error.
+/// A client gets an error if its copy of the log has diverged, or if it requests compacted entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_stream_detects_diverged_history() {
     let member = Member::start(Product::Holdfast).await;

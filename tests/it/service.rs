@@ -1,4 +1,4 @@
-//! A server under a service manager: readiness, shutdown, and the pages for operators.
+//! A server under a service manager: readiness, shutdown, and the HTTP endpoints for operators.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;

@@ -36,9 +36,9 @@ async fn list(client: &Client, linearizable: bool) -> Vec<MemberMessage> {
     response.members
 }
 
-/// Runs a membership change and waits until the next one can be accepted. etcd responds slightly before that point and
-/// silently drops a change that arrives too early, so its caller hangs. A linearizable read completes only after that
-/// point.
+/// Runs a membership change and waits until the server can accept the next change. etcd responds slightly before it is
+/// ready, and silently drops a change that arrives too early, so the caller hangs. A linearizable read completes only
+/// once etcd is ready.
 async fn run_and_settle<T>(client: &Client, change: impl Future<Output = T>) -> T {
     let response = change.await;
     list(client, true).await;

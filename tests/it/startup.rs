@@ -152,7 +152,7 @@ async fn truncated_database_is_rejected() {
 async fn bit_flip_in_wal_is_rejected() {
     let dir = populated_dir().await;
     let segment = dir.segments().remove(0);
-    // In the first records, far from the end, where a torn write could explain it.
+    // Corrupts one of the first records. Only near the end of the log could the damage pass for a torn write.
     let byte = fs::read(&segment).expect("a segment")[1_000];
     overwrite(&segment, 1_000, &[byte ^ 4]);
     assert_start_fails_cleanly(dir, &segment);
@@ -219,7 +219,7 @@ async fn truncated_database_is_rebuilt_only_from_a_complete_log() {
     let named = snapshotted.database();
     assert_start_fails_cleanly(snapshotted, &named);
 
-    // etcd leaves this if its log directory is its data directory.
+    // etcd leaves this layout if its WAL directory is its data directory.
     let without_directory = complete.copy();
     fs::remove_dir_all(without_directory.data().join("member/snap")).expect("a directory");
     for dir in [complete, without_directory] {
@@ -370,7 +370,7 @@ fn overwrite(path: &Path, offset: usize, bytes: &[u8]) {
 fn failed_start_names_unknown_and_misplaced_keys() {
     let misplaced = "listen-peer-urls: https://127.0.0.1:1\n\
                      peer-transport-security: {peer-cert-file: a, peer-key-file: b}";
-    // The first fails while the settings are checked, the second later.
+    // The first configuration fails while the settings are validated, the second later in startup.
     for (lines, expected) in [
         (
             misplaced,

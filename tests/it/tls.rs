@@ -178,7 +178,7 @@ impl TlsMember {
 
 /// [GR-5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn https_serves_pages_gateway_and_grpc() {
+async fn https_serves_http_endpoints_gateway_and_grpc() {
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     let (certificate, key) = (
@@ -543,7 +543,7 @@ async fn invalid_tls_files_fail_at_startup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_listener_names_no_keys_if_clients_need_certificates() {
+async fn metrics_listener_hides_key_prefixes_if_client_certs_are_required() {
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     certificates.issue("client", "ca", "client");

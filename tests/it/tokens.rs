@@ -1,4 +1,4 @@
-//! Tokens at members that lag behind, and on streams that outlive them.
+//! Auth tokens on lagging members, and on streams that outlive their token.
 
 use std::time::Duration;
 
@@ -130,7 +130,7 @@ async fn new_token_works_on_a_lagging_member() {
 
 /// [AU-20]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_keeps_its_user_until_the_password_changes() {
+async fn stream_stays_authenticated_until_the_password_changes() {
     let (_secret, [simple, jwt]) = token_flags(3);
     tokio::join!(outlive_token(&simple), outlive_token(&jwt));
 }
@@ -198,7 +198,7 @@ async fn tokens_are_interchangeable_with_etcd() {
         enable_auth(&ours).await;
         for (issuer, other) in [(&ours, &theirs), (&theirs, &ours)] {
             let token = login(issuer).await;
-            // etcd waits only for the entry before the login; a linearizable read waits for all.
+            // etcd waits only for the entry before the login; a linearizable read waits for all committed entries.
             let response = other.kv.clone().range(with_token(get(false), &token)).await;
             response.unwrap_or_else(|status| panic!("{release:?}: {status}"));
         }

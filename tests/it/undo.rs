@@ -121,7 +121,7 @@ async fn undo_restores_any_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn plan_lists_keys_totals_and_the_pinned_command() {
+async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     put(&client, "/changed", "old").await;
@@ -179,7 +179,7 @@ async fn plan_lists_keys_totals_and_the_pinned_command() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pinned_plan_skips_later_writes_and_can_be_repeated() {
+async fn undo_with_plan_revision_skips_later_writes_and_is_idempotent() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     for key in ["/a", "/b", "/c", "/d"] {
@@ -215,7 +215,7 @@ async fn pinned_plan_skips_later_writes_and_can_be_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leased_keys_never_become_permanent() {
+async fn undo_never_restores_a_leased_key_without_its_lease() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     for (id, key) in [(7, "/ended"), (8, "/living")] {
@@ -296,7 +296,7 @@ async fn undo_respects_request_limits_and_skips_busy_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_beyond_the_quota_does_not_start() {
+async fn undo_that_would_exceed_the_quota_is_refused() {
     let flags = ["--quota-backend-bytes=3000000"];
     let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     let client = member.client();
@@ -324,7 +324,7 @@ async fn undo_beyond_the_quota_does_not_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_restores_compacted_keys() {
+async fn undo_restores_compacted_keys_from_a_snapshot() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     put(&client, "/a/1", "good").await;
@@ -370,7 +370,7 @@ async fn snapshot_restores_compacted_keys() {
 
 /// The leader, to which the tool is connected, dies while the tool waits for the confirmation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn terminal_prompts_and_undo_survives_a_leader_change() {
+async fn interactive_undo_survives_leader_change_during_prompt() {
     let mut cluster = Cluster::start(&[Product::Holdfast; 3], &["--bcrypt-cost=4"]).await;
     let leader = cluster.leader_index().await;
     let endpoints = [0, 1, 2].map(|n| cluster.members[(leader + n) % 3].endpoint());
@@ -425,7 +425,7 @@ async fn terminal_prompts_and_undo_survives_a_leader_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_has_limits_and_works_through_the_grpc_proxy() {
+async fn history_honours_limit_flags_and_works_through_grpc_proxy() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     for (key, value) in [("/a/1", "x"), ("/a/1", "y"), ("/a/1", "z"), ("/b", "")] {
@@ -468,7 +468,7 @@ async fn history_has_limits_and_works_through_the_grpc_proxy() {
 }
 
 #[test]
-fn foreign_subcommands_suggest_the_right_tool() {
+fn etcdctl_and_provision_subcommands_fail_with_a_hint() {
     for (word, expected) in [("put", "`etcdctl put`"), ("status", "`provision status`")] {
         let error = run([word, "key"]).failure(2);
         assert!(error.contains(expected), "{error}");

@@ -266,7 +266,7 @@ async fn older_cluster_version_is_kept_until_raised() {
         assert_eq!(etcd.client().value_of("k").await, Some("v".into()));
         assert_eq!(cluster_version(&etcd), version);
 
-        // etcd 3.5 has just logged its start in a format on which 3.7 exits.
+        // etcd 3.5 has just written its startup entry in a format that makes etcd 3.7 exit.
         cluster.members.push(etcd);
         let ours = start_in_place_of(&mut cluster, HOLDFAST).await;
         level(&ours, &["3.7"]).success();
@@ -279,7 +279,7 @@ async fn older_cluster_version_is_kept_until_raised() {
 
 /// A downgrade of a new cluster, which starts at the newest version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lowered_level_persists_and_allows_older_etcd() {
+async fn lowered_cluster_version_persists_and_allows_older_etcd() {
     let mut cluster = Cluster::start(&[HOLDFAST], &[]).await;
     cluster.clients()[0].put("k", "v").await.expect("a put");
     let member = &cluster.members[0];
@@ -308,7 +308,7 @@ async fn lowered_level_persists_and_allows_older_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unsupported_level_error_names_the_member() {
+async fn unsupported_cluster_version_error_names_the_member() {
     let cluster = Cluster::start(&[HOLDFAST, ETCD_3_5], &[]).await;
     let ours = &cluster.members[0];
     wait_for_version(ours, "3.5.0").await;

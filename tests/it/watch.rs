@@ -975,7 +975,7 @@ async fn churn_watchers(client: Client, mut rng: Rng) {
 #[derive(Default)]
 struct WatchTally {
     created: i64,
-    /// These may still be cancelled, [WA-10].
+    /// Compacted watchers, which the client may still cancel, [WA-10].
     compacted: BTreeSet<i64>,
     cancelled: BTreeSet<i64>,
 }

@@ -77,7 +77,7 @@ async fn catch_up_responses_fit_the_default_message_limit() {
 
 /// [X4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_replays_stay_within_the_memory_limit_and_block_no_other() {
+async fn stalled_history_replays_respect_memory_limit_and_do_not_block_others() {
     const REVISIONS: usize = 300;
     let member = member_with_history(&["--answer-memory-bytes=8388608"], REVISIONS, 10_000).await;
     let before = member.resident_bytes();
@@ -85,7 +85,7 @@ async fn stalled_replays_stay_within_the_memory_limit_and_block_no_other() {
     for _ in 0..60 {
         stalled.push(stalled_replay(&member, "identity").await);
     }
-    // Without the limit, they take 180 MB.
+    // Without the limit, the stalled replays take 180 MB.
     let more = member.resident_bytes().saturating_sub(before);
     assert!(more < 100 << 20, "{more} more bytes");
     let mut stream = WatchSession::open(&member.client(), watch("k", "", 1)).await;
@@ -96,9 +96,9 @@ async fn stalled_replays_stay_within_the_memory_limit_and_block_no_other() {
     assert!(received.into_iter().eq((2..).take(REVISIONS)));
 }
 
-/// [X4] A stream with gzip runs in a task of its own, like those of the gateway.
+/// [X4] A stream with gzip runs in a task of its own, as the gateway's streams do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_replay_loses_its_memory_to_a_waiting_one() {
+async fn stalled_history_replay_releases_memory_budget_to_waiting_replay() {
     let check = async |encoding| {
         let flags = [
             "--answer-memory-bytes=1048576",

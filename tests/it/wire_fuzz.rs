@@ -171,7 +171,7 @@ fn entry(field: u32, request: &[u8], is_header_last: bool) -> Bytes {
 
 /// [X10]
 #[test]
-fn every_encoding_of_a_request_decodes_from_the_log_as_that_request() {
+fn log_entry_decodes_to_same_request_for_every_encoding() {
     let mut generator = Generator::new();
     for _ in 0..5_000 {
         let sample = generator.next();
@@ -240,7 +240,8 @@ async fn noncanonical_requests_through_either_product_leave_all_members_equal() 
     }
 }
 
-/// [X10] Logs may hold a client's own bytes, such as these, which are as long as their canonical encoding.
+/// [X10] Existing logs may hold a client's unmodified bytes, such as this request, which has the same length as its
+/// canonical encoding.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_with_deep_unknown_groups_is_applied_by_all_members() {
     let etcd = Product::Etcd(EtcdVersion::V3_7);

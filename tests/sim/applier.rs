@@ -26,7 +26,7 @@ use crate::world::{Failure, MemberInstance, World};
 
 /// Batches of entries that are applied before the responses are sent.
 const APPLY_BATCHES_MAX: usize = 64;
-/// The pause between two steps of a compaction, and the time that reading the records of one takes.
+/// The pause between two steps of a compaction, and also the time to read the records of one step.
 const COMPACTION_PAUSE: Micros = 2 * MILLISECOND;
 /// The number of changes that triggers a commit at once.
 const COMMIT_OPERATIONS: u64 = 10_000;
@@ -63,7 +63,7 @@ pub(crate) struct Applier {
     /// The disk job in progress, and its continuation.
     job: Option<(DiskJob, AfterJob)>,
     installing: Option<SnapshotReceived>,
-    /// A step of a compaction, and when its records are read.
+    /// The compaction step in progress, and the time at which its records are read.
     reading: Option<(Micros, CompactionStep)>,
     pub(crate) watches: Watches,
     pub(crate) leases: LeaseClocks,

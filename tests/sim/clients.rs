@@ -72,7 +72,7 @@ pub(crate) struct Clients {
     flood_client: Client,
 }
 
-/// The number of the client that ignores all responses.
+/// The index of the client that ignores all responses.
 const FLOOD_CLIENT: u64 = 0xff;
 
 impl Clients {

@@ -86,7 +86,7 @@ impl World {
         self.on_host_down(id);
     }
 
-    /// This includes startup: recovery must survive a crash.
+    /// Schedules a power loss. It may strike during startup, since recovery must survive a crash too.
     fn schedule_power_loss(&mut self, id: u64) {
         if self.rng.one_in(4) {
             self.lose_power(id);
@@ -143,7 +143,7 @@ impl World {
         })
     }
 
-    /// Often isolates a leader.
+    /// Partitions the network, often by isolating a leader.
     fn partition(&mut self) {
         let alone = self.maybe_leader();
         let ids: Vec<u64> = self.hosts.keys().copied().collect();
@@ -180,7 +180,7 @@ impl World {
         });
     }
 
-    /// Usually floods a host that believes it is the leader, possibly of an old term.
+    /// Sends a burst of writes, usually to a host that believes it is the leader, possibly of an old term.
     fn flood(&mut self) -> Result<(), Failure> {
         let leaders: Vec<u64> = self.leaders().map(|member| member.instance.id).collect();
         let at = if leaders.is_empty() {
@@ -258,7 +258,8 @@ impl World {
 
     fn may_remove(&mut self, id: u64) -> bool {
         if self.scenario.members == 1 {
-            // If the leader of two removes itself and stops, the other may never learn of it and cannot be elected.
+            // If the leader of a two-member cluster removes itself and stops, the other member may never learn of the
+            // removal, and then cannot be elected.
             return false;
         }
         if id > self.scenario.members || self.removals.contains(&id) {

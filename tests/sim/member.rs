@@ -25,12 +25,12 @@ use crate::world::{Failure, MemberInstance, World};
 const LEASE_CHECK_INTERVAL: Micros = 500 * MILLISECOND;
 /// The time after which it retries a revocation.
 const REVOCATION_RETRY: Duration = Duration::from_secs(1);
-/// The number of proposals that wait for a leader.
+/// The maximum number of proposals that wait for a leader.
 const HELD_MAX: usize = 1024;
 /// The id of proposals whose result nobody waits for.
 pub(crate) const UNTRACKED_ID: u64 = 0;
 
-/// A client's linearizable read, and the lease that is renewed instead of it, if any.
+/// The id of a client's linearizable read. If the request is a keepalive instead, also the lease to renew.
 pub(crate) type ReadRequest = (u64, Option<i64>);
 
 /// An action that consensus requests.
@@ -65,7 +65,7 @@ pub(crate) struct Member {
     pub(crate) waiting: BTreeSet<u64>,
     pub(crate) applier: Applier,
     pub(crate) is_apply_paused: bool,
-    /// It has learned that it was removed.
+    /// Whether this member has learned that it was removed.
     pub(crate) is_removed: bool,
     /// Whether a call of [`Member::turn`] is scheduled.
     pub(crate) is_turn_due: bool,
@@ -278,7 +278,7 @@ impl Member {
         from.is_some_and(|from| from.0 <= self.applier.published_index)
     }
 
-    /// Whether this member votes, by the state that it has applied. Others serve only serializable reads.
+    /// Whether this member is a voter according to its applied state. Non-voters serve only serializable reads.
     pub(crate) fn is_voter(&self) -> bool {
         let members = self.applier.apply_loop.machine().members();
         let own = members.get(MemberId(self.instance.id));

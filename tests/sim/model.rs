@@ -38,11 +38,11 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    /// Adds entries that a member considers committed. Returns the leases that they revoke, and whether a leader's clock
-    /// expired them.
+    /// Adds entries that a member considers committed. Returns the leases that the entries revoke, each with whether it
+    /// expired by a leader's clock.
     ///
     /// # Errors
-    /// If they differ from those that another member committed.
+    /// If the entries differ from the entries that another member committed.
     pub(crate) fn commit(
         &mut self,
         id: u64,

@@ -27,7 +27,7 @@ pub(crate) enum Bug {
     LogCutEarly,
     /// A database from a leader counts as received before it is durable.
     ReceivedNotSynced,
-    /// [W2] After a snapshot from the leader, watchers do not continue in history.
+    /// [W2] After a snapshot from the leader, watchers do not read the skipped revisions from history.
     WatchNotMoved,
     /// [W1] Progress is sent before the events that it covers.
     ProgressEarly,

@@ -114,7 +114,7 @@ pub(crate) struct Scenario {
     pub(crate) watch_step: i64,
     /// The number of clients.
     pub(crate) clients: usize,
-    /// How many of them send nothing but linearizable reads, and so never wait for a member to apply their writes.
+    /// How many clients send only linearizable reads, and so never wait for a member to apply their writes.
     pub(crate) readers: usize,
     /// Before each request, a client switches to another member with a probability of 1 in this many.
     pub(crate) switch_odds: u64,

@@ -1,7 +1,7 @@
 //! The watches of one member: the server's [`Watchers`] and [`WatcherStream`]s, with a stream for each watcher.
 //!
-//! A batch that the `watch` thread takes is delivered in a later step, and so are events that a stream reads from
-//! history. Other steps interleave with them.
+//! The `watch` thread takes a batch in one simulation step and delivers it in a later one. Events that a stream reads
+//! from history are delayed in the same way, so other steps can run in between.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -40,7 +40,7 @@ pub(crate) struct World {
     pub(crate) scenario: Arc<Scenario>,
     pub(crate) now: Micros,
     pub(crate) rng: Rng,
-    /// Events keyed by time and sequence number. One that is bound to a host is delayed while that host is paused.
+    /// Events keyed by time and sequence number. An event that is bound to a host is delayed while that host is paused.
     events: BTreeMap<(Micros, u64), (Option<u64>, Event)>,
     next_event: u64,
     pub(crate) hosts: BTreeMap<u64, Host>,

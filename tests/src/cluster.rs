@@ -31,7 +31,7 @@ pub const CORRUPTION_CHECKS: [&str; 2] = [
 /// A running cluster.
 #[derive(Debug)]
 pub struct Cluster {
-    /// In the order of their start.
+    /// The members, in the order in which they were started.
     pub members: Vec<Member>,
     /// The token of a user who may call `Status`, if authentication is enabled; else empty.
     pub token: String,
@@ -100,7 +100,7 @@ impl Cluster {
     /// Waits until every member serves linearizable reads.
     ///
     /// # Panics
-    /// If a member does not in time.
+    /// If a member is not ready in time.
     pub async fn wait_until_ready(&mut self) {
         for member in &mut self.members {
             member.wait_until_ready().await;
@@ -385,7 +385,7 @@ async fn promote(client: &Client, id: u64) {
 /// Repeats a call until it succeeds.
 ///
 /// # Panics
-/// If it does not in time.
+/// If the call does not succeed in time.
 pub async fn retry<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> T {
     let deadline = now() + Duration::from_secs(SETTLE_SECONDS_MAX);
     loop {

@@ -1,7 +1,7 @@
-//! File systems for a single test, which can fill them up, cut them off and break them.
+//! File systems for a single test, which can fill them up, simulate a power loss, and make them fail.
 //!
-//! Mounting needs root, and images need loop devices. Where these are missing, a test prints that and is skipped; with
-//! `CI` in the environment it fails instead. See [`FileSystem::or_skip`].
+//! Mounting needs root, and images need loop devices. Without them, a test is skipped with a message; with `CI` in the
+//! environment it fails instead. See [`FileSystem::or_skip`].
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -14,7 +14,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 use tempfile::TempDir;
 
-/// Cuts off a file system as a power loss would: nothing is written any more, not even the journal. The request is
+/// Shuts down a file system as a power loss would: nothing is written any more, not even the journal. The ioctl is
 /// FS_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH.
 const SHUT_DOWN: &str = "
 import fcntl, os, struct, sys
@@ -68,7 +68,7 @@ impl FileSystem {
         Ok(created)
     }
 
-    /// Returns the value that was created, or `None` on a machine that cannot create it, with a visible message.
+    /// Unwraps `created`. If this machine could not create it, prints that the test is skipped and returns `None`.
     ///
     /// # Panics
     /// If it could not be created and this is CI.
@@ -116,7 +116,7 @@ impl FileSystem {
         run("mount", &arguments).expect("a mounted file system can be resized");
     }
 
-    /// Cuts the file system off from its disk: synced data stays, unsynced data is lost, and every call fails.
+    /// Simulates a power loss: synced data stays, unsynced data is lost, and every later call fails.
     ///
     /// # Panics
     /// If the system refuses.

@@ -126,7 +126,7 @@ impl Keys {
 /// A response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CallResult {
-    /// To a write.
+    /// The response to a write.
     Written {
         /// The revision in the header.
         revision: i64,
@@ -135,26 +135,26 @@ pub enum CallResult {
         /// The number of deleted keys.
         deleted: i64,
     },
-    /// To a read.
+    /// The response to a read.
     Pairs {
         /// The revision in the header.
         revision: i64,
         /// The pairs in the order of the response.
         pairs: Vec<Pair>,
     },
-    /// To a read at a compacted revision.
+    /// The response to a read at a compacted revision.
     Compacted,
-    /// To a grant or keepalive.
+    /// The response to a grant or keepalive.
     LeaseAlive {
         /// The TTL.
         seconds: i64,
     },
-    /// To a revocation or a compaction.
+    /// The response to a revocation or a compaction.
     Done {
         /// The revision in the header.
         revision: i64,
     },
-    /// To a keepalive of an expired or unknown lease.
+    /// The response to a keepalive of an expired or unknown lease.
     LeaseNotFound,
 }
 
@@ -218,7 +218,7 @@ pub struct WatchEvent {
     pub change: Change,
     /// The previous pair, if the event contains it.
     pub before: Option<Pair>,
-    /// By then, a client had requested a compaction at this revision.
+    /// The highest revision at which any client had requested a compaction when the event arrived.
     pub compacted: i64,
 }
 
@@ -399,7 +399,7 @@ struct Checker<'h> {
     writers: HashMap<&'h str, &'h Call>,
     /// Acknowledged writes by their revisions.
     writes_by_revision: HashMap<i64, &'h Call>,
-    /// The earliest time at which each revision, or a higher one, was seen. Both columns ascend.
+    /// The earliest time at which each revision, or a higher one, was seen. Sorted by both revision and time.
     first_seen: Vec<(i64, Duration)>,
     leases: HashMap<i64, Lease>,
     compactions: Vec<&'h Call>,
@@ -409,7 +409,7 @@ struct Checker<'h> {
 
 #[derive(Default)]
 struct Lease {
-    /// The lease was certainly alive until then.
+    /// The lease was certainly alive until this time.
     until: Duration,
     /// The earliest attempt to revoke it.
     revoked: Option<Duration>,
@@ -756,7 +756,7 @@ impl<'h> Checker<'h> {
     }
 }
 
-/// The earliest time at which each revision was seen by any client. Revisions and times both ascend.
+/// The earliest time at which each revision was seen by any client, sorted by both revision and time.
 fn first_seen_times(calls: &[Call]) -> Vec<(i64, Duration)> {
     let seen = calls
         .iter()

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// If a page takes longer than this, the server hangs.
+/// If a response takes longer than this, the server counts as hung.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An HTTP response.

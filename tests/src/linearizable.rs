@@ -166,7 +166,7 @@ mod tests {
         (!text.is_empty()).then(|| text.to_owned())
     }
 
-    /// From one second to another; 0 is never.
+    /// An operation with its begin and end in seconds; an `end` of 0 means that no response arrived.
     fn operation(begin: u64, end: u64, effect: Effect) -> Operation {
         Operation {
             begin: Duration::from_secs(begin),

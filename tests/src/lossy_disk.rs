@@ -83,7 +83,7 @@ pub(crate) enum Kind {
 }
 
 type Names = BTreeMap<OsString, u64>;
-/// Names in one directory, and what each refers to after the change. They change together.
+/// An atomic change of one directory: the affected names, and the inode that each refers to afterwards.
 type Change = Vec<(OsString, Option<u64>)>;
 
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@
 //! cache writes, so every write of a killed process has been seen here. The kernel caches pages for reads and mappings
 //! until the file system is mounted again. It handles file locks itself.
 //!
-//! [`FileSystem::or_skip`]: crate::file_system::FileSystem::or_pass_over
+//! [`FileSystem::or_skip`]: crate::file_system::FileSystem::or_skip
 
 use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
@@ -212,7 +212,7 @@ impl FuseHandler {
         })
     }
 
-    /// The entries of a directory above an inode number, in the order of numbers.
+    /// The entries of a directory whose inode number is greater than `above`, sorted by inode number.
     fn list(&self, dir: INodeNo, above: u64) -> Result<Vec<Entry>, Errno> {
         let names = self.dir(dir, |dir| dir.names().clone())?;
         let names = names.into_iter().filter(|(_, number)| *number > above);
@@ -312,7 +312,7 @@ impl Filesystem for FuseHandler {
         answer!(reply, self.remove_dir(parent, name), () => reply.ok());
     }
 
-    /// Only within one directory; otherwise the error is that of a rename between file systems.
+    /// Renames within one directory. A rename across directories fails with EXDEV.
     fn rename(
         &self,
         _: &Request,

@@ -21,8 +21,8 @@ use crate::tools::{self, EtcdVersion};
 const START_SECONDS_MAX: u64 = 60;
 /// The time limit for a clean shutdown.
 const STOP_SECONDS_MAX: u64 = 10;
-/// While other members fail, a leader first tries to transfer its leadership, and connections do not close by
-/// themselves.
+/// The time limit for a shutdown while other members are failing. It is longer because a leader first tries to transfer
+/// its leadership, and connections do not close by themselves.
 const STOP_UNDER_FAULTS_SECONDS_MAX: u64 = 30;
 /// Writing a line of the log takes less than this, whatever else the machine does.
 const LOG_SECONDS_MAX: u64 = 10;
@@ -230,7 +230,7 @@ impl Member {
     /// Waits until it serves linearizable reads.
     ///
     /// # Panics
-    /// If it exits or does not in time.
+    /// If it exits or is not ready in time.
     pub async fn wait_until_ready(&mut self) {
         if let Some(status) = self.wait_until_ready_or_exit().await {
             panic!(
@@ -438,7 +438,7 @@ impl Member {
     /// Waits until the process exits by itself.
     ///
     /// # Panics
-    /// If it does not in time.
+    /// If it does not exit in time.
     pub fn wait_for_exit(&mut self, seconds_max: u64) -> ExitStatus {
         let deadline = deadline(seconds_max);
         loop {

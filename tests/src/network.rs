@@ -1,7 +1,7 @@
 //! Networks for a single test, which can cut their links. Each host is a network namespace; a switch in one more
 //! namespace connects them, and the test's clients run there too.
 //!
-//! Creating them needs root. Without root, a test prints that and is skipped; with `CI` in the environment it fails
+//! Creating them needs root. Without root, a test is skipped with a message; with `CI` in the environment it fails
 //! instead. See [`crate::file_system::FileSystem::or_skip`].
 
 use std::fs::File;

@@ -27,11 +27,11 @@ pub fn rewrite(descriptor: &MessageDescriptor, mut canonical: &[u8], rng: &mut R
         let mut value = decode_varint(&mut canonical).expect("a number or length");
         if wire_type == WireType::Varint {
             if rng.one_in(8) {
-                // The last value counts.
+                // If a scalar field occurs twice, the last value wins.
                 put_number(number, rng.below(3), &mut out, rng);
             }
             if matches!(field.kind(), Kind::Enum(_)) && rng.one_in(2) {
-                // A negative enum in five bytes, where it is encoded in ten.
+                // Encodes a negative enum value in five bytes instead of the canonical ten.
                 value &= u64::from(u32::MAX);
             }
             put_number(number, value, &mut out, rng);
@@ -43,7 +43,7 @@ pub fn rewrite(descriptor: &MessageDescriptor, mut canonical: &[u8], rng: &mut R
         match field.kind() {
             Kind::Message(inner) => {
                 if is_repeated {
-                    // The two are merged.
+                    // If a message field occurs twice, decoders merge the two occurrences.
                     put_bytes(number, &[], &mut out, rng);
                 }
                 put_bytes(number, &rewrite(&inner, payload, rng), &mut out, rng);

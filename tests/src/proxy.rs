@@ -56,7 +56,7 @@ pub struct Proxy {
 struct Shared {
     seed: u64,
     connections: AtomicU64,
-    /// By the addresses of the sending and the receiving host.
+    /// The quality of each link, keyed by the addresses of the sending and the receiving host.
     links: HashMap<(String, String), watch::Sender<LinkQuality>>,
 }
 
@@ -97,7 +97,7 @@ impl Proxy {
         here.to_string()
     }
 
-    /// Sets the quality of one direction between two hosts; a cut stays.
+    /// Sets the quality of one direction between two hosts. A cut link stays cut.
     ///
     /// # Panics
     /// If there is no such host.

@@ -24,7 +24,7 @@ impl EtcdVersion {
     pub const MIXED_CLUSTER_VERSIONS: [EtcdVersion; 3] =
         [EtcdVersion::V3_5, EtcdVersion::V3_6, EtcdVersion::V3_7];
 
-    /// All of them.
+    /// All releases.
     const ALL: [EtcdVersion; 5] = [
         EtcdVersion::V3_4,
         EtcdVersion::V3_5,
@@ -56,8 +56,8 @@ impl EtcdVersion {
             .unwrap_or_else(|| panic!("TEST_ETCD names releases from 3.4 to 3.8, not {name:?}"))
     }
 
-    /// A flag as this release spells it. The tests use the names of 3.5, which Holdfast accepts too; 3.7 has removed
-    /// them.
+    /// A flag as this release spells it. The tests use the flag names of 3.5, which Holdfast accepts too, but which 3.7
+    /// has removed.
     #[must_use]
     pub fn translate_flag(self, flag: &str) -> String {
         let Some(name) = flag.strip_prefix("--experimental-") else {

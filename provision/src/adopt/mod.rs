@@ -18,19 +18,20 @@ mod tests;
 const AUTO_TLS_FLAGS: [&str; 2] = ["auto-tls", "peer-auto-tls"];
 /// Prefix of settings that matter only at the first start, before the members know each other.
 const DISCOVERY_PREFIX: &str = "discovery";
-/// The file of the members' CA, if clients have another one.
+/// The file name of the peer CA, used if it differs from the client CA.
 const PEER_CA: &str = "peer-ca.crt";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EtcdProcess {
-    /// Without the program name.
+    /// The command line arguments, without the program name.
     pub(crate) arguments: Vec<String>,
     pub(crate) environment: Vec<(String, String)>,
     /// The working directory, for relative paths.
     pub(crate) folder: PathBuf,
 }
 
-/// The settings from flags, environment and configuration file, by the names of etcd's flags, as the server reads them.
+/// The settings that result from flags, environment and configuration file, as the server reads them. They are keyed by
+/// etcd's flag names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct EffectiveSettings {
     settings: BTreeMap<String, String>,
@@ -97,7 +98,7 @@ impl Settings {
         first.ok_or_else(|| "it has no client URL".to_owned())
     }
 
-    /// The TLS files for a client of its members; `None` without TLS.
+    /// The TLS files with which a client can connect to this etcd's members; `None` without TLS.
     ///
     /// # Errors
     /// When other programs cannot use its certificates.
@@ -118,7 +119,7 @@ impl Settings {
         let health_check_cert = dir.join("healthcheck-client.crt");
         let pair = match health_check_cert.exists() {
             true => (health_check_cert, dir.join("healthcheck-client.key")),
-            // A member's certificate also works for clients, unless members have another CA.
+            // A peer certificate also works as a client certificate, unless peers use a separate CA.
             false if self.peer_ca_file().is_none() => self.pair("peer-").unwrap_or(first),
             false => first,
         };
@@ -138,7 +139,7 @@ impl Settings {
         self.path("trusted-ca-file").or_else(of_members)
     }
 
-    /// The file of the members' CA, if it is not the clients' one.
+    /// The peer CA file, if it differs from the client CA file.
     fn peer_ca_file(&self) -> Option<PathBuf> {
         let of_members = self.path("peer-trusted-ca-file");
         of_members.filter(|path| Some(path) != self.ca_file().as_ref())
@@ -258,7 +259,7 @@ impl Settings {
         }
         if let Some(dir) = self.kubeadm_dir() {
             table.add("tls", "kubeadm_dir", text(&dir.display().to_string()));
-            // The same validity as kubeadm's, whose upgrades renew them again after `adopt --back`.
+            // Use the same validity as kubeadm, whose upgrades renew the certificates again after `adopt --back`.
             table.add("tls", "validity", text("365d"));
         }
         Ok(())
@@ -279,7 +280,7 @@ impl Settings {
         }
     }
 
-    /// Passes settings without a key of their own to the server unchanged.
+    /// Passes settings that have no key in provision.toml to the server unchanged.
     fn add_flags(&self, table: &mut TomlBuilder) {
         let flags = self.effective.settings.iter().filter(|(name, _)| {
             is_unreserved_flag(name) && !AUTO_TLS_FLAGS.contains(&name.as_str())

@@ -22,7 +22,7 @@ pub(crate) enum NameOwner {
     Peer,
 }
 
-/// Resolves the names that members connect to: those of the peers, and this host's advertised ones.
+/// Resolves the host names that members connect to: the peers' names, and the names that this host advertises.
 pub(crate) fn resolve_names(spec: &Spec, peers: &[HttpUrl]) -> Vec<ResolvedName> {
     let advertised = [&spec.listen.advertise_client, &spec.listen.advertise_peer];
     let own = advertised

@@ -16,7 +16,7 @@ pub(crate) enum DataState {
     Incomplete(&'static str),
     /// The database file was not written by etcd or holdfast.
     NotADatabase,
-    /// Other files.
+    /// The directory contains unrelated files.
     Foreign(String),
     /// No permission to read it.
     Unreadable,
@@ -29,7 +29,7 @@ pub(crate) fn data_state(data_dir: &Path, wal_dir: Option<&Path>) -> DataState {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return DataState::Empty,
         Err(_) => return DataState::Unreadable,
     };
-    // A new file system contains lost+found; the data of a replaced member stays set aside.
+    // Ignore lost+found, which every new file system has, and the data of a replaced member that was moved aside.
     let names: Vec<String> = entries
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
         .filter(|name| name != "lost+found" && !is_set_aside(name))

@@ -1,7 +1,7 @@
 //! The storage of a path: its file system, and the block devices below it.
 //!
 //! The stack is read from sysfs: `/sys/dev/block/M:m`, from a partition to its disk, then through `slaves/` (device
-//! mapper, md) to the devices that have none. The worst of these counts.
+//! mapper, md) down to the leaf devices. The worst leaf device determines the verdict.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt;
@@ -231,7 +231,7 @@ fn leaves(sys: &Path, device: (u64, u64)) -> Vec<LeafDevice> {
 #[derive(Clone)]
 struct DeviceStack {
     depth_left: usize,
-    /// `LVM`, `dm-crypt`, from the top.
+    /// The kinds of the layers, such as `LVM` or `dm-crypt`, from top to bottom.
     layers: Vec<&'static str>,
 }
 

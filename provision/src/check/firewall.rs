@@ -12,7 +12,7 @@ const UFW_SETTINGS: &str = "/etc/ufw/ufw.conf";
 /// The firewall's state for the server's ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Firewall {
-    /// Neither of the two is active.
+    /// Neither firewalld nor ufw is active.
     Absent,
     /// It is active, and blocks these ports for all sources.
     Active(FirewallManager, Vec<u16>),

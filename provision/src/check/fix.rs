@@ -20,7 +20,7 @@ use crate::spec::{CheckId, Spec};
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 const FILES_MAX: &str = "/proc/sys/fs/nr_open";
-/// Does not delay requests, and lets no reader starve.
+/// An I/O scheduler that neither delays requests nor starves readers.
 const DEADLINE_SCHEDULER: &str = "mq-deadline";
 
 /// One change to the host.
@@ -53,7 +53,7 @@ impl fmt::Display for Fix {
 }
 
 impl Fix {
-    /// The check that requires it.
+    /// The name of the check that requires this fix.
     pub(crate) fn check(&self) -> &str {
         match self {
             Fix::Setting { check, .. } => check,
@@ -164,7 +164,7 @@ pub(crate) fn apply_fixes(root: &Path, fixes: &[Fix]) -> Result<(), HostError> {
     let mut all = recorded_fixes(root)?;
     for fix in fixes {
         match all.iter_mut().find(|known| is_same(known, fix)) {
-            // The undo restores the first value.
+            // Keep the originally recorded value, so that an undo restores it.
             Some(Fix::Setting { to, .. }) => {
                 if let Fix::Setting { to: wanted, .. } = fix {
                     to.clone_from(wanted);
@@ -251,7 +251,7 @@ fn write_setting(root: &Path, file: &str, value: &str) -> Result<(), HostError> 
         .map_err(file_error("write", path.display()))
 }
 
-/// `always [madvise] never`, or a single word.
+/// Reads a kernel setting, which is either a single word or a list such as `always [madvise] never`.
 fn read_setting(root: &Path, file: &str) -> Option<String> {
     let text = std::fs::read_to_string(under_root(root, file)).ok()?;
     let value = match text.split_once('[') {

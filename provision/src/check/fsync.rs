@@ -21,11 +21,11 @@ const ROUND_LIMIT: Duration = Duration::from_secs(2);
 /// The page size of the database, and the number of pages that a busy commit writes.
 const PAGE_BYTES: usize = 4096;
 const PAGES_PER_COMMIT: usize = 64;
-/// The pages are spread over this many, as in a database of 32 MiB.
+/// The number of pages that the writes are spread over, as in a database of 32 MiB.
 const PAGES: usize = 8192;
 const COMMITS_MAX: usize = 100;
 const COMMIT_ROUND_LIMIT: Duration = Duration::from_secs(1);
-/// Coprime to the number of pages, so that every page is written before one repeats.
+/// The stride between written pages. It is coprime to `PAGES`, so every page is written before one repeats.
 const PAGE_STEP: usize = 3_001;
 
 /// One round's result.

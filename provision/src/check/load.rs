@@ -15,7 +15,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Short, because the member runs on this host.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A metrics page has about 100 KiB.
+/// The size limit of a `/metrics` response, which normally has about 100 KiB.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// The load of a running member.
@@ -23,7 +23,7 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 pub(crate) struct MemberLoad {
     /// Connections to the client port.
     pub(crate) clients: usize,
-    /// The larger of the current rate and the average since the start.
+    /// The request rate: the current rate or the average since the member started, whichever is larger.
     pub(crate) requests_per_second: f64,
     pub(crate) in_use: ByteSize,
 }

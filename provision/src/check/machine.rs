@@ -17,11 +17,11 @@ pub(crate) struct Machine {
     pub(crate) cpus: Option<usize>,
     /// The upper bound of any process's limit on open files.
     pub(crate) nofile_max: Option<u64>,
-    /// Major and minor.
+    /// The kernel's major and minor version.
     pub(crate) kernel: Option<(u32, u32)>,
-    /// The version; absent if the host was not booted with systemd.
+    /// The systemd version; `None` if the host was not booted with systemd.
     pub(crate) systemd: Option<u32>,
-    /// The frequency governor of each CPU, by its file; empty if it cannot be chosen.
+    /// The frequency governor of each CPU, keyed by its sysfs file; empty if the governor is not configurable.
     pub(crate) governors: BTreeMap<String, String>,
     pub(crate) virtualization: Option<Virtualization>,
     /// The limit of the cgroup, if there is one.
@@ -78,7 +78,7 @@ fn governors(sys: &Path) -> BTreeMap<String, String> {
     entries.filter_map(governor).collect()
 }
 
-/// `max`, a number, or (cgroup v1) a number larger than any memory.
+/// Parses a cgroup memory limit. No limit is written as `max` or, in cgroup v1, as a number larger than any memory.
 fn memory_limit(text: &str) -> Option<ByteSize> {
     const NO_LIMIT: u64 = 1 << 60;
     let bytes: u64 = text.trim().parse().ok()?;

@@ -31,9 +31,9 @@ pub(crate) struct Measurements {
     /// The storage of the database, if the log has its own directory.
     pub(crate) data_storage: Option<Result<PathStorage, String>>,
     pub(crate) fsync_rounds: Result<Vec<FsyncRound>, String>,
-    /// Measured in the database's directory.
+    /// Commit latencies, measured in the database's directory.
     pub(crate) commits: Result<Vec<FsyncRound>, String>,
-    /// Absent before the first report is stored.
+    /// The disk's baseline; `None` before the first report is stored.
     pub(crate) baseline: Option<Baseline>,
     pub(crate) space: Result<DiskSpace, String>,
     pub(crate) machine: Machine,
@@ -45,11 +45,11 @@ pub(crate) struct Measurements {
     pub(crate) names: Vec<ResolvedName>,
     pub(crate) own_addresses: BTreeSet<IpAddr>,
     pub(crate) host_name: Option<String>,
-    /// Absent: no DNS discovery.
+    /// The SRV records of the members; `None` without DNS discovery.
     pub(crate) srv: Option<Result<Vec<SrvTarget>, String>>,
-    /// Absent: TLS is off.
+    /// The state of the certificates; `None` if TLS is off.
     pub(crate) certificates: Option<Result<Certificates, String>>,
-    /// Absent: no member runs here.
+    /// The load of the member; `None` if no member runs on this host.
     pub(crate) load: Option<MemberLoad>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct OtherMembers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskSpace {
     pub(crate) total: ByteSize,
-    /// Available to the service user, plus the size of the existing database.
+    /// The space available to the service user, plus the size of the existing database.
     pub(crate) available: ByteSize,
 }
 

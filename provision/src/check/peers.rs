@@ -12,7 +12,7 @@ use crate::clock;
 use crate::member::{MemberAddress, reported_date};
 use crate::spec::HttpUrl;
 
-/// Handshakes per member, and the additional ones if one was lost.
+/// The number of handshakes per member, and the number of additional handshakes if one was lost.
 const SAMPLES: u32 = 100;
 const EXTRA_SAMPLES: u32 = 200;
 /// A host that does not respond to this many initial handshakes is unreachable.
@@ -32,26 +32,26 @@ const DATAGRAM_HEADERS: usize = 28;
 const DATAGRAM_BYTES_MAX: usize = 65_507;
 const CLOCK_SAMPLES_MAX: usize = 25;
 const CLOCK_PAUSE: Duration = Duration::from_millis(60);
-/// Narrow enough to recognise a difference above 100 ms.
+/// Clock sampling stops once the bounds are this narrow, in seconds. That is enough to detect an offset above 100 ms.
 const CLOCK_WIDTH: f64 = 0.1;
 
 /// The network to one member.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct PeerLink {
-    /// As in the configuration.
+    /// The peer URL, as written in the configuration.
     pub(crate) url: HttpUrl,
     pub(crate) handshakes: Handshakes,
     pub(crate) mtu: PathMtu,
-    /// Absent if the member does not report its time.
+    /// Bounds on the member's clock offset; `None` if the member does not report its time.
     pub(crate) clock: Option<ClockBounds>,
 }
 
 /// The results of the handshakes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Handshakes {
-    /// Why none could be sent, or the network's error.
+    /// Why no handshake could be sent, or the network error that occurred.
     pub(crate) failure: Option<String>,
-    /// A process accepts connections.
+    /// Whether a process accepts connections on the port.
     pub(crate) is_listening: bool,
     pub(crate) sent: u32,
     pub(crate) lost: u32,
@@ -90,7 +90,7 @@ pub(crate) enum PathMtu {
     Unknown(String),
 }
 
-/// Bounds on the seconds that a member's clock is ahead of ours.
+/// Lower and upper bounds on how far a member's clock is ahead of ours, in seconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct ClockBounds {
     pub(crate) lower: f64,
@@ -247,7 +247,7 @@ fn path_mtu(address: SocketAddr) -> PathMtu {
                 if now < link {
                     lower(link, now)
                 } else if send(&socket, 32)? != DatagramOutcome::Arrived {
-                    PathMtu::Unknown("datagrams are not answered".to_owned())
+                    PathMtu::Unknown("UDP probes get no response".to_owned())
                 } else if send(&socket, full)? == DatagramOutcome::Arrived {
                     // Hosts rate-limit ICMP errors, and the first one was suppressed.
                     PathMtu::Full(link)
@@ -264,7 +264,7 @@ fn lower(link: usize, path: usize) -> PathMtu {
     PathMtu::Lower { link, path }
 }
 
-/// The kernel's path MTU: that of the link, or a smaller one that a router reported.
+/// The kernel's path MTU: the link's MTU, or a smaller one that a router reported.
 fn known_mtu(socket: &UdpSocket) -> std::io::Result<usize> {
     let mtu = nix::sys::socket::getsockopt(socket, nix::sys::socket::sockopt::IpMtu)?;
     Ok(usize::try_from(mtu).unwrap_or(0))
@@ -289,7 +289,7 @@ fn send(socket: &UdpSocket, bytes: usize) -> std::io::Result<DatagramOutcome> {
     }
 }
 
-/// A reading of a member's clock in whole seconds, and of ours before and after.
+/// One reading of a member's clock, in whole seconds, with readings of our clock before and after it.
 struct ClockSample {
     before: Duration,
     seconds: u64,

@@ -15,7 +15,7 @@ pub(crate) struct Port {
     pub(crate) usage: PortUse,
 }
 
-/// The user of a port.
+/// Which process, if any, uses a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PortUse {
     Free,

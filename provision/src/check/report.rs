@@ -63,7 +63,7 @@ pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
 pub(crate) enum BaselineChoice {
     /// The existing baseline.
     Keep,
-    /// This one, from now on.
+    /// The current report becomes the new baseline.
     Replace,
 }
 
@@ -124,7 +124,7 @@ fn save_report_in(
     Ok(path)
 }
 
-/// Oldest first: names sort by time.
+/// The paths of the stored reports, oldest first; their names sort by time.
 fn reports(dir: &Path) -> Result<Vec<PathBuf>, HostError> {
     let mut reports: Vec<PathBuf> = std::fs::read_dir(dir)
         .map_err(file_error("read", dir.display()))?

@@ -17,7 +17,7 @@ use crate::spec::ListedMember;
 pub(crate) struct BootstrapSpec<'a> {
     pub(crate) own: &'a ListedMember,
     pub(crate) members: &'a [ListedMember],
-    /// Whether the names in the list are real. DNS only provides addresses.
+    /// Whether the names in the member list are the members' real names. DNS discovery provides only addresses.
     pub(crate) names_known: bool,
     /// How many hosts must be ready, including this one.
     pub(crate) expect: usize,
@@ -29,7 +29,8 @@ pub(crate) struct BootstrapSpec<'a> {
 pub(crate) enum BootstrapDecision {
     /// Start: this many hosts are ready, including this one.
     Create { ready: usize },
-    /// This many hosts are ready, including this one; the others with the reason why they are not.
+    /// Wait: too few hosts are ready. Holds the number of ready hosts, including this one, and the reason why each
+    /// other host is not ready.
     Wait {
         ready: usize,
         missing: Vec<(String, String)>,

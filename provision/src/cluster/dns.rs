@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_names_derive_from_srv_hosts_except_own() {
+    fn other_members_are_named_after_their_srv_hosts() {
         let target = |host: &str| SrvTarget {
             host: host.to_owned(),
             port: 2380,

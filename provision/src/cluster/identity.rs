@@ -12,7 +12,8 @@ pub(crate) fn initial_cluster_id(members: &[ListedMember], token: &ClusterToken)
     cluster_id_from_flags(&list.join(","), token.as_str())
 }
 
-/// The same for a list in the form of `--initial-cluster`: `NAME=URL,…`, with the name repeated for each of its URLs.
+/// Like [`initial_cluster_id`], for a list in the form of `--initial-cluster`: `NAME=URL,…`, with a member's name
+/// repeated for each of its URLs.
 pub(crate) fn cluster_id_from_flags(initial_cluster: &str, token: &str) -> u64 {
     let mut members: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for member in initial_cluster.split(',') {

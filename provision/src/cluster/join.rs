@@ -10,7 +10,7 @@ use crate::member::PeerMember;
 use crate::spec::{HttpUrl, quorum};
 use crate::state::{ClusterRecord, Stage};
 
-/// More than the longest path needs; reaching it means that the steps loop.
+/// A step limit above the length of any valid sequence; reaching it means that the steps loop.
 const STEPS_MAX: usize = 20;
 /// The id of a member that is not in the cluster yet.
 const UNASSIGNED_ID: u64 = u64::MAX;
@@ -20,7 +20,7 @@ const UNASSIGNED_ID: u64 = u64::MAX;
 pub(crate) enum JoinMode {
     /// As an additional member.
     Join,
-    /// In place of the member of its name, which lost its data.
+    /// As a replacement for the member of the same name, which lost its data.
     Replace,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct JoinState {
     pub(crate) peer: String,
     pub(crate) data: DataDirContent,
     pub(crate) record: Option<ClusterRecord>,
-    /// The server's initial cluster on disk does not match the record yet.
+    /// Whether the server's initial cluster settings on disk still differ from the recorded membership.
     pub(crate) pending: bool,
     /// The id of this host's member, if it serves clients in this cluster.
     pub(crate) serving: Option<u64>,
@@ -135,7 +135,7 @@ fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, ClusterError
         let id = u64::from_str_radix(record.member_id.as_deref()?, 16).ok()?;
         (record.stage == stage).then_some(id)
     };
-    // 1. It serves: only the promotion is left.
+    // 1. This host's member already serves: only the promotion is left.
     if let Some(own) = state.serving.and_then(|id| state.member(id)) {
         let id = own.id;
         return Ok(match own.is_learner {
@@ -144,7 +144,7 @@ fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, ClusterError
             false => JoinStep::RecordMember { id },
         });
     }
-    // 2. It was added to the cluster and has not served yet.
+    // 2. This host's member was added to the cluster, but has not served yet.
     if let Some(own) = recorded(Stage::Joining).and_then(|id| state.member(id)) {
         return match &state.data {
             DataDirContent::Other(what) => Err(foreign_data_error(what)),
@@ -266,7 +266,7 @@ pub(crate) fn check_removal(state: &JoinState, old: &PeerMember) -> Result<(), C
     Ok(())
 }
 
-/// A healthy member may leave if the remaining members have a quorum without it now.
+/// A healthy member may leave if the remaining members currently have a quorum without it.
 ///
 /// # Errors
 /// When the removal is not safe.

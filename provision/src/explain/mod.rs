@@ -19,7 +19,7 @@ pub(crate) struct Explanation {
     pub(crate) parts: Vec<(&'static str, String)>,
 }
 
-/// Names that are suggested for a partial name.
+/// The maximum number of names suggested for a partial name.
 const HINTS_MAX: usize = 12;
 
 /// Why a name cannot be explained.
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn number_is_an_exit_code_and_typo_gets_a_suggestion() {
+    fn explain_treats_number_as_exit_code_and_corrects_typos() {
         assert_eq!(explain("7").expect("exit code").name, "exit.7");
         assert_eq!(explain("exit.7").expect("exit code").name, "exit.7");
         let error = explain("disk.fsync_p9").expect_err("a slip").to_string();

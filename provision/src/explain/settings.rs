@@ -7,7 +7,7 @@ use crate::spec::Profile;
 /// One key of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Setting {
-    /// `storage.quota`
+    /// The full name of the key, such as `storage.quota`.
     pub(super) name: String,
     pub(super) comment: String,
     value: String,

@@ -17,7 +17,7 @@ const SELINUX: &str = "/sys/fs/selinux/enforce";
 pub(crate) struct ServerBinary {
     pub(crate) path: PathBuf,
     pub(crate) hash: Sha256Hex,
-    /// As reported by `--version`.
+    /// The version, as reported by `--version`.
     pub(crate) version: String,
 }
 
@@ -58,13 +58,13 @@ impl ServerBinary {
         path.map(|path| ServerBinary::from_path(&path)).transpose()
     }
 
-    /// The path of its copy that survives package upgrades.
+    /// The path of the stored copy of this binary, which survives package upgrades.
     pub(crate) fn stored_path(&self) -> PathBuf {
         let start: String = self.hash.as_str().chars().take(12).collect();
         Path::new(paths::PROGRAMS_DIR).join(format!("holdfast-{start}"))
     }
 
-    /// Creates that copy.
+    /// Copies the binary to [`ServerBinary::stored_path`].
     ///
     /// # Errors
     /// When the copy cannot be written or does not run.

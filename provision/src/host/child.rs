@@ -34,7 +34,7 @@ pub(crate) struct ChildCommand {
 /// The exit status and output of a program.
 #[derive(Clone, Debug)]
 pub(crate) struct CommandOutput {
-    /// Absent if a signal killed it.
+    /// The exit code; `None` if a signal killed the process.
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,

@@ -11,7 +11,8 @@ use crate::paths;
 use crate::render::{RenderError, data_mount};
 use crate::spec::{DataDisk, Spec};
 
-/// Every partition table, file system or volume writes into this range; a blank disk has zeros there.
+/// How many bytes at the start of a disk must be zero for it to count as blank. Every partition table, file system or
+/// volume writes into this range.
 const BLANK_CHECK_BYTES: u64 = 4 << 20;
 /// The exit code of `blkid` if it recognises nothing.
 const BLKID_FOUND_NOTHING: i32 = 2;

@@ -30,7 +30,7 @@ pub(crate) struct FakeHost {
     pub(crate) calls: Vec<String>,
     /// The number of changes before the power failure.
     changes_until_power_cut: Cell<Option<usize>>,
-    /// The change that fails, by a prefix of its call.
+    /// Makes the call that starts with this prefix fail.
     pub(crate) failing_call: Option<String>,
 }
 

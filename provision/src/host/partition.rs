@@ -9,10 +9,11 @@ use super::{ChildCommand, HostError, file_error};
 const BLOCK_DEVICES: &str = "/sys/class/block";
 /// The kernel's unit of sizes, regardless of the disk's sector size.
 const SECTOR_BYTES: u64 = 512;
-/// Smaller gaps behind a partition are normal: alignment, and the backup of the partition table.
+/// The minimum free space after a partition that is worth growing into. Smaller gaps are normal: alignment, and the
+/// backup partition table.
 const FREE_BYTES_MIN: u64 = 2 << 20;
 
-/// The last partition of a disk, with free space behind it.
+/// The last partition of a disk, with free space after it.
 #[derive(Debug, PartialEq, Eq)]
 struct GrowablePartition {
     /// The disk's name in `/dev`.
@@ -21,7 +22,7 @@ struct GrowablePartition {
     number: u32,
 }
 
-/// Grows `device` to the end of its disk if it is a partition with only free space behind it. Returns whether it grew.
+/// Grows `device` to the end of its disk if it is a partition with only free space after it. Returns whether it grew.
 ///
 /// # Errors
 /// When the partition table cannot be written.

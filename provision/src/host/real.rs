@@ -21,7 +21,7 @@ use crate::render::{Access, Account};
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// The directory in which units are verified before they are installed.
 const VERIFY_DIR: &str = "/run/provision/verify";
-/// Progress is reported only if the start takes longer.
+/// Progress is reported only if the server takes longer than this to start.
 const QUIET_START: Duration = Duration::from_secs(2);
 /// Time limit for a response of another member; a running one responds immediately.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -35,7 +35,7 @@ pub(crate) struct RealHost {
     is_root: bool,
     /// The output for the progress of a starting server, and the other members that it needs.
     progress: Option<(Output, Vec<MemberAddress>)>,
-    /// The server process that a restart replaces. It responds until then.
+    /// The PID of the server process that a restart replaces. The old process keeps responding until it is replaced.
     replaced_pid: Option<u32>,
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::{HostError, file_error};
 
-/// The owner, group and mode of a new file. Without ids: those of the process.
+/// The owner, group and mode of a new file. Without ids, the file gets the user and group of this process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ownership {
     pub(crate) ids: Option<(u32, u32)>,

@@ -30,7 +30,7 @@ pub(crate) struct ScratchOptions<'a> {
     pub(crate) name: &'a str,
     /// The file for its log.
     pub(crate) log: &'a Path,
-    /// The user and group to run as; otherwise those of this process.
+    /// The user and group to run as; `None` for the user and group of this process.
     pub(crate) ids: Option<(u32, u32)>,
     /// The peer port on loopback; otherwise any free port.
     pub(crate) peer_port: Option<u16>,

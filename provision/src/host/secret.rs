@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn by_path_credential_is_fallback_unless_placeholder() {
+    fn credential_lookup_falls_back_to_etc_copy_unless_placeholder() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let [by_name, by_path] = ["test-key", "test-key@etc"].map(|it| directory.path().join(it));
         let found = || credential_path("test-key", Some(directory.path())).ok();

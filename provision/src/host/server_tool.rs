@@ -22,21 +22,22 @@ pub(crate) struct ServerTool {
 /// The output of `holdfast snapshot status` for a valid backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct SnapshotStatus {
-    /// Over all buckets.
+    /// The hash over all buckets.
     pub(crate) hash: u32,
     pub(crate) revision: u64,
-    /// Pairs in all buckets.
+    /// The number of key-value pairs in all buckets.
     #[serde(rename = "totalKey")]
     pub(crate) pairs: u64,
 }
 
-/// The output of `holdfast hashkv`: two databases with the same three numbers have the same keys and history.
+/// The output of `holdfast hashkv`. Two databases with the same hash, revision and compact revision have the same keys
+/// and history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyHash {
     pub(crate) hash: u32,
     #[serde(alias = "hashRevision")]
     pub(crate) revision: u64,
-    /// -1: nothing was compacted.
+    /// The compacted revision; -1 if nothing was compacted.
     #[serde(alias = "compactRevision")]
     pub(crate) compact_revision: i64,
 }
@@ -56,12 +57,12 @@ pub(crate) struct RestoreOptions<'a> {
     pub(crate) data_dir: &'a Path,
     pub(crate) wal_dir: Option<&'a Path>,
     pub(crate) name: &'a str,
-    /// `NAME=URL,...`
+    /// The members of the new cluster, as `NAME=URL,...`.
     pub(crate) initial_cluster: &'a str,
-    /// `URL,...`
+    /// This member's advertised peer URLs, as `URL,...`.
     pub(crate) advertised: &'a str,
     pub(crate) token: &'a str,
-    /// The increase of the revision; the history below it is then marked as compacted.
+    /// The amount to add to the revision. The history below the new revision is then marked as compacted.
     pub(crate) bump: Option<u64>,
 }
 
@@ -69,19 +70,19 @@ pub(crate) struct RestoreOptions<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct ReplaySummary {
     pub(crate) revision: u64,
-    /// The last entry in the result.
+    /// The index of the last log entry in the resulting snapshot.
     pub(crate) index: u64,
-    /// Entries that were applied to the backup.
+    /// The number of entries that were applied to the backup.
     pub(crate) entries: u64,
-    /// When the last of them was made, in seconds since 1970.
+    /// The timestamp of the last applied entry, in Unix seconds.
     pub(crate) last: Option<u64>,
 }
 
-/// A backup, and a directory with the segments after it.
+/// A backup, and a directory with the log segments that follow it.
 #[derive(Clone, Debug)]
 pub(crate) struct LogSources {
     pub(crate) backup: PathBuf,
-    /// The backup has no entry from after this second.
+    /// A Unix time; the backup contains no entry with a later timestamp.
     pub(crate) backup_time: u64,
     pub(crate) log: PathBuf,
 }
@@ -102,10 +103,10 @@ impl LogSources {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HistoryQuery<'a> {
     pub(crate) key: &'a str,
-    /// All keys that begin with `key`.
+    /// Whether to match all keys that begin with `key`.
     pub(crate) is_prefix: bool,
     pub(crate) since: u64,
-    /// `None` for the end of the log.
+    /// The end of the time range; `None` for the end of the log.
     pub(crate) until: Option<u64>,
     pub(crate) in_json: bool,
 }
@@ -115,7 +116,7 @@ pub(crate) struct HistoryQuery<'a> {
 pub(crate) enum ToolError {
     #[error(transparent)]
     Child(#[from] ChildError),
-    /// It succeeded, but with unknown output.
+    /// The tool succeeded, but its output could not be parsed.
     #[error(
         "unexpected output of {command}: {printed:?}; use the holdfast that came with this provision"
     )]
@@ -216,8 +217,8 @@ impl ServerTool {
         })
     }
 
-    /// The level of a running cluster, such as `3.7`, after it was set to `new` if that is given. Empty while the
-    /// members have not agreed on one.
+    /// Returns the level of a running cluster, such as `3.7`. If `new` is given, sets the level first. The result is
+    /// empty while the members have not agreed on a level.
     ///
     /// # Errors
     /// When a member needs another level, or the tool cannot be run.
@@ -242,7 +243,8 @@ impl ServerTool {
         Ok(parsed.level)
     }
 
-    /// Replays the log onto a backup, up to a given second or to its end, and writes the new backup `stdout`.
+    /// Replays the log onto a backup, up to a given time or to the end of the log, and writes the resulting snapshot to
+    /// `output`.
     ///
     /// # Errors
     /// When entries are missing, something is damaged, or the tool cannot be run.
@@ -447,7 +449,7 @@ pub(super) fn server_arguments(flags: &[(&str, &str)]) -> Vec<OsString> {
 pub(crate) mod tests {
     use super::*;
 
-    /// The server that was built with these tests, or that of `HOLDFAST_BIN`.
+    /// The server binary that was built with these tests, or the one that `HOLDFAST_BIN` names.
     pub(crate) fn built() -> ServerTool {
         let beside = || {
             let own = std::env::current_exe().expect("this program has a path");

@@ -46,7 +46,8 @@ fn set_content_aside(dir: &Path, inner: &str, seconds: u64) -> Result<Option<Pat
     if names.is_empty() {
         return Ok(None);
     }
-    // The oldest log segment first: after an interruption only newer ones remain, and no server starts with those.
+    // Move the oldest log segment first. After an interruption only newer segments remain, and a server refuses to
+    // start with such a log.
     names.sort();
     std::fs::create_dir_all(&to).map_err(file_error("create", to.display()))?;
     for name in names {

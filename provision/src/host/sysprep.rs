@@ -103,8 +103,8 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
             remove(&path)?;
         }
     }
-    // Empty, not missing: a missing one means "first boot", and presets would undo what was
-    // enabled.
+    // Truncate the machine-id instead of removing it: a missing file means "first boot", and presets would then
+    // override the enabled units.
     let machine_id = Path::new("/etc/machine-id");
     fs::write(machine_id, "").map_err(file_error("write", machine_id.display()))?;
     // Freed blocks become holes in the image.

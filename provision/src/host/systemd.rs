@@ -62,7 +62,8 @@ fn parse_unit(output: &str) -> UnitFacts {
     }
 }
 
-/// Enabling and disabling take effect at the next [`reload`]; one is enough for several units.
+/// Runs an action on a unit. Enabling and disabling take effect at the next [`reload`]; one reload is enough for
+/// several units.
 pub(super) fn run_unit_action(
     target: &Target,
     name: &str,
@@ -120,12 +121,12 @@ pub(super) fn verify(dir: &Path, units: &[(String, String)]) -> Result<(), HostE
     let _ = std::fs::remove_dir_all(dir);
     std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     let result = analyze_units(dir, units);
-    // Under /run: deleted at the next boot at the latest.
+    // Errors are ignored: the directory is under /run, so the next boot deletes it anyway.
     let _ = std::fs::remove_dir_all(dir);
     result
 }
 
-/// Errors in units that these depend on do not count. systemd before 250 has no option for that.
+/// Makes verification ignore errors in the units that our units depend on. systemd before 250 lacks this option.
 const NO_RECURSIVE_ERRORS: &str = "--recursive-errors=no";
 
 fn analyze_units(dir: &Path, units: &[(String, String)]) -> Result<(), HostError> {
@@ -253,7 +254,7 @@ fn parse_blocking_units(output: &str) -> Vec<String> {
 pub(super) fn main_pid(name: &str) -> Result<Option<u32>, HostError> {
     let child = systemctl(&Target::Live).args(["show", "--property=MainPID", "--value"]);
     let stdout = child.arg(name).run_checked()?.stdout;
-    // 0: none.
+    // systemd reports PID 0 if there is no main process.
     Ok(stdout.trim().parse().ok().filter(|process| *process != 0))
 }
 

@@ -113,7 +113,7 @@ fn chown_recursive(path: &Path, user: u32, group: u32, depth: usize) -> Result<(
 
 fn entries(dir: &Path, depth: usize) -> Result<Vec<PathBuf>, HostError> {
     if depth == 0 {
-        let deep = io::Error::other("it is nested deeper than any directory of a member");
+        let deep = io::Error::other("it is nested too deeply to be a member's data directory");
         return Err(file_error("read", dir.display())(deep));
     }
     let read =

@@ -17,7 +17,7 @@ use crate::spec::ByteSize;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Overview {
     pub(crate) unix_seconds: u64,
-    /// Ordered by name.
+    /// The members, ordered by name.
     pub(crate) members: Vec<MemberOverview>,
     /// The raised alarms, or why they are unknown.
     pub(crate) alarms: Result<Vec<Alarm>, String>,

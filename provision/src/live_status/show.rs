@@ -14,13 +14,13 @@ const WIDTH: usize = 80;
 /// Width of the first column.
 const LABEL_WIDTH: usize = 16;
 
-/// Percentage of the quota, with the same thresholds as the alerts.
+/// Thresholds for the database size, as a percentage of the quota; the alerts use the same values.
 const QUOTA_WARN: f64 = 75.0;
 const QUOTA_BAD: f64 = 90.0;
-/// Days until a certificate expires.
+/// Thresholds for the number of days until a certificate expires.
 const CERTIFICATE_WARN: i64 = 30;
 const CERTIFICATE_BAD: i64 = 7;
-/// Entries that a member may be behind; under load there are always some.
+/// The number of entries that a member may lag behind without a warning; under load there is always some lag.
 const LAG_WARN: u64 = 1000;
 
 /// The rating of a value; the caller assigns the colours.
@@ -194,7 +194,7 @@ fn member_lines(
     lines
 }
 
-/// `2 of 3 members answer`
+/// A summary of how many members respond, such as `2 of 3 members answer`.
 pub(crate) fn responding_summary(members: &[MemberOverview]) -> String {
     let answering = members.iter().filter(|member| member.response.is_ok());
     format!("{} of {} members answer", answering.count(), members.len())

@@ -1,5 +1,5 @@
-//! The names of backup directories: `holdfast-20260131T020000Z-r123`, with the time in UTC and the revision of the member
-//! just before. Names sort by time.
+//! The names of backup directories: `holdfast-20260131T020000Z-r123`, with the time in UTC and the member's revision
+//! just before the snapshot. Names sort by time.
 
 use std::fmt;
 
@@ -11,8 +11,8 @@ pub(crate) struct BackupName {
 }
 
 const PREFIX: &str = "holdfast-";
-/// How many seconds a name may be ahead of the clock: two backups within a second get different seconds, and clocks
-/// are adjusted.
+/// How many seconds the timestamp in a name may be ahead of the clock. This happens when the clock is adjusted, or when
+/// a timestamp is incremented to keep two backups within the same second apart.
 const CLOCK_SKEW_MAX: u64 = 60;
 
 impl fmt::Display for BackupName {
@@ -22,7 +22,7 @@ impl fmt::Display for BackupName {
     }
 }
 
-/// `20260131T020000Z`, for names of files.
+/// Formats a Unix time for use in file names: `20260131T020000Z`.
 pub(super) fn format_compact(unix_seconds: u64) -> String {
     timespec::format_utc(unix_seconds).replace(['-', ':'], "")
 }
@@ -39,7 +39,7 @@ impl BackupName {
         (self.unix_seconds <= now + CLOCK_SKEW_MAX, self)
     }
 
-    /// Parses a name exactly as [`BackupName`] writes it; others are not ours.
+    /// Parses a name in exactly the format that [`BackupName`] writes. Any other name is not one of our backups.
     pub(crate) fn parse(name: &str) -> Option<BackupName> {
         let (time, revision) = name.strip_prefix(PREFIX)?.split_once("-r")?;
         let parsed = BackupName {
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_names_are_rejected() {
+    fn names_in_other_formats_are_rejected() {
         for name in [
             "holdfast-20260131T020000Z-r123.part",
             "holdfast-20260131T020000Z-r123.db",

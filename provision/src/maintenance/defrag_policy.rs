@@ -10,8 +10,8 @@ use crate::spec::{ByteSize, Defrag, TimeSpan};
 const DEFAULT_COPY_RATE: ByteSize = ByteSize::from_mib(100);
 /// Safety margin of a forecast, in percent.
 const FORECAST_MARGIN_PERCENT: u32 = 20;
-/// From this share of the quota on, neither the interval nor the pause defers a run: a database that rejects writes
-/// is worse.
+/// Once the database reaches this percentage of the quota, neither `min_interval` nor `max_pause` defers a run: a
+/// database that rejects writes is worse than a pause.
 const NEAR_QUOTA_PERCENT: u64 = 80;
 /// The copy needs space for the data in use, plus this margin, in percent.
 const COPY_SPACE_PERCENT: u64 = 120;
@@ -23,13 +23,14 @@ pub(crate) struct DefragInputs<'a> {
     pub(crate) status: &'a MemberStatus,
     pub(crate) alarms: &'a [Alarm],
     pub(crate) quota: ByteSize,
-    /// The member moves pages within its file, as holdfast does: no copy is made, and requests do not wait.
+    /// Whether the member defragments in place, as holdfast does: it moves pages within its file, makes no copy, and
+    /// does not block requests.
     pub(crate) in_place: bool,
     /// Free space on the file system of the database; absent if unknown.
     pub(crate) free_space: Option<ByteSize>,
     pub(crate) last: Option<LastDefrag>,
     pub(crate) unix_seconds: u64,
-    /// The file that disables defragmentation exists.
+    /// Whether the file that disables defragmentation exists.
     pub(crate) disabled: bool,
     /// An operator asked for the run: thresholds, interval and pause do not apply.
     pub(crate) forced: bool,
@@ -51,7 +52,7 @@ pub(crate) enum DefragDecision {
     Unhealthy { why: String },
 }
 
-/// The free share of the file, 0 to 1.
+/// The fraction of the database file that is free, 0 to 1.
 pub(crate) fn fragmentation(status: &MemberStatus) -> f64 {
     let size = status.size.bytes();
     if size == 0 {
@@ -292,7 +293,8 @@ mod tests {
         );
         check(status(1200, 600), "forecast: 7.2s", |c| c.forced = true);
         check(status(1700, 600), "Run", |_| {});
-        // The rate of the last run counts: 100 MiB in a second changes nothing, ten times that rate does.
+        // The forecast uses the copy rate of the last run: at 100 MiB/s the decision is the same, at ten times that
+        // rate it changes.
         check(status(1200, 600), "Run", |c| {
             c.last = last(7 * 86_400).map(|last| LastDefrag {
                 took_ms: 100,

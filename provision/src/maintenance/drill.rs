@@ -37,7 +37,7 @@ pub(crate) struct LastDrill {
     /// Where the backup was stored: `this host`, or the URL of the remote.
     #[serde(default)]
     pub(crate) origin: String,
-    /// The content of the member.
+    /// The restored member's revision. `keys` and `hash` also describe the restored member.
     #[serde(default)]
     pub(crate) revision: u64,
     #[serde(default)]
@@ -194,7 +194,7 @@ fn mismatch<T>(what: &str, found: impl Debug, expected: impl Debug) -> Result<T,
     ))
 }
 
-/// A serving member has at least the content that it was restored from.
+/// Checks that the running member serves at least the data that it was restored from.
 fn compare_served(
     checked: &CheckSummary,
     status: &MemberStatus,
@@ -205,7 +205,7 @@ fn compare_served(
         return mismatch("the revision served", revision, checked.revision);
     }
     match served {
-        // The number changes when a lease expires.
+        // The key count changes when a lease expires, so compare it only at the same revision.
         Some(served) if revision == checked.revision && served != checked.keys => {
             mismatch("the number of keys served", served, checked.keys)
         }

@@ -10,7 +10,8 @@ use super::runs::read_history;
 use crate::host::{Ownership, replace_file};
 use crate::spec::ByteSize;
 
-/// Copying less than this takes no longer than opening the files, and says nothing about the rate.
+/// Minimum number of copied bytes for a run to count as a sample of the copy rate. Smaller runs are dominated by
+/// opening the files.
 const RATE_SAMPLE_BYTES_MIN: u64 = 16 << 20;
 
 /// The last successful defragmentation.
@@ -19,8 +20,8 @@ pub(crate) struct LastDefrag {
     pub(crate) unix_seconds: u64,
     pub(crate) size_before: u64,
     pub(crate) size_after: u64,
-    /// In use afterwards: the data that was copied. The value before also includes pages held by open transactions,
-    /// which were not copied.
+    /// Bytes in use after the run, which is the amount of data copied. The value before the run is not used, because it
+    /// includes pages held by open transactions, which were not copied.
     pub(crate) in_use: u64,
     pub(crate) took_ms: u64,
 }
@@ -47,7 +48,7 @@ pub(crate) struct ArchiveState {
     pub(crate) behind_seconds: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failing_since: Option<u64>,
-    /// Why it fails.
+    /// Why the archiver is failing, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) problem: Option<String>,
 }

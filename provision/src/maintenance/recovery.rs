@@ -27,7 +27,8 @@ const PART: &str = "part";
 const COPY_PREFIX: &str = "before-recovery-";
 /// Pause before another attempt to find a free name.
 const NAME_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// More than enough for the first segment of the log, its copy in the database, and the members.
+/// Free space to require in addition to the database. More than enough for the first WAL segment, its copy in the
+/// database, and the membership data.
 const FREE_SPACE_MARGIN: ByteSize = ByteSize::from_mib(128);
 
 /// The directories of a member.
@@ -135,7 +136,8 @@ pub(crate) fn restore_from_backup(
     })
 }
 
-/// A free path that contains the time, and that time: two runs may fall into the same second.
+/// Returns an unused path that contains the current timestamp, and that timestamp. Retries if the path exists, because
+/// two runs may start within the same second.
 fn unique_timestamped_path(path: impl Fn(&str) -> PathBuf) -> (PathBuf, String) {
     loop {
         let stamp = stamp();
@@ -166,7 +168,7 @@ fn remove_tree(path: &Path) -> Result<(), MaintenanceError> {
     }
 }
 
-/// Files of a log, oldest first: their names start with their number.
+/// The WAL's segment files, oldest first: their names start with their sequence number.
 fn segments(wal: &Path) -> Result<Vec<PathBuf>, MaintenanceError> {
     let entries = std::fs::read_dir(wal).map_err(file_error("read", wal.display()))?;
     let mut files: Vec<PathBuf> = entries
@@ -288,7 +290,7 @@ pub(crate) fn force_new_cluster(
     }
 }
 
-/// User and group of a directory, if they differ from ours.
+/// The user and group that own a directory, if they differ from this process's.
 fn owner(dir: &Path) -> Result<Option<(u32, u32)>, MaintenanceError> {
     use std::os::unix::fs::MetadataExt;
     let metadata = std::fs::metadata(dir).map_err(file_error("examine", dir.display()))?;

@@ -32,7 +32,7 @@ use crate::spec::{KeySource, Remote, Retention};
 use crate::state::Sha256Hex;
 use crate::store::{Object, Store, StoreError};
 
-/// Size of a read.
+/// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 /// Suffix of a compressed and encrypted snapshot. Earlier versions did not compress it.
 const ENCRYPTED_SUFFIX: &str = ".gz.age";
@@ -57,7 +57,7 @@ pub(crate) struct RemoteBackupInfo {
     pub(crate) time: String,
     /// Size of the snapshot as stored.
     pub(crate) size: u64,
-    /// It was read back after the upload, and still has the same size.
+    /// Whether the backup was read back after the upload, and still has the same size.
     pub(crate) verified: bool,
     pub(crate) meta: Option<BackupMeta>,
 }
@@ -154,7 +154,7 @@ impl<'a> RemoteBackups<'a> {
         }
         // 3. Compare the stored copy.
         self.read_back(&snapshot, &stored, deadline)?;
-        // 4. From here on the backup counts.
+        // 4. Write `SHA256SUMS`, which marks the backup as complete.
         self.store.put(&key(SUMS), Bytes::from(sums))?;
         self.bar.clear();
         Ok(stored)
@@ -228,7 +228,7 @@ impl<'a> RemoteBackups<'a> {
         Ok(self.store.hex_named_dirs(&self.remote.prefix)?)
     }
 
-    /// The backups of one cluster or of all, the newest last.
+    /// The backups of one cluster or of all clusters, newest last.
     pub(crate) fn list(
         &self,
         cluster: Option<&str>,
@@ -339,7 +339,7 @@ impl<'a> RemoteBackups<'a> {
             Ok(meta.clone())
         } else {
             Err(damaged(
-                "the decrypted snapshot has another SHA-256".to_owned(),
+                "the decrypted snapshot has a different SHA-256 than recorded".to_owned(),
             ))
         }
     }
@@ -375,11 +375,11 @@ impl<'a> RemoteBackups<'a> {
         Ok(Sha256Hex::from_digest(&hasher.finalize()))
     }
 
-    /// Downloads a backup to the new file `to`, and opens it as a restore would. A damaged one is marked and no
-    /// longer counts.
+    /// Downloads a backup to the new file `to`, and opens it as a restore would. A damaged backup is marked and no
+    /// longer counts as verified.
     ///
     /// # Errors
-    /// When it is damaged, or could not be examined.
+    /// When the backup is damaged, or could not be examined.
     pub(crate) fn verify(
         &self,
         backup: &RemoteBackupInfo,
@@ -401,8 +401,9 @@ impl<'a> RemoteBackups<'a> {
         result
     }
 
-    /// Removes the backups of `cluster` that `retention` does not keep, oldest first; never the last verified one, nor
-    /// those in `needed`, which the log archive depends on. With `dry_run`, removes nothing and only returns the names.
+    /// Removes the backups of `cluster` that `retention` does not keep, oldest first. Always keeps the last verified
+    /// backup, and the backups in `needed`, which the log archive depends on. With `dry_run`, removes nothing and only
+    /// returns the names.
     pub(crate) fn prune(
         &self,
         cluster: &str,

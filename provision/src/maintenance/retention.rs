@@ -130,10 +130,10 @@ mod tests {
     fn invalid_backups_use_no_retention_slot() {
         // The newest is damaged: the one before it is kept.
         check_some(&[(1, true), (2, false)], (1, 0, 0), &[1, 2]);
-        // Older than all that are kept: removed.
+        // An invalid backup that is older than all kept backups is removed.
         check_some(&[(1, false), (2, true), (DAY, true)], (1, 0, 0), &[DAY]);
         check_some(&[(1, false), (2, true)], (1, 0, 0), &[2]);
-        // None is valid: none is removed.
+        // If no backup is valid, nothing is removed.
         check_some(&[(1, false), (2, false)], (1, 0, 0), &[1, 2]);
     }
 
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn long_gap_does_not_expire_old_backups() {
+    fn long_downtime_does_not_expire_old_backups() {
         check(&[0, DAY, 90 * DAY], (0, 3, 0), &[0, DAY, 90 * DAY]);
     }
 

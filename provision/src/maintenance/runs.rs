@@ -15,7 +15,7 @@ pub(crate) struct RunHistory {
     /// Exit code of the last run that was not deferred.
     pub(crate) result: Option<u8>,
     pub(crate) last_success: Option<u64>,
-    /// Number of deferred runs since the last one that was not.
+    /// Number of consecutive deferred runs, up to and including the latest run.
     pub(crate) deferred: u32,
 }
 

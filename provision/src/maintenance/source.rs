@@ -8,7 +8,7 @@ use crate::spec::Spec;
 
 /// Longer than a TLS handshake takes on a host without a free CPU.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// A follower that is more entries behind than this is not used for backups.
+/// A follower that lags by more than this many entries is not used for backups.
 const LAG_MAX: u64 = 10_000;
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct SnapshotSource {
 /// Whether to use the first member or to look for a better one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SourceChoice {
-    /// Use it.
+    /// Use the first member, for the given reason.
     Accept(&'static str),
     /// Another member may be better.
     TryOthers,
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_and_learner_prefer_another_source() {
+    fn leader_and_learner_are_avoided_as_snapshot_source() {
         assert_eq!(
             evaluate_first(&status(1, Some(1), 1)),
             SourceChoice::TryOthers
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn only_current_follower_of_same_cluster_is_suitable() {
+    fn only_up_to_date_follower_of_same_cluster_is_a_snapshot_source() {
         let first = status(1, Some(1), 50_000);
         assert!(is_suitable(&status(2, Some(1), 49_000), &first));
         assert!(

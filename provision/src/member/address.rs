@@ -13,7 +13,7 @@ use crate::spec::{Host, HttpUrl, LeafRole, Spec};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberAddress {
     pub(crate) url: HttpUrl,
-    /// Absent without TLS.
+    /// The certificate files for the connection; absent without TLS.
     pub(crate) tls: Option<TlsFiles>,
 }
 
@@ -131,7 +131,7 @@ impl TlsFiles {
         Ok(certificates::client_config(authorities, identity)?)
     }
 
-    /// For a server that requires client certificates from the trusted CAs.
+    /// The TLS configuration for a server that requires client certificates from the trusted CAs.
     ///
     /// # Errors
     /// The file that is invalid, and why.

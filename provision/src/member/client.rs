@@ -37,7 +37,8 @@ pub(crate) struct MemberClient {
     read_timeout: Duration,
 }
 
-/// Does not wait for running tasks when dropped: name resolution may take long, and its result is no longer needed.
+/// A runtime that does not wait for running tasks when dropped: name resolution may take long, and its result is no
+/// longer needed.
 #[derive(Debug)]
 struct DetachedRuntime(Option<tokio::runtime::Runtime>);
 
@@ -72,9 +73,9 @@ pub(crate) struct MemberStatus {
     pub(crate) size: ByteSize,
     /// Size of the used part of the file.
     pub(crate) in_use: ByteSize,
-    /// Absent if the member does not report it (etcd before 3.6).
+    /// The storage quota; absent if the member does not report it (etcd before 3.6).
     pub(crate) quota: Option<ByteSize>,
-    /// Absent if there is no leader.
+    /// The leader's ID; absent if there is no leader.
     pub(crate) leader_id: Option<u64>,
     pub(crate) is_learner: bool,
     pub(crate) term: u64,
@@ -112,7 +113,7 @@ pub(crate) enum MemberError {
         url: String,
         timeout: Duration,
     },
-    /// A real member would not send this.
+    /// The response contains a value that no real member would send.
     #[error("{url} reported {what}, which is implausible")]
     Implausible { url: String, what: String },
     #[error("{0}")]
@@ -132,7 +133,7 @@ impl MemberStatus {
 }
 
 impl Alarm {
-    /// Converts the number used in the protocol.
+    /// Converts the protobuf enum value.
     pub(super) fn from_proto(alarm: i32) -> Alarm {
         match AlarmType::try_from(alarm) {
             Ok(AlarmType::Nospace) => Alarm::NoSpace,
@@ -304,7 +305,7 @@ impl MemberClient {
         })
     }
 
-    /// For clients of the other gRPC services.
+    /// The connection, for clients of the other gRPC services.
     pub(super) fn channel(&self) -> Channel {
         self.channel.clone()
     }

@@ -8,12 +8,12 @@ use super::http_get::{HttpGetError, http_get};
 use super::{MemberAddress, TlsError};
 use crate::net::HttpError;
 
-/// The version is available at once.
+/// Timeout for the version request, which a member answers immediately.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The server itself gives up after 5 s plus two election timeouts.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The same endpoint, ignoring the NOSPACE alarm.
+/// The `/health` endpoint, ignoring the NOSPACE alarm.
 const WITHOUT_NO_SPACE: &str = "/health?exclude=NOSPACE";
 /// The reason that `/health` reports in a cluster that is out of space.
 const NO_SPACE: &str = "ALARM NOSPACE";

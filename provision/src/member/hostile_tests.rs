@@ -31,7 +31,7 @@ fn send_forever(
 
 const OK: &str = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-Id: 2a\r\n";
 
-/// Each continues until the client disconnects.
+/// The misbehaving servers, by name. Each continues until the client disconnects.
 const BEHAVIOURS: [(&str, Behaviour); 9] = [
     ("says nothing", |mut socket| {
         while socket.read(&mut [0; 1024])? > 0 {}

@@ -7,7 +7,7 @@ use hyper::Method;
 use super::{MemberAddress, TlsError};
 use crate::net::{HttpEndpoint, HttpError, HttpRequest, HttpResponse};
 
-/// A list of a hundred members has about 20 KiB.
+/// Size limit of a response body. A list of a hundred members has about 20 KiB.
 const BODY_BYTES_MAX: usize = 256 << 10;
 
 /// Why the request failed.

@@ -19,7 +19,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// etcd adds and removes members only after all have been connected for five seconds.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The error until then.
+/// The error that etcd returns until all members have been connected for five seconds.
 const NOT_SETTLED: &str = "etcdserver: unhealthy cluster";
 
 /// A connection to one member.
@@ -78,7 +78,7 @@ impl MembershipClient {
     /// Promotes a learner to a voting member.
     ///
     /// # Errors
-    /// When it has not caught up with the leader yet, among others.
+    /// When the call fails, for example because the learner has not caught up with the leader yet.
     pub(crate) fn promote(&mut self, id: u64) -> Result<(), MemberError> {
         let mut cluster = ClusterClient::new(self.client.channel());
         self.call("Cluster.MemberPromote", async move {

@@ -21,12 +21,12 @@ const CLUSTER_ID: &str = "X-Etcd-Cluster-Id";
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct PeerMember {
     pub(crate) id: u64,
-    /// Empty before its first start, if it was added to a running cluster.
+    /// The member's name. Empty if the member was added to a running cluster and has not started yet.
     #[serde(default)]
     pub(crate) name: String,
     #[serde(rename = "peerURLs", default)]
     pub(crate) peer_urls: Vec<String>,
-    /// Empty before its first start.
+    /// The member's client URLs. Empty before its first start.
     #[serde(rename = "clientURLs", default)]
     pub(crate) client_urls: Vec<String>,
     #[serde(rename = "isLearner", default)]
@@ -69,7 +69,7 @@ pub(crate) fn peer_address(spec: &Spec, url: HttpUrl) -> MemberAddress {
     MemberAddress { url, tls }
 }
 
-/// The time that the member at a peer URL reports, in the format of HTTP.
+/// The current time according to the member at a peer URL, as an HTTP date.
 pub(crate) fn reported_date(peer: &MemberAddress, timeout: Duration) -> Option<String> {
     let response = http_get(peer, VERSION_PATH, timeout).ok()?;
     response.header("date").map(str::to_owned)

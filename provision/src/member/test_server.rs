@@ -30,7 +30,7 @@ impl TestServer {
         TestServer::start_program(&server_binary(), name, dir, environment)
     }
 
-    /// The same with etcd 3.5.
+    /// Like `start`, but runs etcd 3.5.
     pub(crate) fn start_etcd<N: AsRef<OsStr>>(
         name: &str,
         dir: &Path,

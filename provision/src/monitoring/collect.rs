@@ -84,7 +84,7 @@ pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> 
     }
 }
 
-/// An unreadable file is reported by a metric of its own.
+/// Collects the certificate metrics. A separate metric reports unreadable files.
 fn certificates(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Vec<CollectorError> {
     let mut errors = Vec::new();
     for (role, path) in &sources.spec.alerts.certificates {
@@ -191,7 +191,7 @@ fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), St
         return Ok(());
     }
     let state = maintenance::archive_state(&relocate(sources.maintenance, paths::ARCHIVE_STATE));
-    // An archiver that has never run has the time 0, which raises the alert.
+    // An archiver that has never run is exported with timestamp 0, which fires the alert.
     let found = state.as_ref().ok().cloned().flatten().unwrap_or_default();
     page.set(
         "holdfast_archive_behind_seconds",
@@ -298,7 +298,7 @@ fn flag(is: bool) -> f64 {
     f64::from(u8::from(is))
 }
 
-/// Exact up to 2^53, which is more than any of our sizes and times.
+/// Converts to a sample value. Exact up to 2^53, which exceeds all our sizes and timestamps.
 fn number(count: u64) -> f64 {
     count as f64
 }

@@ -142,7 +142,7 @@ impl MetricsPage {
     pub(super) fn set_labelled(&mut self, name: &'static str, labels: &[(&str, &str)], value: f64) {
         assert!(
             METRICS.iter().any(|(known, _)| *known == name),
-            "{name} is not among the metrics"
+            "{name} is not a declared metric"
         );
         let labels = labels
             .iter()

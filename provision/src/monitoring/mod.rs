@@ -1,6 +1,6 @@
 //! The host metrics for node exporter: backups, certificates, drift, checks.
 //!
-//! [`collect`] reads what other commands have recorded. A part that cannot be read is reported as such and does not
+//! [`collect()`] reads what other commands have recorded. A part that cannot be read is reported as such and does not
 //! affect the others.
 
 mod certificates;

@@ -8,7 +8,8 @@ use crate::clock;
 const MAINTAINER: &str = "Holdfast <holdfast@localhost>";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// What images are baked with; `packaging/tools/install-packages` explains each. Signing and comparing images need less.
+/// The packages needed to bake images; `packaging/tools/install-packages` explains each. Signing and comparing images
+/// need fewer packages.
 const BAKE_DEPS: [&str; 13] = [
     "binutils",
     "debian-archive-keyring",
@@ -71,7 +72,7 @@ pub(super) fn builder_control(facts: &ControlFields<'_>) -> String {
         "arm64" => &BAKE_DEPS_ARM64[..],
         _ => &BAKE_DEPS_AMD64,
     });
-    // The package for hosts once had the manual pages.
+    // Earlier versions shipped the builder's manual pages in the host package.
     format!(
         "\
 Package: {PACKAGE}
@@ -104,7 +105,7 @@ impl ControlFields<'_> {
     }
 }
 
-/// The packages of the libraries that programs with these contents are linked with.
+/// The Debian packages of the shared libraries that these binaries link to.
 pub(super) fn libraries(programs: &[&[u8]]) -> Vec<String> {
     let mut libraries = Vec::new();
     let versions = programs
@@ -147,7 +148,7 @@ mod tests {
         let (list, _) = list.split_once("\n)").expect("its end");
         let names = list.lines().filter_map(|line| line.split('#').next());
         for name in names.flat_map(str::split_whitespace) {
-            // Every host has it.
+            // systemd is installed on every host.
             assert!(BAKE_DEPS.contains(&name) || name == "systemd", "{name}");
         }
         let words: Vec<&str> = script.split([' ', '\n', '=', '(', ')', ':']).collect();

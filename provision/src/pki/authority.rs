@@ -238,7 +238,7 @@ fn validity_period(now: u64, length: Duration) -> (OffsetDateTime, OffsetDateTim
 
 fn serial() -> Result<SerialNumber, PkiError> {
     let mut bytes = random_bytes::<16>()?;
-    // Positive, and never zero.
+    // Make the serial number positive and nonzero.
     bytes[0] = bytes[0] & 0x7f | 0x40;
     Ok(SerialNumber::from_slice(&bytes))
 }

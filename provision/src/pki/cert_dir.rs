@@ -11,13 +11,13 @@ use crate::host::{Ownership, file_error, replace_file, sync_parent};
 use crate::paths;
 use crate::spec::{LeafRole, Tls};
 
-/// Largest file of ours; a bundle of two CAs and a certificate chain have a few KiB.
+/// Size limit of a file in the directory; a bundle of two CAs or a certificate chain has a few KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The owner of the files: root, with the service's group for those that the server must read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FileOwner {
-    /// Absent for the current user (in tests, and in directories for other hosts).
+    /// The group's ID; absent if the current user owns the files (in tests, and in directories for other hosts).
     group: Option<u32>,
 }
 
@@ -87,7 +87,7 @@ impl CertDir {
         self.path.join("authority").join(name)
     }
 
-    /// Creates the directory, and that of the CA if requested.
+    /// Creates the directory, and the CA's subdirectory if `with_authority` is set.
     pub(crate) fn create(&self, with_authority: bool) -> Result<(), PkiError> {
         let mut dirs = vec![(self.path.clone(), 0o750)];
         if with_authority {
@@ -109,7 +109,7 @@ impl CertDir {
         Ok(())
     }
 
-    /// The service's files that it cannot read, as they were created before its account existed.
+    /// The files that the service cannot read because they were created before its account existed.
     fn files_with_wrong_group(&self) -> Vec<PathBuf> {
         use std::os::unix::fs::MetadataExt;
         if !Uid::effective().is_root() {
@@ -316,15 +316,15 @@ impl CertDir {
     /// Renames the temporary file of `path`.
     fn rename_into_place(&self, role: LeafRole, path: &Path) -> Result<(), PkiError> {
         match std::fs::rename(temp_path(path), path) {
-            // A starting server has already done it, see `recover_pair`.
+            // A starting server has already renamed the file; see `recover_pair`.
             Err(error) if error.kind() == NotFound && self.pair_matches(role) => {}
             renamed => renamed.map_err(file_error("write", path.display()))?,
         }
         Ok(sync_parent(path)?)
     }
 
-    /// Completes a replacement that was interrupted after the old certificate was removed, or, by an earlier version,
-    /// between a new key and its certificate.
+    /// Completes an interrupted replacement. The interruption came after the old certificate was removed or, in an
+    /// earlier version, between installing a new key and installing its certificate.
     ///
     /// # Errors
     /// When a file cannot be renamed.

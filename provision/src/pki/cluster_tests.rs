@@ -253,7 +253,7 @@ fn another_host_can_sign_with_copied_ca() {
     });
     let fingerprint = n1.dir.authority().expect("authority").fingerprint();
 
-    // Of the first host, only a copy of that directory is left.
+    // The first host is lost; only a copy of its CA directory is left.
     let copy = |dir: &CertDir| {
         dir.authority_path("ca.key")
             .parent()

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{CertDir, PkiError, cert_dir};
 
-/// Certificates to remember for each host: if the response to a renewal is lost, the host still uses the previous
-/// one.
+/// Number of certificates to remember for each host: if the response to a renewal is lost, the host still uses its
+/// previous certificate.
 const FINGERPRINTS_MAX: usize = 3;
 /// More hosts than a cluster can have, including replaced ones.
 const HOSTS_MAX: usize = 256;
@@ -86,7 +86,7 @@ impl JoinedHosts {
         let host = &mut self.hosts[at];
         host.seen = now;
         host.shown.extend(issued);
-        // Keeps the certificate that the host uses now; any of the others may have been lost on the way.
+        // Keep the certificate that the host uses now. The host may never have received the others.
         while host.shown.len() > FINGERPRINTS_MAX {
             let oldest = host.shown.iter().position(|shown| Some(shown) != presented);
             host.shown.remove(oldest.unwrap_or(0));

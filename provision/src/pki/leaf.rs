@@ -199,7 +199,8 @@ fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
         .collect()
 }
 
-/// The point of a key on an elliptic curve has two coordinates in whole bytes, which P-521 does not fill.
+/// Describes the key's algorithm and size. An elliptic curve point has two coordinates, each padded to whole bytes, so
+/// the encoded length overstates the size of P-521.
 fn key_kind(certificate: &X509Certificate<'_>) -> String {
     match certificate.public_key().parsed() {
         Ok(PublicKey::RSA(key)) => format!("RSA-{}", key.key_size()),

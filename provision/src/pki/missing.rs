@@ -20,10 +20,10 @@ pub(crate) struct MissingCertificates {
 }
 
 impl MissingCertificates {
-    /// Issues them.
+    /// Issues the missing certificates.
     ///
     /// # Errors
-    /// When no authority can sign them, or a file cannot be written.
+    /// When no CA can sign them, or a file cannot be written.
     pub(crate) fn issue(&self) -> Result<(), PkiError> {
         let dir = CertDir::for_host(&self.spec.tls);
         issue_missing(&dir, &self.spec, &self.host, clock::unix_seconds()).map(drop)

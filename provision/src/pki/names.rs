@@ -26,7 +26,7 @@ pub(crate) fn names(spec: &Spec, role: LeafRole, host: &str) -> Vec<String> {
             names.add_advertised(&listen.advertise_peer, host);
             names.add_listen_urls(&listen.peer);
         }
-        // Nobody connects to these roles.
+        // These roles only act as clients, so their certificates need no addresses.
         LeafRole::Client | LeafRole::Metrics => {}
     }
     names.0

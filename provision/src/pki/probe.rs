@@ -14,7 +14,7 @@ use crate::net::{HttpEndpoint, HttpError, HttpRequest};
 use crate::spec::{Host, HttpUrl};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A list of members has a few KiB.
+/// Size limit of a response. A list of members has a few KiB.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Why a member did not respond.

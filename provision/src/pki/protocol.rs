@@ -24,7 +24,7 @@ const BINDING_LABEL: &[u8] = b"EXPORTER-holdfast-pki";
 pub(super) struct Envelope {
     /// A [`SigningRequest`] as JSON; the proof is computed over this text.
     pub(super) body: String,
-    /// Absent if the host authenticates with its certificate as a member.
+    /// The proof that the host has a token; absent if the host authenticates with its peer certificate.
     pub(super) token: Option<TokenProof>,
 }
 
@@ -56,7 +56,7 @@ pub(super) enum SigningResponse {
         bundle: String,
         /// The CA that issues certificates now.
         authority: String,
-        /// In the order of the request.
+        /// The issued certificates, in the order of the request.
         leaves: Vec<String>,
     },
     Refused(String),

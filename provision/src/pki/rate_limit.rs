@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 /// Connections that an address may open at once: several hosts may join from the same address.
 const BURST: f64 = 20.0;
-/// Connections that it may open per second after that.
+/// Connections that an address may open per second once its burst is used up.
 const PER_SECOND: f64 = 1.0;
 /// Addresses to remember; beyond that, idle ones are removed.
 const ADDRESSES_MAX: usize = 4096;
@@ -13,7 +13,7 @@ const ADDRESSES_MAX: usize = 4096;
 /// The remaining connections of each address.
 #[derive(Debug, Default)]
 pub(super) struct RateLimiter {
-    /// Remaining connections, and the second at which that was computed.
+    /// For each address: the tokens left in its bucket, and the Unix time of the last refill.
     left: HashMap<IpAddr, (f64, u64)>,
 }
 

@@ -20,7 +20,7 @@ pub(crate) enum RenewalReason {
     MissingNames(Vec<String>),
     /// It was not issued by a CA that is trusted now.
     NotTrusted(String),
-    /// The configured share of its validity is over.
+    /// The configured fraction of the certificate's lifetime has elapsed.
     Age {
         days_left: i64,
     },
@@ -50,7 +50,7 @@ pub(crate) struct IssuedCertificate {
 }
 
 impl RenewalReason {
-    /// Whether the certificate cannot be used; an old one still can.
+    /// Whether the certificate is unusable. A certificate that is merely due for renewal is still usable.
     pub(crate) fn is_broken(&self) -> bool {
         !matches!(
             self,
@@ -205,7 +205,7 @@ pub(crate) fn init(
 ) -> Result<CertificateAuthority, PkiError> {
     let authority = CertificateAuthority::generate(cluster, now)?;
     dir.write_authority("ca", &authority)?;
-    // Last, so that an interrupted run starts over.
+    // Write the bundle last, so that an interrupted run starts over.
     dir.write_bundle(authority.pem())?;
     Ok(authority)
 }
@@ -265,7 +265,7 @@ fn issue_certificates(
     };
     let (trust, issuer) = match fetch_bundle(dir, &signer) {
         Ok(received) => adopt_bundle(dir, spec, &received, now)?,
-        // Certificates that are not due can wait until that host is up.
+        // If no certificate is due, the run can wait until the signing host is reachable again.
         Err(PkiError::SignerUnreachable { .. }) if wanted(&trust, None).is_empty() => {
             return Ok(issued);
         }
@@ -319,7 +319,7 @@ fn adopt_bundle(
 ) -> Result<(TrustedCas, TrustedCas), PkiError> {
     let read = |pem: &str| {
         TrustedCas::read(pem).map_err(|why| {
-            PkiError::Refused(format!("the CAs received from the host that signs: {why}"))
+            PkiError::Refused(format!("the CAs received from the signing host: {why}"))
         })
     };
     let (trust, issuer) = (read(&received.bundle)?, read(&received.authority)?);
@@ -338,7 +338,7 @@ fn adopt_bundle(
             .is_some_and(|before| is_trusted(before, &leaf));
         if was_trusted && !is_trusted(&trust, &leaf) {
             return Err(PkiError::Refused(format!(
-                "the host that signs no longer trusts the CA that issued {}; nothing was changed",
+                "the signing host no longer trusts the CA that issued {}; nothing was changed",
                 dir.certificate_path(*role).display()
             )));
         }
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn first_run_issues_all_and_second_is_noop() {
+    fn first_run_issues_all_certificates_and_second_run_is_noop() {
         let fixture = fixture();
         let issued: Vec<LeafRole> = fixture
             .issue_missing(NOW)
@@ -475,7 +475,7 @@ mod tests {
             (LeafRole::Metrics, RenewalReason::Age { days_left: 30 })
         );
         assert_eq!(fixture.renew(NOW + 61 * DAY), []);
-        // A start replaces only unusable certificates.
+        // Startup replaces only unusable certificates.
         assert_eq!(fixture.issue_missing(NOW + 140 * DAY), []);
     }
 
@@ -727,7 +727,7 @@ mod tests {
     }
 
     #[test]
-    fn host_trusting_another_ca_creates_none() {
+    fn host_that_trusts_another_ca_does_not_create_its_own() {
         let fixture = fixture();
         let elsewhere = CertificateAuthority::generate("x", NOW).expect("authority");
         fixture.dir.create(false).expect("directory");

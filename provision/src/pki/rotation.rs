@@ -30,7 +30,7 @@ const ROTATION_FILES: [&str; 5] = [
 pub(crate) enum RotationPhase {
     /// Both CAs are distributed; lasts until every member trusts both.
     BundleHasBoth,
-    /// The new CA issues certificates; lasts until every member uses one of these.
+    /// The new CA issues certificates; lasts until every member uses a certificate from the new CA.
     LeavesReissued,
     /// Only the new CA is distributed; lasts until every member rejects the old one.
     OldRemoved,
@@ -139,7 +139,8 @@ pub(crate) fn advance_rotation(
         RotationPhase::OldRemoved => {
             let new = dir.authority()?;
             publish_bundle(dir, new.pem())?;
-            // If this key is gone, all members were already seen to reject it, and the clean-up was interrupted.
+            // If the old CA's key is gone, an earlier run already saw all members reject the old CA, and was
+            // interrupted during cleanup.
             if dir.authority_path("old.key").exists() {
                 let old = dir.authority_named("old")?;
                 let pending = failing_members(dir, spec, now, |url, role| {
@@ -218,7 +219,7 @@ fn probe_config(
     bundle: &str,
     now: u64,
 ) -> Result<std::sync::Arc<rustls::ClientConfig>, String> {
-    // Without names: members would compare them with the address of the connection.
+    // The certificate has no names, because members would compare them with the connection's source address.
     let request = CertificateSpec {
         role,
         common_name: common_name(role, &[]),

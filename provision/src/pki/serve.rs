@@ -1,5 +1,5 @@
-//! The server that signs certificates. It runs while a token is valid, for hosts that join, and once hosts have
-//! joined, for their renewals. Without a valid token, the TLS handshake requires a certificate of the cluster.
+//! The server that signs certificates. It runs while a token is valid, so that hosts can join, and after any host has
+//! joined, so that hosts can renew. Without a valid token, the TLS handshake requires a certificate of the cluster.
 
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
@@ -32,11 +32,11 @@ const NAMES_MAX: usize = 64;
 /// Which hosts may connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// None: there is no valid token, and no host has joined.
+    /// No host may connect: there is no valid token, and no host has joined.
     Closed,
     /// Only hosts that have joined.
     JoinedOnly,
-    /// Hosts with a token, too.
+    /// Hosts that have joined, and hosts with a token.
     TokenHolders,
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn serve(
                 std::thread::sleep(clock::POLL_INTERVAL);
                 continue;
             };
-            // Drops connections from addresses that connect too often, and those above the limit.
+            // Drop the connection if its address exceeds the rate limit, or if too many connections are open.
             if !limiter.try_acquire(from.ip(), now)
                 || busy.load(Ordering::SeqCst) >= CONNECTIONS_MAX
             {

@@ -13,7 +13,7 @@ const DAYS_LEFT_MIN: i64 = 7;
 pub(crate) struct CertificateStatus {
     pub(crate) path: PathBuf,
     pub(crate) role: &'static str,
-    /// Absent if the file cannot be read; `problems` has the reason.
+    /// The parsed certificate; absent if the file cannot be read, in which case `problems` has the reason.
     pub(crate) leaf: Option<LeafCertificate>,
     pub(crate) days_left: Option<i64>,
     /// How and when it will be renewed.

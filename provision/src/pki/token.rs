@@ -45,7 +45,7 @@ pub(crate) struct StoredToken {
     pub(crate) hosts_max: u32,
     /// Hosts that have joined.
     pub(crate) hosts: BTreeSet<String>,
-    /// In seconds since 1970.
+    /// The expiry time, in Unix seconds.
     pub(crate) ends: u64,
     failures: u32,
 }
@@ -330,7 +330,7 @@ fn contains((network, length): (IpAddr, u32), ip: IpAddr) -> bool {
         IpAddr::V6(ip) => (u128::from(ip), 128),
     };
     let ((left, width), (right, other)) = (bits(network), bits(ip));
-    // A shift by the whole width leaves nothing to compare.
+    // For prefix length 0, the shift overflows: there are no bits to compare, so every address matches.
     width == other && (left ^ right).checked_shr(width - length).unwrap_or(0) == 0
 }
 

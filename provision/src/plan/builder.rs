@@ -197,7 +197,7 @@ impl PlanBuilder<'_> {
                     }
                     | Entry::Dir { attributes: held },
                 ) => *held,
-                // The target of a link is not ours.
+                // Do not change the target of a symlink: provision does not manage it.
                 _ => continue,
             };
             if !access_matches(held, drop_in.access, self.facts) {
@@ -210,7 +210,8 @@ impl PlanBuilder<'_> {
         }
     }
 
-    /// Only on a live host: a tree may become many hosts, and each needs its own certificates.
+    /// Plans certificates only on a live host: an offline tree may be the image for many hosts, and each needs its own
+    /// certificates.
     fn certificates(&mut self) {
         if let Some(wanted) = &self.options.certificates
             && self.facts.is_live()

@@ -35,7 +35,8 @@ pub(crate) enum ConflictKind {
     Foreign,
     /// A link or a directory; never overwritten.
     NotAFile(String),
-    /// The server would start there without its data, which is in this other directory; cannot be overridden.
+    /// The configured data directory is empty, and the member's data is in the directory given here, so the server
+    /// would start without its data. Cannot be overridden.
     WithoutData(String),
 }
 

@@ -15,7 +15,7 @@ const SECRET_WORDS: [&str; 7] = [
     "api_key",
     "token",
 ];
-/// Names that contain such a word, but are not secret.
+/// Names that contain one of `SECRET_WORDS`, but whose values are not secret.
 const NOT_SECRET: [&str; 2] = ["cluster_token", "auth_token"];
 const REDACTED: &str = "(not shown)";
 
@@ -27,7 +27,7 @@ pub(crate) struct FileDiff {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct DiffLine {
-    /// Counted from 1, in the text that contains the line.
+    /// The line number, counted from 1: in the old content for a removed line, in the new content for an added line.
     number: usize,
     is_new: bool,
     text: String,

@@ -156,7 +156,7 @@ fn certificates_are_issued_after_dirs_and_before_start() {
 fn config_drop_ins_only_get_owner_and_mode_fixed() {
     let mut host = serving(DEFAULT_CONFIG);
     let path = format!("{}/60-credential.toml", paths::CONFIG_LAYERS);
-    // With the modes of root's umask.
+    // The files have the modes that result from root's umask.
     let held = |mode| FileAttributes {
         user: 0,
         group: 0,
@@ -192,7 +192,7 @@ fn config_drop_ins_only_get_owner_and_mode_fixed() {
     };
     assert_eq!(host.entries[&path], expected);
     assert!(make(&host).is_empty());
-    // After its removal there is nothing to restore or to remove.
+    // After the drop-in is deleted, the plan neither restores nor removes anything.
     host.entries.remove(&path);
     assert!(plan_for(&host, DEFAULT_CONFIG, Goal::Configured).is_empty());
 }
@@ -235,7 +235,7 @@ fn offline_tree_enables_units_without_starting_them() {
 }
 
 #[test]
-fn booted_tree_needs_no_changes() {
+fn host_booted_from_offline_tree_needs_no_changes() {
     let mut host = tree();
     apply(&mut host, DEFAULT_CONFIG, Goal::Configured).expect("apply");
     let mut booted = FakeHost::fresh(Target::Live);
@@ -335,7 +335,7 @@ fn edited_file_is_kept_without_overwrite_drift() {
 }
 
 #[test]
-fn foreign_file_and_masked_unit_conflict() {
+fn unmanaged_file_and_masked_unit_are_conflicts() {
     let held = FileAttributes {
         user: 0,
         group: 0,

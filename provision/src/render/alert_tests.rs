@@ -349,13 +349,13 @@ fn dashboard_panels_do_not_overlap() {
         .filter_map(|v| v["name"].as_str())
         .collect();
     assert_eq!(names, ["datasource", "environment", "job"]);
-    // Grafana would use it for "All" instead of the jobs that have members, and so select every target.
+    // Grafana would substitute `allValue` for "All" instead of the jobs that have members, and so select every target.
     assert_eq!(variables[2].get("allValue"), None);
 }
 
-/// The names of all metrics: those of the server, from the list in its tests, and those of the host.
+/// The names of all metrics: the server's, from the list in its tests, and the host's.
 fn known_metrics() -> BTreeSet<String> {
-    let server = Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/src/metrics");
+    let server = Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/src/telemetry/metrics");
     let read = |name: &str| std::fs::read_to_string(server.join(name)).expect(name);
     let mut known: BTreeSet<String> = METRICS.iter().map(|(name, _)| (*name).to_owned()).collect();
     let listed = read("catalog.rs");

@@ -10,7 +10,7 @@ use crate::spec::{Cluster, Spec, TlsMode};
 pub(crate) struct DesiredState {
     /// The server's data directory.
     pub(crate) data_dir: String,
-    /// In the order of their creation.
+    /// The directories, in the order of their creation.
     pub(crate) folders: Vec<DesiredDir>,
     pub(crate) files: Vec<DesiredFile>,
     pub(crate) units: Vec<DesiredUnit>,
@@ -106,22 +106,22 @@ pub(crate) struct RenderError {
     pub(crate) template: &'static str,
 }
 
-/// A timer; all timers start once the server responds.
+/// The defragmentation timer. Like all timers, it starts once the server responds.
 pub(crate) const DEFRAG_TIMER: &str = "holdfast-defrag.timer";
-/// See [`DEFRAG_TIMER`].
+/// The backup timer.
 pub(crate) const BACKUP_TIMER: &str = "holdfast-backup.timer";
-/// Runs permanently; only with `backup.archive`.
+/// The log archiver. Runs permanently, and only with `backup.archive`.
 pub(crate) const ARCHIVE_UNIT: &str = "holdfast-archive.service";
-/// See [`DEFRAG_TIMER`]; only with the cluster's own CA, or kubeadm's.
+/// The certificate renewal timer. Used only with the cluster's own CA or kubeadm's CA.
 pub(crate) const CERT_RENEW_TIMER: &str = "holdfast-cert-renew.timer";
 /// Runs on the host with the CA's key while a token is valid or hosts have joined. `provision token create` and
 /// `provision bootstrap` start it.
 pub(crate) const PKI_UNIT: &str = "holdfast-pki.service";
-/// See [`DEFRAG_TIMER`].
+/// The restore drill timer.
 pub(crate) const DRILL_TIMER: &str = "holdfast-backup-drill.timer";
-/// See [`DEFRAG_TIMER`].
+/// The host check timer.
 pub(crate) const CHECK_TIMER: &str = "holdfast-check.timer";
-/// See [`DEFRAG_TIMER`].
+/// The host metrics timer.
 pub(crate) const METRICS_TIMER: &str = "holdfast-metrics.timer";
 
 const PUBLIC: Access = Access {

@@ -102,7 +102,7 @@ fn rendered_trees_match_golden() {
             .files
             .into_iter()
             .filter(|file| file.role != FileRole::Configuration)
-            // Identical to its template.
+            // The dashboard is identical to its template.
             .filter(|file| file.path != paths::DASHBOARD_FILE)
             .map(|file| (file.path, file.content))
             .filter(|(path, content)| CASES.contains(&case) || baseline.get(path) != Some(content))
@@ -145,7 +145,7 @@ fn rendered_flags_cannot_be_set_in_server_section() {
         for line in lines.filter_map(|line| line.strip_prefix("ETCD_")) {
             let name = line.split('=').next().unwrap_or_default();
             let flag = name.to_lowercase().replace('_', "-");
-            // Allowed in the section if provision does not issue the certificates.
+            // `peer-cert-allowed-cn` is allowed in `[server]` if provision does not issue the certificates.
             let is_known = flag == "peer-cert-allowed-cn" || !spec::is_unreserved_flag(&flag);
             assert!(is_known, "{case}: {flag}");
         }
@@ -187,7 +187,7 @@ fn operator_notes_match_golden() {
 }
 
 #[test]
-fn cases_match_golden_dirs() {
+fn test_cases_and_golden_dirs_have_the_same_names() {
     let entries = std::fs::read_dir(golden()).expect("golden trees");
     let mut dirs: Vec<String> = entries
         .map(|entry| {

@@ -9,7 +9,8 @@ use crate::spec::{
     NodeName, Profile, Resources, Spec, StartMode, TimeSpan, Tls, TlsMode,
 };
 
-/// Kernel settings, the same for every configuration. Low: drop page cache rather than swap out processes.
+/// Kernel settings, the same for every configuration. Swappiness is low, so that the kernel drops page cache rather
+/// than swap out processes.
 const SWAPPINESS: u32 = 10;
 /// Amount of dirty pages at which the kernel starts writing: what a slow SSD writes in a second.
 const DIRTY_BACKGROUND_BYTES: u64 = 64 << 20;
@@ -358,7 +359,8 @@ pub(super) fn cluster_environment(spec: &Spec) -> Result<String, RenderError> {
             is_alone: spec.cluster == Cluster::Single,
             is_unset: spec.cluster == Cluster::Unset,
             initial_cluster: list,
-            // Until `provision join` has added it to the cluster, it must not create its own.
+            // A joining member must not bootstrap its own cluster before `provision join` has added it to the existing
+            // cluster.
             state: match spec.cluster {
                 Cluster::Join { .. } | Cluster::Unset => "existing",
                 _ => state,
@@ -541,8 +543,8 @@ pub(crate) fn init_config(profile: Profile) -> Result<String, RenderError> {
     )
 }
 
-/// The same with every value commented out, except `schema` and a given profile, for a host whose values come from
-/// other configuration files.
+/// Like [`init_config`], but with every value commented out except `schema` and a given profile. For a host whose
+/// values come from other configuration files.
 pub(crate) fn commented_out_config(profile: Option<Profile>) -> Result<String, RenderError> {
     let text = init_config(profile.unwrap_or(Profile::Prod))?;
     let stays = |line: &str| {
@@ -561,7 +563,8 @@ pub(crate) fn commented_out_config(profile: Option<Profile>) -> Result<String, R
     Ok(outlined.collect())
 }
 
-/// Quoted here, because escapers handle single strings only. URLs contain no character that needs escaping.
+/// Formats URLs as a TOML list. The quotes are added here, because escapers handle single strings only. URLs contain no
+/// character that needs escaping.
 fn toml_list(urls: &[HttpUrl]) -> String {
     urls.iter()
         .map(|url| format!("\"{url}\""))

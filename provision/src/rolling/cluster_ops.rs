@@ -20,7 +20,7 @@ pub(crate) trait ClusterOps {
     fn move_leader(&mut self, view: &ClusterView, to: u64) -> Result<(), RollingError>;
     /// Runs the local operation, which stops this host's member, and waits until the member is healthy.
     fn restart_local(&mut self) -> Result<(), RollingError>;
-    /// Rolls that operation back, and waits until the member is healthy.
+    /// Rolls the local operation back, and waits until the member is healthy.
     fn roll_back_local(&mut self) -> Result<(), RollingError>;
     fn sleep(&mut self, time: Duration);
     /// Checks that the cluster's lock is still held; otherwise returns why not.
@@ -35,7 +35,7 @@ pub(crate) trait LocalOperation {
     /// Restores the previous state, and waits until the member is healthy.
     fn roll_back(&mut self) -> Result<(), RollingError> {
         Err(RollingError::Deferred(vec![
-            "this work cannot be rolled back".to_owned(),
+            "this operation cannot be rolled back".to_owned(),
         ]))
     }
 }

@@ -24,7 +24,7 @@ pub(crate) enum DefragStep {
 pub(crate) struct DefragRun<'a> {
     /// Decides about one member; called again before each step.
     pub(crate) decide: &'a dyn Fn(&ClusterView, u64) -> DefragDecision,
-    /// Only this member.
+    /// If set, only this member is defragmented.
     pub(crate) only: Option<u64>,
     /// If false, the leader is defragmented while it leads.
     pub(crate) leadership_may_move: bool,
@@ -203,7 +203,7 @@ fn stopped(done: &[DefragResult], moved: bool, why: String) -> RollingError {
     }
 }
 
-/// A step was started, so the error must not claim that nothing was changed.
+/// The error for a failure after a step was started. It must not claim that nothing was changed.
 fn failed(done: &[DefragResult], object: &str, why: String) -> RollingError {
     let mut names: Vec<&str> = done.iter().map(|it| it.name.as_str()).collect();
     let attempt = format!("an attempt at {object}");

@@ -14,7 +14,7 @@ pub(crate) enum GateStep {
     HealthCheck,
     /// The member is unavailable for a while.
     TakeOffline { member: u64 },
-    /// The same, and the operator accepts a pause of the whole cluster.
+    /// Like `TakeOffline`, but the operator accepts a pause of the whole cluster.
     TakeOfflineUnchecked,
 }
 

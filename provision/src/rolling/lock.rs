@@ -39,7 +39,7 @@ pub(crate) struct LockHolder {
     pub(crate) op: String,
     pub(crate) since: String,
     pub(crate) host: String,
-    /// Distinguishes hosts of the same name.
+    /// The holder's boot ID, which distinguishes hosts of the same name.
     #[serde(default)]
     boot: String,
     #[serde(default)]
@@ -175,8 +175,8 @@ pub(crate) fn acquire_lock(
     }
 }
 
-/// Takes the lock with `lease`, or with a new one. An earlier attempt with it may have succeeded although its response
-/// was lost.
+/// Takes the lock with `lease`, or with a new lease. An earlier attempt with the same lease may have succeeded although
+/// its response was lost.
 fn attempt(
     view: &ClusterView,
     endpoint: &MemberAddress,
@@ -237,7 +237,7 @@ fn acquire_without_space(view: &ClusterView) -> AcquireResult {
     }
 }
 
-/// The addresses of all members, starting with that of this host.
+/// The addresses of all members, starting with this host's member.
 fn endpoints(view: &ClusterView, endpoint: &MemberAddress) -> Vec<MemberAddress> {
     let others = view.members.iter().filter_map(|it| it.address.clone());
     std::iter::once(endpoint.clone())

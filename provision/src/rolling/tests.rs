@@ -1,5 +1,5 @@
-//! The gate with a table of cases; the operations on a cluster in memory that fails at each step, and on three real
-//! members.
+//! Table-driven tests of the safety gate, and tests of the rolling operations: on an in-memory cluster with a failure
+//! injected at each step, and on three real members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,7 +51,7 @@ fn status(view: &mut ClusterView, index: usize) -> &mut MemberStatus {
 }
 
 #[test]
-fn gate_reports_every_blocker() {
+fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     #[track_caller]
     fn check(expected: &[&str], change: impl FnOnce(&mut ClusterView)) {
         let mut view = three();
@@ -146,7 +146,8 @@ fn defrag_orders_followers_by_size_and_leader_last() {
     check(DefragStep::Defragment { member: 2 }, all(), &[3]);
     check(DefragStep::MoveLeader { to: 3 }, all(), &[2, 3]);
     check(DefragStep::Finished, all(), &[1, 2, 3]);
-    // A member that needs no work may become the leader; one that is deferred would be next again.
+    // A member that needs no defragmentation may become the leader. A deferred member may not, because it would have to
+    // transfer leadership again for its own turn.
     check(
         DefragStep::MoveLeader { to: 2 },
         [run_decision(), skip_decision(), defer_decision()],
@@ -168,7 +169,7 @@ fn defrag_orders_followers_by_size_and_leader_last() {
 struct FakeCluster {
     view: ClusterView,
     calls: Vec<String>,
-    /// The number of the call that fails, among those that change something.
+    /// Which of the state-changing calls fails, by its position in the call sequence.
     fails_at: Option<usize>,
     /// After this many changes a member is lost.
     loses_a_member_after: Option<usize>,
@@ -293,7 +294,7 @@ fn defrag_visits_each_member_once_and_is_idempotent() {
 }
 
 #[test]
-fn defrag_without_cluster_lock_keeps_leader() {
+fn defrag_without_cluster_lock_does_not_transfer_leadership() {
     let mut cluster = FakeCluster::new();
     let run = DefragRun {
         decide: &decide,
@@ -355,7 +356,7 @@ fn lost_member_or_lock_stops_defrag() {
 }
 
 #[test]
-fn restart_transfers_leadership_and_respects_gate() {
+fn restart_transfers_leadership_first_and_aborts_if_quorum_or_lock_is_at_risk() {
     let mut cluster = FakeCluster::new();
     let restarted = restart(&mut cluster, Duration::ZERO).expect("a follower");
     assert_eq!(restarted.new_leader, None);
@@ -584,7 +585,7 @@ mod real {
         assert_eq!(cluster.provision(&["lock", "show"]), Exit::Deferred);
         assert_eq!(cluster.provision(&["defrag"]), Exit::Done);
         assert_eq!(cluster.provision(&["defrag", "--now"]), Exit::Deferred);
-        // The third member, a holdfast, reclaims its space by itself.
+        // The third member runs holdfast, which reclaims space automatically.
         let untouched = cluster.inspect();
         let etcds = untouched.members.iter().filter(|it| it.name() != "n2");
         let is_large = |it: &super::MemberView| size(it) > 16 << 20;

@@ -7,7 +7,7 @@ use crate::spec::{HttpUrl, Spec};
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterView {
-    /// The member that was queried first: that of this host, or the one given on the command line.
+    /// The member that was queried first: this host's member, or the member given on the command line.
     pub(crate) local_id: u64,
     pub(crate) members: Vec<MemberView>,
     pub(crate) alarms: Vec<(u64, Alarm)>,

@@ -49,9 +49,9 @@ pub(crate) struct Alerts {
     pub(crate) fsync_p99: TimeSpan,
     pub(crate) commit_p99: TimeSpan,
     pub(crate) round_trip_p99: TimeSpan,
-    /// Absent: 75 % of the quota.
+    /// The database size that triggers a warning; if absent, 75 % of the quota.
     pub(crate) database_warning: Option<ByteSize>,
-    /// Absent: 85 % of the quota.
+    /// The database size that triggers a critical alert; if absent, 85 % of the quota.
     pub(crate) database_critical: Option<ByteSize>,
     pub(crate) backup_warning: TimeSpan,
     pub(crate) backup_critical: TimeSpan,
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_and_textfile_are_off_by_default() {
+    fn env_label_and_textfile_export_are_off_by_default() {
         let alerts = Spec::defaults(Profile::Prod).alerts;
         assert_eq!((alerts.environment, alerts.textfile_dir), (None, None));
         assert!(alerts.certificates.is_empty());

@@ -27,7 +27,7 @@ pub(crate) struct Archive {
     pub(crate) enabled: bool,
     /// How long changes are buffered before they are stored.
     pub(crate) interval: TimeSpan,
-    /// How long they are kept.
+    /// How long archived changes are kept.
     pub(crate) keep: TimeSpan,
 }
 

@@ -40,7 +40,7 @@ impl TryFrom<String> for Calendar {
     type Error = String;
 
     fn try_from(text: String) -> Result<Calendar, String> {
-        // As systemd does in unit files.
+        // systemd also trims whitespace in unit files.
         let expression = text.trim();
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b" *:/,.~-+_".contains(&byte);
         if expression.len() <= CALENDAR_BYTES_MAX

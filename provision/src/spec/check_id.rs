@@ -11,7 +11,7 @@ pub(crate) struct Checks {
     pub(crate) on_calendar: Calendar,
 }
 
-/// Guides of etcd that several thresholds come from.
+/// The etcd guides that several thresholds come from.
 const ETCD_HARDWARE: &str = "etcd's hardware guide (etcd.io/docs, op-guide/hardware)";
 const ETCD_TUNING: &str = "etcd's tuning guide (etcd.io/docs, tuning)";
 

@@ -14,7 +14,7 @@ use crate::state::{ClusterRecord, Stage};
 
 /// More members slow down every write without a practical gain in safety.
 const MEMBERS_ADVISED: usize = 7;
-/// A longer list is a mistake.
+/// Maximum number of listed members; a longer list is a mistake.
 pub(crate) const MEMBERS_MAX: usize = 64;
 /// Longest domain name in DNS.
 const DOMAIN_BYTES_MAX: usize = 253;
@@ -69,7 +69,7 @@ pub(crate) enum Cluster {
     /// The listed members, including this one.
     Static {
         members: Vec<ListedMember>,
-        /// The listed names are the members' names.
+        /// Whether the names in the list are the members' actual names.
         names_known: bool,
         /// The number of listed hosts that must be ready before the cluster is created.
         expect: usize,
@@ -105,13 +105,13 @@ pub(crate) enum StartMode {
     New,
     /// As one of the first members of a new cluster, `NAME=URL,…`.
     Bootstrapping { initial_cluster: String },
-    /// It refuses to start, because it is not yet known whether the cluster exists. The list contains only the others,
-    /// so that a start without data fails.
+    /// The server must not start, because it is not yet known whether the cluster exists. The initial cluster lists
+    /// only the other members, so that a start without data fails.
     AwaitingBootstrap { others: String },
     /// As a new member of a running cluster: `NAME=URL,…` of all members.
     Joining { initial_cluster: String },
-    /// It refuses to start, because it has lost its data. The list contains only the others, so that a start without
-    /// data fails.
+    /// The server must not start without data, because it has already been a member. The initial cluster lists only the
+    /// other members, so that such a start fails.
     AlreadyMember { others: String },
 }
 
@@ -171,7 +171,7 @@ impl StartMode {
                         others: others.join(","),
                     }
                 }
-                // They are looked up when the cluster is created.
+                // The members are looked up in DNS when the cluster is created.
                 Cluster::Srv { .. } => StartMode::AwaitingBootstrap {
                     others: String::new(),
                 },
@@ -570,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn each_mode_has_its_own_keys() {
+    fn cluster_mode_requires_its_own_keys_and_rejects_other_keys() {
         assert_single_issue(
             "[cluster]\nmembers = []\n",
             Some(2),
@@ -604,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn even_and_large_sizes_warn_with_quorum_table() {
+    fn even_or_large_cluster_size_warns_and_shows_quorum_table() {
         for good in [1, 3, 5, 7] {
             assert_eq!(size_warning(good), None);
         }

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_line_or_all_layers() {
+    fn error_names_one_file_and_line_or_all_files_for_a_conflict() {
         let good = layer(
             "base",
             "[timing]\nheartbeat = \"300ms\"\nelection = \"3s\"\n",

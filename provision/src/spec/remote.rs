@@ -88,10 +88,11 @@ pub(crate) struct Remote {
     /// Scheme, host and port.
     pub(crate) endpoint: Url,
     pub(crate) bucket: String,
-    /// Empty, or with a trailing `/`.
+    /// The key prefix: empty, or with a trailing `/`.
     pub(crate) prefix: String,
     pub(crate) region: String,
-    /// In the store's standard format: an AWS credentials file, a connection string, or a service account key.
+    /// The source of the credentials, which are in the store's standard format: an AWS credentials file, a connection
+    /// string, or a service account key.
     pub(crate) credentials: KeySource,
     /// The profile in the credentials; absent: the default one.
     pub(crate) profile: Option<String>,

@@ -14,7 +14,7 @@ pub(crate) struct TimeSpan {
     millis: u64,
 }
 
-/// Largest first: the order of the parts, both when writing and when parsing.
+/// The units, largest first. The parts of a duration have this order, both when formatting and when parsing.
 const UNITS: [(&str, u64); 5] = [
     ("d", 86_400_000),
     ("h", 3_600_000),
@@ -150,7 +150,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn spans_require_units_in_descending_order() {
+    fn durations_require_units_in_descending_order() {
         assert_eq!("1h30m".parse(), Ok(TimeSpan::from_secs(5400)));
         assert_eq!("100ms".parse(), Ok(TimeSpan::from_millis(100)));
         assert_eq!("7d".parse(), Ok(TimeSpan::from_hours(168)));
@@ -191,7 +191,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn span_round_trips(millis: u64) {
+        fn duration_round_trips(millis: u64) {
             let span = TimeSpan::from_millis(millis);
             prop_assert_eq!(span.to_string().parse(), Ok(span));
         }

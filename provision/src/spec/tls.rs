@@ -77,11 +77,11 @@ pub(crate) struct Tls {
     pub(crate) names_users: bool,
     /// The URLs that may use http although TLS is on.
     pub(crate) plain: Vec<UrlKind>,
-    /// The file of the members' CA, if it is not the clients' one.
+    /// The CA file for peer connections, if it differs from the CA file for clients.
     pub(crate) peer_ca: Option<String>,
     /// kubeadm's certificate directory. Its certificates for etcd are renewed, and copied to `dir`.
     pub(crate) kubeadm_dir: Option<AbsolutePath>,
-    /// Names and addresses for the server's certificate, in addition to those that it listens on or advertises.
+    /// Extra names and addresses for the server's certificate, in addition to its listen and advertised addresses.
     pub(crate) names: Vec<String>,
 }
 
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_setting_allows_http_urls() {
+    fn tls_plain_setting_allows_http_urls() {
         let text = |more: &str| {
             format!(
                 "[listen]\nclient = [\"https://10.0.0.1:2379\"]\npeer = [\"http://0.0.0.0:2380\"]\n[tls]\n{more}\n"

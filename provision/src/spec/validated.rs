@@ -73,9 +73,9 @@ pub(crate) struct Spec {
     pub(crate) profile: Profile,
     pub(crate) name: NodeName,
     pub(crate) data_dir: AbsolutePath,
-    /// Absent: the log is in the data directory.
+    /// The WAL directory; if absent, the WAL is in the data directory.
     pub(crate) wal_dir: Option<AbsolutePath>,
-    /// Absent: the data has no dedicated disk.
+    /// The dedicated disk for the data, if there is one.
     pub(crate) data_disk: Option<DataDisk>,
     pub(crate) token: ClusterToken,
     pub(crate) cluster: Cluster,
@@ -129,9 +129,9 @@ pub(crate) enum NodeName {
 /// The URLs that the server listens on, and those that it advertises.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listen {
-    /// At least one.
+    /// The client listen URLs; at least one.
     pub(crate) client: Vec<HttpUrl>,
-    /// At least one.
+    /// The peer listen URLs; at least one.
     pub(crate) peer: Vec<HttpUrl>,
     /// Extra listeners for health and metrics.
     pub(crate) metrics: Vec<HttpUrl>,
@@ -184,7 +184,7 @@ pub(crate) struct Backup {
     pub(crate) jitter: TimeSpan,
     pub(crate) dir: AbsolutePath,
     pub(crate) retention: Retention,
-    /// Absent: backups are only on this host.
+    /// The remote store for backups; if absent, backups stay on this host only.
     pub(crate) remote: Option<Remote>,
     pub(crate) archive: Archive,
     pub(crate) timeout: TimeSpan,

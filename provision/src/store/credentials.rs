@@ -65,13 +65,13 @@ const DEFAULT_PROFILE: &str = "default";
 /// A section of the file.
 #[derive(Debug)]
 struct Profile<'a> {
-    /// Empty for the lines before the first section.
+    /// The profile's name; empty for the lines before the first section.
     name: &'a str,
     lines: Vec<(&'a str, &'a str)>,
 }
 
-/// The keys of the given profile; otherwise those of `[default]`, or if it has none, of the first profile that has
-/// keys. `source` is the name of the file.
+/// Returns the keys of the given profile. If no profile is given, uses `[default]`, or, if `[default]` has no keys, the
+/// first profile that has keys. `source` is the name of the file.
 pub(super) fn parse_amazon(
     text: &str,
     profile: Option<&str>,

@@ -20,7 +20,9 @@ pub(crate) enum StoreError {
         "{server} has no credentials for backup.remote: {cause}; give this machine a role that may use the bucket, or name a file with keys in backup.remote.credentials"
     )]
     NoKeys { server: String, cause: String },
-    #[error("the connection to {store} broke during {key}: {cause}; run the command again")]
+    #[error(
+        "the connection to {store} broke during the transfer of {key}: {cause}; run the command again"
+    )]
     Interrupted {
         store: String,
         key: String,
@@ -105,7 +107,7 @@ impl RequestFailure {
     }
 }
 
-/// The error codes of Amazon and Google, and of Azure.
+/// The error codes for a missing bucket: Amazon's and Google's, then Azure's.
 const ABSENT_BUCKET: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
 
 /// Codes of transient errors, which stores also send with status 400, or with 200 after a long wait.
@@ -152,7 +154,7 @@ pub(super) fn parse_error_body(body: &str) -> (String, String) {
 /// What to do about the error.
 pub(super) fn advice_for(status: u16, code: &str, message: &str) -> &'static str {
     match (status, code) {
-        // The signature is valid for some minutes.
+        // A signature is valid for only a few minutes, so an expired signature indicates a wrong clock.
         (403, _) if message.contains("expired") => "; set this host's clock",
         (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "AuthenticationFailed") => {
             "; check backup.remote.credentials and backup.remote.region"

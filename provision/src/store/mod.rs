@@ -58,11 +58,11 @@ pub(crate) struct Object {
 }
 
 impl Store {
-    /// Reads the CA certificates and the credentials: the text of a file with keys, or without one the keys of this
-    /// machine's role.
+    /// Reads the CA certificates and the credentials. `credentials` is the content of a credentials file; with `None`,
+    /// this machine's instance role is used.
     ///
     /// # Errors
-    /// When one of them cannot be read.
+    /// When the certificates or the credentials cannot be read.
     pub(crate) fn open(remote: &Remote, credentials: Option<&str>) -> Result<Store, StoreError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -120,7 +120,8 @@ impl Store {
         let mut response = self.execute(key, self.bucket.get(&path))?;
         let original = response.meta.clone();
         let mut received = 0;
-        // The library resumes too, but counts its retries and their timeout from the first request.
+        // `object_store` also resumes downloads, but it counts retries and their timeout from the first request, even
+        // if the download makes progress.
         loop {
             let start = received;
             let mut chunks = response.into_stream();

@@ -13,7 +13,7 @@ use super::transport::HttpTransport;
 use super::{Bucket, StoreError};
 use crate::spec::{Remote, RemoteKind};
 
-/// The variable that Amazon's tools read, too.
+/// The environment variable for the instance metadata endpoint, which Amazon's tools read too.
 const METADATA_VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 
 /// Stores regularly respond with "slow down", and expect exponential backoff with jitter.
@@ -29,10 +29,11 @@ fn retries() -> RetryConfig {
     }
 }
 
-/// Opens the bucket of `remote` with the text of a file with keys, or without one with the role of this machine.
+/// Opens the bucket of `remote`, using the content of a credentials file if given, otherwise this machine's instance
+/// role.
 ///
 /// # Errors
-/// When the text has no keys for this kind of store.
+/// When the credentials file has no keys for this kind of store.
 pub(super) fn bucket(
     remote: &Remote,
     keys: Option<&str>,

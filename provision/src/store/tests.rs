@@ -111,7 +111,7 @@ fn refused_delete_is_an_error() {
 }
 
 #[test]
-fn test_server_enforces_the_rules_of_amazon() {
+fn test_s3_server_enforces_amazon_signing_and_checksum_rules() {
     let (server, store) = open(S3Options::default());
     let empty = "content-md5: 1B2M2Y8AsgTpgAmY7PhCfg==\r\n";
     for (headers, signed, expected) in [

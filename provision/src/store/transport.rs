@@ -30,7 +30,7 @@ use crate::spec::{AbsolutePath, Remote};
 
 /// Timeout for name resolution, TCP and TLS together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// The same for the instance metadata service, which may not exist.
+/// Connect timeout for the instance metadata service. Short, because the service may not exist.
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a request until its response begins; a part of an upload may take a while.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -45,7 +45,7 @@ pub(super) struct HttpTransport(Arc<TransportState>);
 
 #[derive(Debug)]
 struct TransportState {
-    /// Set for S3.
+    /// The `Content-MD5` signer; set only for S3.
     signer: OnceLock<Md5Signer>,
     /// Where requests for the bucket go, without a trailing `/`.
     base: String,
@@ -161,7 +161,7 @@ impl HttpTransport {
         if let Some(headers) = request.headers_mut() {
             headers.extend(head.headers);
             if body.is_empty() && matches!(head.method, Method::POST | Method::PUT) {
-                // Google rejects an upload that begins without it.
+                // Google rejects a request that starts an upload without `Content-Length`.
                 headers.insert(header::CONTENT_LENGTH, 0.into());
             }
         }
@@ -228,7 +228,7 @@ impl HttpService for HttpTransport {
         };
         let server = request.uri().authority().map(ToString::to_string);
         let server = server.unwrap_or_default();
-        // Amazon may begin with status 200 and fail afterwards.
+        // Amazon may send status 200 and then report an error in the body.
         let may_hide_errors = request.method() == Method::POST;
         let response = self.exchange(request).await.map_err(|(kind, cause)| {
             self.record_failure(Some(if server == self.0.authority {

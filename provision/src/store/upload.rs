@@ -26,7 +26,7 @@ pub(crate) struct Upload<'a> {
     store: &'a Store,
     key: &'a str,
     buffer: Vec<u8>,
-    /// Set once more than one part is needed, with the number of those sent.
+    /// The multipart upload and the number of parts sent; set once more than one part is needed.
     parts: Option<(Box<dyn MultipartUpload>, usize)>,
     size: u64,
     hasher: Sha256,
@@ -65,7 +65,7 @@ impl<'a> Upload<'a> {
             }
             Some((parts, _)) => match self.store.execute(self.key, parts.complete()) {
                 Ok(_) => {}
-                // An earlier attempt has completed it, but its response was lost.
+                // An earlier attempt completed the upload, but its response was lost.
                 Err(failure)
                     if failure.is_absent_upload()
                         && self.store.size(self.key)? == Some(self.size) => {}

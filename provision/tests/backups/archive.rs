@@ -1,4 +1,4 @@
-//! The log archive restores exactly the seconds that it lists, and reports its own failures.
+//! The log archive restores exactly the points in time that it lists, and reports its own failures.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -20,7 +20,7 @@ pub(crate) fn now() -> u64 {
     since.expect("a clock after 1970").as_secs()
 }
 
-/// Waits until another second has begun, and returns it.
+/// Waits until the clock reaches the next second, and returns that Unix time.
 pub(crate) fn next_second() -> u64 {
     let before = now();
     wait_for("the next second", || {
@@ -64,13 +64,13 @@ impl Drop for Archiver {
     }
 }
 
-/// Runs the archiver once. Returns the last restorable second.
+/// Runs the archiver once. Returns the latest restorable Unix time.
 fn archive(host: &Host) -> u64 {
     host.backup("archive", &["--once"]).expect(0);
     *host.spans(&[]).last().expect("a span").end()
 }
 
-/// Replaces the data of the member with that of a second, and starts it again.
+/// Restores the member's data to the Unix time `second`, and restarts the member.
 #[track_caller]
 fn restore(host: &Host, member: &mut Member, second: u64) {
     member.stop(Signal::SIGKILL);
@@ -99,7 +99,7 @@ fn value_length(member: &Member) -> Option<usize> {
     member.get("key-0").map(|value| value.len())
 }
 
-/// The files of the only incarnation.
+/// The segment files of the only incarnation.
 fn segments(host: &Host) -> Vec<PathBuf> {
     let list = |path| {
         std::fs::read_dir(path)
@@ -143,7 +143,7 @@ fn archive_works_with_an_append_only_bucket() {
     uploads.dedup();
     assert_eq!((uploads.len(), store.requests("DELETE").len()), (count, 0));
 
-    // The revision of that second is compacted, so only the archive has it.
+    // The revision at the target time is compacted, so only the archive still has it.
     let compaction = CompactionRequest {
         revision: member.revision(),
         physical: true,
@@ -163,7 +163,7 @@ fn archive_works_with_an_append_only_bucket() {
         .expect(0);
     assert_eq!(value_length(&member), Some(100));
 
-    // Retention keeps the only base backup, and continues when the bucket refuses to delete another.
+    // Retention keeps the only base backup, and continues when the bucket refuses to delete another backup.
     for _ in 0..2 {
         host.backup("create", &[]).expect(0);
         next_second();
@@ -274,7 +274,8 @@ fn clean_shutdown_flushes_the_archive() {
     assert_eq!(value_length(&member), Some(2));
 }
 
-/// The copy has the same incarnation, and writes other entries under the same indexes and terms.
+/// The rolled-back copy of the data directory has the same incarnation, but writes different entries at the same
+/// indexes and terms.
 #[test]
 fn rolled_back_data_dir_does_not_extend_the_archive() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -310,7 +311,7 @@ fn rolled_back_data_dir_does_not_extend_the_archive() {
     }
 }
 
-/// Both have the default peer URL and token, and so the same cluster ID.
+/// Both clusters use the default peer URL and token, so they have the same cluster ID.
 #[test]
 fn clusters_with_equal_ids_stay_separate_in_a_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -356,7 +357,7 @@ fn clusters_with_equal_ids_stay_separate_in_a_bucket() {
 }
 
 #[test]
-fn an_archive_that_has_never_worked_is_reported() {
+fn archiver_that_has_never_succeeded_is_reported() {
     let directory = tempfile::tempdir().expect("a directory");
     let member = cluster(directory.path(), &["n1"]).remove(0);
     let store = S3Server::plain();

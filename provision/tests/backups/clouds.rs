@@ -129,7 +129,8 @@ const ACCOUNT: &str = "fleet";
 const ACCOUNT_KEY: &[u8] = b"a key of a test, and of nothing else";
 
 impl Azurite {
-    /// `None`, with a message, where it is not installed; in CI that is an error.
+    /// Starts Azurite. If it is not installed, prints a message and returns `None`; in CI, a missing Azurite is an
+    /// error.
     fn start() -> Option<Azurite> {
         let program = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../target/clients/node/node_modules/.bin/azurite-blob");

@@ -64,7 +64,7 @@ fn check(data: &Path) {
 }
 
 #[test]
-fn restore_confirms_keeps_old_data_and_bumps_revision() {
+fn restore_requires_confirmation_keeps_old_data_and_bumps_revision() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let member = cluster(dir.path(), &["n1"]).remove(0);
     member.fill(10, 100);
@@ -194,7 +194,7 @@ fn three_members_restore_with_separate_wal_dirs() {
 }
 
 #[test]
-fn recover_quorum_requires_no_leader_and_keeps_a_copy() {
+fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &["n1", "n2", "n3"]);
     members[0].fill(10, 100);
@@ -239,7 +239,7 @@ fn recover_quorum_requires_no_leader_and_keeps_a_copy() {
     });
     let inspected = run(&host, "recover-quorum", &data, &["--look"]).expect(0);
     assert_eq!(inspected.result()["revision"], revision);
-    // It still runs, and only the operator can stop it, because it has no service.
+    // The member is still running. It has no systemd service, so only the operator can stop it.
     run(
         &host,
         "recover-quorum",

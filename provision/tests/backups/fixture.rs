@@ -349,7 +349,7 @@ impl Host {
         host
     }
 
-    /// Replaces what follows the host's own settings in its configuration.
+    /// Replaces the part of the configuration that follows `base_config` with `more`.
     pub(crate) fn configure(&self, more: &str) {
         let text = format!("{}{more}\n", self.base_config);
         std::fs::write(self.path("provision.toml"), text).expect("configuration");

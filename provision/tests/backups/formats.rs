@@ -1,8 +1,9 @@
 //! Data that earlier releases have stored.
 //!
-//! `formats/version-2.tar.gz` has the data directory, the backup and the log archive of one member, all written by commit
-//! 202616c on 2026-12-26 (UTC): the key `base`; the backup at 01:33:57; `key` with the values 1, 2 and 3 at 01:34:08,
-//! :10 and :11; then, not archived, authentication for `root:root` and the key `signed` at :13.
+//! `formats/version-2.tar.gz` contains the data directory, the backup and the log archive of one member, all written by
+//! commit 202616c on 2026-12-26 (UTC). First the key `base` was written. The backup was made at 01:33:57. `key` was set
+//! to 1, 2 and 3 at 01:34:08, 01:34:10 and 01:34:11. At 01:34:13, authentication was enabled for `root:root` and the
+//! key `signed` was written; these last changes were not archived.
 
 use std::process::Command;
 
@@ -12,7 +13,7 @@ use crate::disaster::{CLUSTER_TOKEN, run};
 use crate::fixture::{Host, free_port, start, tool};
 
 #[test]
-fn data_backups_and_archives_of_version_2_open_and_restore() {
+fn format_v2_data_dir_opens_and_its_backup_and_archive_restore() {
     let directory = tempfile::tempdir().expect("a directory");
     let archive = concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -24,7 +25,7 @@ fn data_backups_and_archives_of_version_2_open_and_restore() {
     assert!(tar.status().expect("tar runs").success());
     let (data, port) = (directory.path().join("data"), free_port());
 
-    // The second start reads what the first has migrated.
+    // The second start reads the data that the first start migrated.
     for _ in 0..2 {
         let member = start(&data, "n1", port, &[]);
         let as_root =

@@ -1,6 +1,6 @@
 //! Checks `undo` and `restore --at` against a model of the acknowledged writes, on three members with fault injection.
 //!
-//! `TEST_SEED` chooses other faults, and `RECOVERY_FAULTS` more of them.
+//! `TEST_SEED` selects a different fault sequence, and `RECOVERY_FAULTS` sets the number of faults.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,14 +24,14 @@ use crate::disaster::{CLUSTER_TOKEN, run};
 use crate::fixture::{Host, Member, call, cluster, free_port, start, tool, wait_for};
 use crate::s3_server::{S3Server, SECRET, credentials};
 
-/// Seconds that the archive keeps: short enough that it is pruned during the test.
+/// The archive's retention in seconds: short enough that the archive is pruned during the test.
 const KEEP: u64 = 16;
-/// Counts the writes, which makes a retried write idempotent.
+/// The key that counts the writes, which makes a retried write idempotent.
 const COUNTER: &str = "/model/counter";
 
 type Keys = BTreeMap<String, String>;
 
-/// One write of the only client.
+/// One acknowledged write of the test's only client.
 struct AckedWrite {
     sent: Duration,
     acknowledged: Duration,
@@ -47,7 +47,7 @@ fn wall_clock() -> Duration {
 }
 
 impl Model {
-    /// Writes through any member, until one has acknowledged it.
+    /// Sends a write to any member, and retries until a member acknowledges it.
     fn write(&mut self, urls: &[String], rng: &mut Rng) {
         let mut keys = self
             .0
@@ -104,7 +104,8 @@ impl Model {
         });
     }
 
-    /// All writes acknowledged before `second` must be present, and none that was sent later.
+    /// Checks the keys restored for the Unix time `second`: they must include every write acknowledged before that
+    /// time, and no write sent after it.
     #[track_caller]
     fn check(&self, second: u64, found: &Keys, what: &str) {
         let time = Duration::from_secs(second);
@@ -282,7 +283,7 @@ impl Fixture {
                 std::thread::sleep(downtime);
                 node.archiver = Archiver::start(&node.host);
             }
-            // The archiver may hold the lock, or have made a backup of the same name.
+            // These commands may fail: the archiver may hold the lock, or may have made a backup with the same name.
             _ => drop(["create", "prune"].map(|word| node.host.backup(word, &[]))),
         }
         for node in &self.nodes {
@@ -295,7 +296,8 @@ fn number_from(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |it| it.parse().expect("a number"))
 }
 
-/// Writes during the faults. Returns the first second that the archive offers.
+/// Runs the client's writes while faults are injected. Returns the earliest Unix time that the archive lists as
+/// restorable.
 fn write_with_faults(fixture: &mut Fixture, model: &mut Model, rng: &mut Rng) -> u64 {
     wait_for("the archive", || {
         fixture.nodes[0].host.spans(&["--remote"]).pop()
@@ -308,7 +310,7 @@ fn write_with_faults(fixture: &mut Fixture, model: &mut Model, rng: &mut Rng) ->
         .collect();
     let mut own = rng.fork();
     let has_ended = AtomicBool::new(false);
-    // Each of the seven kinds occurs once in every seven faults; they run in random order.
+    // Each of the seven fault kinds occurs once per seven faults, in random order.
     let mut kinds: Vec<usize> = (0..number_from("RECOVERY_FAULTS", 8) as usize)
         .map(|it| (it + 3) % 7)
         .collect();
@@ -334,7 +336,7 @@ fn write_with_faults(fixture: &mut Fixture, model: &mut Model, rng: &mut Rng) ->
 }
 
 #[test]
-fn undo_and_restore_return_what_was_acknowledged() {
+fn undo_and_point_in_time_restore_match_acknowledged_writes() {
     let seed = number_from("TEST_SEED", 36);
     eprintln!("TEST_SEED={seed}");
     let mut rng = Rng::with_seed(seed);
@@ -367,7 +369,7 @@ fn undo_and_restore_return_what_was_acknowledged() {
     }
     let kept_from = first.max(now() - KEEP);
 
-    // Only pruned times may be rejected.
+    // A restore time may be rejected only if it has been pruned from the archive.
     for second in first..=last {
         let at = format!("@{second}");
         for node in &fixture.nodes {
@@ -414,7 +416,8 @@ fn undo_and_restore_return_what_was_acknowledged() {
     tool(&fixture.nodes[1].member, &undo).expect("undone");
     model.check(second, &keys_at(&fixture.nodes[2].member, 0), "undo");
 
-    // Two attempts from the first cluster, then a second of each attempt.
+    // Restore the original cluster twice to the same time, with different writes after each restore. Then restore a
+    // point in time from each of the two resulting incarnations.
     let Node {
         host, mut member, ..
     } = fixture.nodes.swap_remove(0);

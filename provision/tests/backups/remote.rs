@@ -20,7 +20,7 @@ fn host(dir: &Path, member: &Member, store: &S3Server, more: &str) -> Host {
 }
 
 #[test]
-fn remote_backup_upload_verify_drill_and_prune() {
+fn remote_backup_can_be_uploaded_verified_drilled_and_pruned() {
     let (dir, member) = member(20, 1000);
     let store = S3Server::start(S3Options {
         is_shared: true,
@@ -117,7 +117,7 @@ fn interrupted_upload_leaves_no_valid_backup() {
     let (dir, member) = member(40, 1 << 20);
     let store = S3Server::plain();
     let key = credentials(dir.path(), SECRET);
-    // During the first part and during the second one.
+    // Interrupt the upload during its first part, then during its second part.
     for bytes in [1 << 20, 20 << 20] {
         let proxy = failing_proxy(store.address, bytes);
         let host = Host::for_member(&member, &section(&format!("http://{proxy}"), &key, ""));
@@ -188,7 +188,7 @@ fn a_large_backup_needs_little_memory() {
         .expect("it is there")
         .len();
     assert!(size > 120 << 20, "{size}");
-    // Two parts of an upload, and the program itself.
+    // The limit allows for two buffered upload parts plus the process's base memory.
     assert!(peak < 90 << 20, "{} MiB for {} MiB", peak >> 20, size >> 20);
 }
 
@@ -240,7 +240,7 @@ fn certificates() -> (Arc<rustls::ServerConfig>, String) {
 }
 
 #[test]
-fn encrypted_backup_needs_identity_and_opens_with_age() {
+fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
     let (dir, member) = member(20, 1000);
     let store = S3Server::plain();
     let identity = dir.path().join("identity.txt");

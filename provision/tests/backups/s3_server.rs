@@ -153,7 +153,7 @@ fn collect_files(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Mounts it in a mount namespace of this thread and its children.
+/// Mounts a small file system at `root`, in a mount namespace private to this thread and its children.
 fn mount_small_disk(root: &Path, size: u32) {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("a mount namespace");
     for arguments in [

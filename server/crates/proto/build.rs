@@ -92,8 +92,8 @@ fn method_rules(
     Some((access, learner, paths.map(str::to_owned).collect()))
 }
 
-/// Restores etcd's field names in the descriptors. The .proto files have other names for fields with consecutive
-/// capitals, whose generated names in Rust would be unreadable.
+/// Restores etcd's field names in the descriptors. The .proto files rename fields with consecutive capitals, because
+/// the generated Rust names would be unreadable.
 fn with_etcd_field_names(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
     const NAMES: [(&str, &str); 2] = [("peer_urls", "peerURLs"), ("client_urls", "clientURLs")];
     for message in descriptors

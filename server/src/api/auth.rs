@@ -33,7 +33,7 @@ use crate::threads::views::AppliedState;
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
 
 const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
-/// etcd accepts passwords of any length, and so does Holdfast; shorter ones than this are logged as a warning.
+/// A password shorter than this causes a warning in the log. Like etcd, Holdfast accepts passwords of any length.
 const SHORT_PASSWORD_BYTES: usize = 8;
 /// Maximum concurrent password hashes. Any client can trigger one, each takes 50 ms or more of CPU, and the raft
 /// threads need cores too.
@@ -96,8 +96,8 @@ impl AuthService {
         }
     }
 
-    /// Hashes a user's new password in the form that the log carries. Only callers with the role `root` may trigger
-    /// it.
+    /// Hashes a user's new password into the form stored in the raft log. Only callers with the role `root` may trigger
+    /// the hashing.
     async fn hash_password<T>(
         &self,
         request: &Request<T>,

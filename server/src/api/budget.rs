@@ -56,9 +56,9 @@ impl Tier {
 pub(super) enum BudgetError {
     /// The call fails.
     Failed(Status),
-    /// It needs the next tier.
+    /// The attempt must be repeated in the next larger tier.
     NeedsNextTier,
-    /// It needs this many bytes, which are not free now.
+    /// The attempt needs this many bytes of memory, which are not available now.
     NeedsMemory(usize),
 }
 
@@ -79,7 +79,7 @@ pub(super) struct Budget<'m> {
 }
 
 impl Budget<'_> {
-    /// For an attempt on the caller's thread.
+    /// The budget for an attempt on the caller's thread.
     pub(super) fn inline(member: &LocalMember) -> Budget<'_> {
         Budget {
             member,

@@ -15,7 +15,7 @@ use crate::handle::status::from_join_error;
 use crate::revision_log::RevisionLog;
 use crate::rpc::wire;
 
-/// Bytes of the changes in a response. One change may have more.
+/// Maximum bytes of changes in one response. A single change may exceed it.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum concurrent scans of the whole store; further callers wait.
 const CONCURRENT_SCANS_MAX: usize = 1;

@@ -109,7 +109,7 @@ fn check_lists(
 #[derive(Default)]
 struct WriteSet {
     puts: BTreeSet<Bytes>,
-    /// Ranges that neither overlap nor adjoin: each starts at its key and ends before its value.
+    /// The deleted ranges, as a map from start (inclusive) to end (exclusive). No two overlap or adjoin.
     deletes: BTreeMap<Bytes, Bytes>,
 }
 
@@ -118,8 +118,8 @@ impl WriteSet {
         if from >= end {
             return;
         }
-        // Merge the ranges that start before the end of this one, from the last on, until one ends before this one
-        // starts.
+        // Merge overlapping and adjacent ranges into the new range. Walk backwards from its end until a range ends
+        // before its start.
         while let Some((start, stop)) = self.deletes.range(..=end.clone()).next_back()
             && *stop >= from
         {

@@ -106,8 +106,9 @@ impl QuorumHealth {
         }
     }
 
-    /// The new member may never start, so the others must keep a quorum without it. A learner is meant to become a
-    /// voter, so the connected members must already form a quorum of the enlarged cluster.
+    /// Checks that adding a member is safe. The new member may never start, so the existing members must keep a quorum
+    /// without it. A learner is meant to become a voter, so the connected members must already form a quorum of the
+    /// enlarged cluster.
     fn check_add(&self, is_learner: bool) -> Result<(), BadRequest> {
         let is_second = self.started == 1 && self.voters == 1;
         if !is_learner && !is_second && !is_quorum(self.started, self.voters + 1) {
@@ -127,8 +128,9 @@ impl QuorumHealth {
         }
     }
 
-    /// `leaving` is not a learner; it is `None` for an unknown member. Removing a member that is down costs no
-    /// connection; one that has just connected may be needed for the quorum.
+    /// Checks that removing the voter `leaving` is safe; `None` stands for an unknown member. Removing a member that is
+    /// down does not reduce the number of connected voters. A member that has only just connected may be needed for the
+    /// quorum.
     fn check_remove(&self, leaving: Option<&Member>, is_active: bool) -> Result<(), BadRequest> {
         let is_started = leaving.is_some_and(|member| !member.name.is_empty());
         let others = self.voters - usize::from(leaving.is_some());
@@ -247,7 +249,8 @@ impl cluster_server::Cluster for ClusterService {
         let updated = Member {
             id,
             peer_urls: request.peer_urls,
-            // etcd takes the flag from this change, and could never promote a learner that it recorded as a voter.
+            // Keep the learner flag: etcd takes it from this change, and could never promote a learner that it had
+            // recorded as a voter.
             learner: state.members.get(id).is_some_and(|member| member.learner),
             name: String::new(),
             client_urls: Vec::new(),

@@ -27,7 +27,7 @@ const PROTOBUF: &str = "application/protobuf";
 /// The leader's response.
 pub(super) enum LeaderReply {
     Ok(Bytes),
-    /// A non-retryable error, with its text.
+    /// A non-retryable error, with its message.
     Rejected(StatusCode, String),
 }
 
@@ -38,7 +38,7 @@ impl LeaderReply {
         if head.status == StatusCode::OK {
             return Some(Ok(LeaderReply::Ok(body)));
         }
-        // Holdfast adds the error that its own client would get; etcd does not.
+        // A Holdfast leader adds the gRPC status that its own client would get; an etcd leader does not.
         if let Some(status) = Status::from_header_map(&head.headers) {
             return Some(Err(Status::new(status.code(), status.message())));
         }
@@ -206,7 +206,7 @@ mod tests {
 
     /// [LE-9]
     #[test]
-    fn only_errors_of_a_changing_leader_are_retried() {
+    fn only_errors_caused_by_leader_change_are_retried() {
         let reply = |code: u16, text: &'static str, status: Option<Status>| {
             let mut response = Response::new(Bytes::from(text));
             *response.status_mut() = StatusCode::from_u16(code).expect("valid");

@@ -39,7 +39,7 @@ pub(super) struct KvHandler {
     outcomes: Arc<OutcomeInbox>,
     /// Reused buffer; empty between calls.
     outcome_buffer: Vec<(RequestId, RequestOutcome)>,
-    /// No later than the earliest deadline in `pending`.
+    /// A lower bound on the deadlines in `pending`.
     deadline: Option<Instant>,
     headers: HeaderCache,
 }

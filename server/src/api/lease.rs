@@ -31,15 +31,15 @@ use crate::threads::views::AppliedState;
 
 /// Quota that a lease costs: etcd's estimate of its record.
 const LEASE_COST: u64 = 64;
-/// Responses of one stream queued for a slow client, whose next renewals then wait.
+/// Maximum responses queued per stream. When a slow client fills the queue, its further renewals wait.
 const RESPONSE_QUEUE_MAX: usize = 16;
 /// Concurrent renewals of one stream; they share one check of whether this member still leads.
 const CONCURRENT_RENEWALS_MAX: usize = 64;
-/// Upper bound of a response without its list of keys or leases.
+/// Maximum encoded size of a response, excluding its list of keys or leases.
 const FIXED_FIELDS_BYTES_MAX: usize = 96;
-/// Upper bound of the tag and length before a key in a response.
+/// Maximum size of the protobuf tag and length before each key in a response.
 const KEY_PREFIX_BYTES_MAX: usize = 5;
-/// Upper bound of a lease in a list.
+/// Maximum encoded size of one lease in a list.
 const LEASE_STATUS_BYTES_MAX: usize = 13;
 /// etcd's error when a member that does not lead is asked to renew a lease.
 pub(super) const NOT_PRIMARY: &str = "not a primary lessor";
@@ -129,7 +129,7 @@ impl LeaseService {
     }
 }
 
-/// The leader's side.
+/// Lease operations that run on the leader.
 impl LocalMember {
     /// Renews a lease; returns its remaining seconds, 0 if it no longer exists.
     pub(crate) async fn renew_as_leader(&self, id: LeaseId) -> Result<i64, Status> {
@@ -161,7 +161,7 @@ impl LocalMember {
     }
 
     /// Confirms leadership with ReadIndex, since a new leader may already have revoked the lease. Waits only for the
-    /// entries that affect the lease; returns whether all others are applied too.
+    /// entries that affect the lease. Returns whether all other entries up to the read index are applied too.
     async fn confirm_leadership(&self, id: LeaseId) -> Result<bool, SubmitError> {
         if self.try_linearizable_state().is_some() {
             return Ok(true);
@@ -196,8 +196,8 @@ impl LocalMember {
         Ok(self.lessor.time_to_live(id))
     }
 
-    /// The keys attached to a lease, and the memory permit for a response with them. `check` sees the state that they
-    /// are read from.
+    /// Returns the keys attached to a lease, and a memory permit for the response that lists them. `check` is called
+    /// with the state from which the keys are read.
     pub(crate) async fn keys_of_lease(
         &self,
         id: LeaseId,

@@ -1,4 +1,4 @@
-//! Streams the committed entries of the log to an archiver, with their times.
+//! Streams committed log entries and their timestamps to an archiver.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,16 +16,17 @@ use crate::revision_log::stamp;
 use crate::sys::clock;
 use crate::threads::requests::SubmitError;
 
-/// Bytes of entries in a message. One entry may have more. Writes wait while a message is encoded, so it is small.
+/// Maximum bytes of entries per message, unless a single entry is larger. The limit is small because writes wait while
+/// a message is encoded.
 const MESSAGE_BYTES: usize = 128 << 10;
-/// Entries that were applied must appear in the log within this time.
+/// The stream fails if applied entries cannot be read from the WAL for this long.
 const UNREADABLE_AFTER: Duration = Duration::from_secs(30);
-/// How long a message waits for ReadIndex. Together with the preceding wait of one second, this must fit into the
-/// shutdown grace period of calls.
+/// Timeout for the ReadIndex before each message. This timeout plus the one-second wait between messages must fit into
+/// the shutdown grace period of calls.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Streams the log after an entry: one message at the start of each second, and more while the client is behind. When
-/// the member stops, the stream ends after everything that it has applied.
+/// Streams the log entries after `request.after_index`. Sends one message at each full second, and more while the
+/// client is behind. When the member stops, the stream ends after the last applied entry.
 pub(super) async fn open(
     member: Arc<LocalMember>,
     request: PastLogRequest,
@@ -56,11 +57,11 @@ pub(super) async fn open(
 struct LogStream {
     member: Arc<LocalMember>,
     follower: WalTailer,
-    /// The request, until its last entry was compared with the log.
+    /// The request, kept until its `after_checksum` has been compared with the entry in the log.
     unchecked: Option<PastLogRequest>,
     /// When reading last made progress or had caught up.
     read_at: Instant,
-    /// Whether the next message is due at once.
+    /// Whether applied entries remain to be sent, so that the next message is due at once.
     is_behind: bool,
     has_ended: bool,
 }
@@ -120,12 +121,16 @@ impl LogStream {
         Ok((message, self))
     }
 
-    /// Index and term do not identify an entry if a data directory was rolled back or copied.
+    /// Checks that the client's last entry has the same checksum as the entry in the log. Index and term alone do not
+    /// identify an entry if a data directory was rolled back or copied.
     fn verify_start_checksum(&mut self, is_committed: bool) -> Result<(), Status> {
         let request = self.unchecked.take_if(|_| is_committed);
         match request.zip(self.follower.start_checksum()) {
             Some((request, found)) if found != request.after_checksum => {
-                let text = format!("the log has another entry {}", request.after_index);
+                let text = format!(
+                    "the log has a different entry at index {}",
+                    request.after_index
+                );
                 Err(Status::failed_precondition(text))
             }
             _ => Ok(()),
@@ -133,7 +138,8 @@ impl LogStream {
     }
 }
 
-/// The times of the requests among these entries. Other entries change nothing that a restore keeps.
+/// The timestamps of the entries that carry a request. Other entries need none: they change nothing that a restore
+/// keeps.
 fn timestamps(entries: &[wal::Entry]) -> Vec<PastMoment> {
     let mut timestamps: Vec<PastMoment> = Vec::new();
     for entry in entries {

@@ -36,8 +36,8 @@ use crate::threads::requests::SubmitError;
 const BLOB_SIZE: usize = 32_768;
 /// Messages of a snapshot queued for a slow client.
 const BLOB_QUEUE_MAX: usize = 16;
-/// Concurrent snapshots; further ones wait. Each occupies a thread, and keeps the pages of its state from being
-/// reused.
+/// Maximum concurrent snapshots; further requests wait. Each snapshot occupies a thread, and prevents reuse of the
+/// database pages that it reads.
 const SNAPSHOTS_MAX: usize = 4;
 /// A snapshot is aborted when its client has read nothing for this long.
 const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
@@ -388,7 +388,7 @@ fn to_i64(size: u64) -> i64 {
     i64::try_from(size).expect("no file is larger than 2^63 bytes")
 }
 
-/// CRC-32C over the names and records of all buckets, except the records that differ between equal members.
+/// CRC-32C over the names and records of all buckets, except the records that differ even between consistent members.
 fn database_hash(committed: &Committed) -> Result<u32, storage::StorageError> {
     let mut hash = 0;
     for name in committed.bucket_names()? {
@@ -426,7 +426,7 @@ mod tests {
 
     use super::*;
 
-    /// It would otherwise look complete, and be kept as a backup.
+    /// Without the error, the truncated snapshot would look complete and be kept as a backup.
     #[tokio::test]
     async fn stalled_snapshot_ends_with_an_error() {
         let disk = Arc::new(SimulatedDisk::new());

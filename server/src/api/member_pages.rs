@@ -13,7 +13,7 @@ use crate::http::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
 use crate::tasks::prefix_sizes::PrefixSizes;
 use crate::telemetry::metrics::Metrics;
 
-/// The pages of one member.
+/// The data source for one member's HTTP endpoints.
 pub(crate) struct MemberPages {
     pub member: Arc<LocalMember>,
     prefix_sizes: Arc<PrefixSizes>,
@@ -29,7 +29,7 @@ enum PrefixMetrics {
 }
 
 impl MemberPages {
-    /// The pages for the listeners that also serve keys.
+    /// Creates the data source for the client listeners, which also serve keys.
     pub(crate) fn new(member: Arc<LocalMember>, config: &Config) -> MemberPages {
         MemberPages {
             member,
@@ -42,7 +42,8 @@ impl MemberPages {
         }
     }
 
-    /// The pages for the separate metrics and HTTP listeners, whose callers may lack the certificate that clients need.
+    /// Creates the data source for the separate metrics and HTTP listeners, whose callers may have no client
+    /// certificate.
     pub(crate) fn for_separate_listeners(&self, config: &Config) -> MemberPages {
         let needs_certificate = matches!(
             &config.tls,

@@ -155,7 +155,8 @@ impl Api {
                     .extensions_mut()
                     .insert(api.member.pin_login(credentials));
             }
-            // Like etcd, compress only for clients that compress: most list gzip as acceptable by default.
+            // Like etcd, compress responses only if the request is compressed: most clients advertise gzip support by
+            // default.
             let headers = request.headers_mut();
             if is_gzip {
                 headers.insert("grpc-accept-encoding", HeaderValue::from_static("gzip"));

@@ -1,5 +1,5 @@
-//! Ownership of a name: the owner is the oldest key under it. Lock and Election are thin layers over this module, which
-//! calls the other services of this member with the client's own metadata.
+//! Ownership of a name: the owner is the oldest key with that name as its prefix. Lock and Election are thin layers
+//! over this module, which calls the other services of this member with the client's own metadata.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::http::PREFIX_BYTES;
 
-/// TTL in seconds of a lease granted for a call that names none.
+/// TTL in seconds of the lease that is granted for a call without a lease.
 const LEASE_TTL: i64 = 60;
 
 /// A call that acquires a name, or looks up its owner.
@@ -47,9 +47,9 @@ pub(super) struct QueuedKey {
     pub(super) lease: i64,
     /// The header of the transaction that found or created it.
     pub(super) header: Option<ResponseHeader>,
-    /// The pair, if it existed before.
+    /// The existing key-value pair, if the key was already queued.
     pub(super) existing: Option<KeyValue>,
-    /// Whether it owned the name at once.
+    /// Whether the key was first in the queue, and so owned the name immediately.
     pub(super) is_first: bool,
     /// Deletes the key if the call is cancelled.
     guard: KeyGuard,
@@ -281,7 +281,7 @@ fn prefix(name: &[u8]) -> BytesMut {
     prefix
 }
 
-/// The keys under a name, in the wire's form.
+/// The `key` and `range_end` that select all keys under a name.
 pub(super) fn keys_under(name: &[u8]) -> (Bytes, Bytes) {
     let mut end = BytesMut::from(name);
     end.put_u8(b'/' + 1);
@@ -317,7 +317,7 @@ pub(super) fn operation(operation: Operation) -> RequestOp {
     }
 }
 
-/// etcd's errors lose their code when they pass through these services.
+/// Strips the gRPC code from an etcd error, as etcd's Lock and Election services do.
 fn strip_etcd_code(status: Status) -> Status {
     if status.message().starts_with("etcdserver: ") {
         Status::new(Code::Unknown, status.message())

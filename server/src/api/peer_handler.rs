@@ -28,13 +28,14 @@ use crate::threads::raft_queue::RaftSender;
 use crate::threads::views::Views;
 
 pub(crate) struct PeerHandler {
-    /// To `raft_thread`.
+    /// The input queue of `raft_thread`.
     pub raft: RaftSender,
     /// Reports the removal of this member.
     pub failure: UnboundedSender<NodeFailure>,
-    /// The published state, which has the members.
+    /// The published state, which contains the member list.
     pub views: Arc<Views>,
-    /// Set once the member is constructed. Weak, because the member holds the transport, which holds this handler.
+    /// The local member, set once it is constructed. Weak, because the member holds the transport, which holds this
+    /// handler.
     pub member: OnceLock<Weak<LocalMember>>,
 }
 
@@ -117,7 +118,8 @@ impl TransportHandler for PeerHandler {
     }
 
     fn report_snapshot(&self, id: NodeId, success: bool) {
-        // Without this the leader would wait forever; `raft_thread` always empties its queue.
+        // This report must not be dropped, or the leader would wait forever. Sending is safe because `raft_thread`
+        // always drains its queue.
         self.raft.send(RaftInput::SnapshotSent(id, success));
     }
 
@@ -212,7 +214,7 @@ fn require_method(
     }
 }
 
-/// The body of a request that is one decimal number.
+/// Parses a request body that consists of one decimal number.
 fn parse_number(request: &Request<Bytes>) -> Result<u64, HttpError> {
     let number = serde_json::from_slice(request.body());
     number.map_err(|_| HttpError::text(StatusCode::BAD_REQUEST, "expected a number"))
@@ -269,10 +271,10 @@ async fn promote(
         }
     };
     let mut response = error.into_response();
-    // etcd's format cannot represent most errors, so add the gRPC status. A Holdfast follower returns it instead of
-    // retrying, which is correct unless the leader has changed.
+    // etcd's format cannot represent most errors, so add the gRPC status. A Holdfast follower passes that status to its
+    // client instead of retrying, which is correct unless the leader has changed.
     if member.is_leader() {
-        // Only details can fail to be encoded, and there are none.
+        // Encoding can only fail for status details, and this status has none.
         let _ = status.add_header(response.headers_mut());
     }
     Ok(response)
@@ -356,7 +358,7 @@ async fn hash_kv(
         "header": { "revision": hash.current.0 },
         "hash": hash.hash,
     });
-    // Zeros are absent, as in etcd.
+    // Fields with the value 0 are omitted, as in etcd.
     for (name, value) in [
         ("compact_revision", hash.compact_revision),
         ("hash_revision", hash.revision.0),

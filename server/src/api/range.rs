@@ -1,5 +1,5 @@
-//! Reads a range and encodes the response. The pairs of a list in key order are copied only once, from the store to the
-//! message.
+//! Reads a range and encodes the response. For results in key order, each key-value pair is copied only once, from the
+//! store into the message.
 
 use std::time::{Duration, Instant};
 

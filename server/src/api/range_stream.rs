@@ -27,7 +27,7 @@ pub(super) struct RangeCursor {
     query: RangeQuery,
     /// Revision of the store when the first chunk was read.
     revision: Option<Revision>,
-    /// Keys in the next chunk.
+    /// Number of keys to read for the next chunk.
     keys: usize,
 }
 

@@ -1,8 +1,9 @@
 //! Renewals travel from a follower to the leader in batches, so that their rate does not depend on the round-trip time.
 //!
 //! This extends etcd's peer protocol. The request is a list of lease ids and the response a list of TTLs, each in eight
-//! bytes, big endian. The leader renews only the leases that need no wait, and returns 0 for the others. The follower
-//! sends those singly, in etcd's format, as it does with all if the leader does not know batches.
+//! bytes, big endian. The leader renews only the leases that it can renew without waiting, and returns 0 for the
+//! others. The follower then sends those renewals one by one, in etcd's format. It sends all renewals that way if the
+//! leader does not support batches.
 
 use std::sync::Arc;
 
@@ -18,11 +19,11 @@ use crate::handle::local_member::LocalMember;
 use crate::peer::PeerRequest;
 use crate::threads::requests::SubmitError;
 
-/// Half of what the peer listener accepts in a request.
+/// Maximum leases per batch; their ids fill half of the peer listener's request size limit.
 const BATCH_LEASES_MAX: usize = 4096;
 
 impl LocalMember {
-    /// Renews a lease with the next batch, and returns its TTL. `None` if it must be sent singly.
+    /// Renews a lease as part of the next batch, and returns its TTL. `None` if the renewal must be sent individually.
     pub(super) async fn renew_in_batch(self: &Arc<Self>, id: LeaseId) -> Option<i64> {
         let (ttl, is_first) = self.lessor.forwarded.add(id);
         if is_first {

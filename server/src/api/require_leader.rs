@@ -18,7 +18,7 @@ use crate::threads::requests::SubmitError;
 /// Election timeouts without a leader after which a stream ends; etcd's value.
 const ELECTIONS_MAX: u32 = 3;
 
-/// The response body of such a stream.
+/// The response body of a stream that requires a leader.
 pub(super) struct RequireLeaderBody {
     body: Body,
     leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_survives_an_election_and_ends_without_a_leader() {
+    async fn stream_survives_election_but_ends_after_prolonged_leader_loss() {
         let leaders = watch::Sender::new(1);
         let mut stream = stream(&leaders);
         for _ in 0..3 {

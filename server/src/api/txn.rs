@@ -16,7 +16,7 @@ const SUCCESS: u32 = 2;
 const FAILURE: u32 = 3;
 const REQUEST_TXN: u32 = 4;
 
-/// Decodes a request whose lists may have `operations_max` entries.
+/// Decodes a transaction, limiting its number of operations according to `operations_max`.
 pub(super) fn decode_request(message: Bytes, operations_max: usize) -> Result<TxnRequest, Status> {
     decode(message, total_operations_max(operations_max))
 }
@@ -104,7 +104,7 @@ mod tests {
 
     /// [X5]
     #[test]
-    fn operations_are_counted_in_all_lists_together() {
+    fn operation_limit_counts_all_txn_lists_together() {
         let txn = |compares, inside, behind| TxnRequest {
             compare: vec![Compare::default(); compares],
             success: vec![operation(Operation::RequestTxn(TxnRequest {

@@ -29,8 +29,8 @@ pub(super) trait WriteRequest: RaftRequestField + 'static {
     /// Applies etcd's validation. `operations_max` limits each list of a transaction.
     fn check(&self, operations_max: usize) -> Result<(), BadRequest>;
 
-    /// The transaction, if etcd 3.5 and 3.6 members might execute it differently. If they would reject it, it must be
-    /// rejected before it is proposed.
+    /// Returns the transaction if members running etcd 3.5 and 3.6 might execute it differently. If such a member would
+    /// reject the transaction, it must be rejected before it is proposed.
     fn txn_to_precheck(&self) -> Option<&TxnRequest> {
         None
     }
@@ -151,6 +151,9 @@ fn differs_across_versions(request: &TxnRequest, is_nested: bool) -> bool {
 }
 
 pub(super) fn unexpected_result(answer: &CommandResult) -> Status {
-    tracing::error!(?answer, "a request received the response to another one");
-    Status::internal("holdfast: a request received the response to another one")
+    tracing::error!(
+        ?answer,
+        "a request received the response to a different request"
+    );
+    Status::internal("holdfast: a request received the response to a different request")
 }

@@ -1,6 +1,6 @@
 //! Signed tokens (RFC 7519): the public key is enough to verify them, and no member has to store them.
 //!
-//! A token holds its user, the revision of users and roles at which it was issued, and its expiry time.
+//! A token holds the user name, the auth revision at which it was issued, and its expiry time.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub(crate) struct JwtTokens {
 struct Claims<'a> {
     username: &'a str,
     revision: u64,
-    /// Unix time in seconds.
+    /// The expiry time, in Unix seconds.
     exp: u64,
 }
 
@@ -45,7 +45,8 @@ struct Claims<'a> {
 #[derive(Debug, Deserialize)]
 struct ReceivedClaims {
     username: String,
-    /// Other issuers may write it as a decimal, since JSON has only one kind of number.
+    /// The auth revision. It is a float because other issuers may write it with a fraction; JSON has only one number
+    /// type.
     revision: f64,
 }
 
@@ -157,7 +158,7 @@ fn algorithm(method: &str) -> Result<Algorithm, String> {
         "ES512" => Err("sign-method ES512 is not supported; use ES256, ES384 or EdDSA".to_owned()),
         "" => Err("sign-method is missing; RS256 is the usual choice".to_owned()),
         other => Err(format!(
-            "unknown sign-method {other}; supported are HS, RS and PS with 256, 384 or 512, ES256, \
+            "unknown sign-method {other}; expected HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, \
              ES384 and EdDSA"
         )),
     }
@@ -266,7 +267,7 @@ mod tests {
             for letter in ["A", "_", ".", "=", "\0", "é", ""] {
                 let mut changed = token.clone();
                 changed.replace_range(at..=at, letter);
-                // The last letter has unused bits.
+                // Skip the last Base64 character, which has unused bits.
                 if changed != token && at + 1 < token.len() {
                     let result = tokens.identity(&changed);
                     assert_eq!(result, Err(InvalidToken), "{changed}");

@@ -42,7 +42,7 @@ impl TokenProvider {
     /// Creates tokens of the configured kind.
     ///
     /// # Errors
-    /// If a key is invalid; the text says how to fix it.
+    /// If a key is invalid; the message says how to fix it.
     pub(crate) fn new(setting: &TokenSetting) -> Result<TokenProvider, String> {
         Ok(match setting {
             TokenSetting::Off => TokenProvider::Off,
@@ -51,7 +51,7 @@ impl TokenProvider {
         })
     }
 
-    /// Applies changes that the log has made to tokens.
+    /// Applies the token changes that result from applied log entries.
     pub(crate) fn apply_changes(&self, changes: Vec<AuthChange>) {
         if let TokenProvider::Simple(tokens) = self {
             for change in changes {
@@ -60,7 +60,7 @@ impl TokenProvider {
         }
     }
 
-    /// Whether a token may be newer than a state with these users and roles, which has applied this index.
+    /// Whether the token may have been issued after the local state, which is given by `auth` and the index `applied`.
     pub(crate) fn is_ahead(&self, token: &str, auth: &Auth, applied: u64) -> bool {
         match self {
             TokenProvider::Off => false,

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-/// Costs that bcrypt supports: 2 to this power rounds.
+/// The costs that bcrypt supports. The number of rounds is 2 to the power of the cost.
 pub(crate) const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
 /// bcrypt ignores any further bytes of a password.
 const BYTES_MAX: usize = 72;
@@ -10,13 +10,13 @@ const BYTES_MAX: usize = 72;
 /// Why a password could not be hashed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PasswordError {
-    /// The password is too long; the text is that of etcd's library.
+    /// The password is too long. The message matches the bcrypt library that etcd uses.
     #[error("bcrypt: password length exceeds 72 bytes")]
     TooLong,
     /// The system provides no random numbers.
     #[error("cannot generate a salt: {0}")]
     Salt(#[from] getrandom::Error),
-    /// Anything else, without the password.
+    /// Any other failure. The cause is omitted, so that the password cannot leak.
     #[error("cannot hash a password")]
     Hash,
 }

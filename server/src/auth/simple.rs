@@ -1,8 +1,8 @@
-//! Random tokens, kept in memory, such as `VfvOfLvVBYRDXaQS.76`: sixteen letters, and the index of the log entry
-//! before the login. All members hold the same tokens, each since it applied the login.
+//! Random tokens, kept in memory, such as `VfvOfLvVBYRDXaQS.76`: sixteen letters, and the index of the log entry before
+//! the login. Every member learns a token when it applies the login entry.
 //!
-//! Only the letters are secret, and only they identify a token: members of etcd 3.4 and of earlier versions of Holdfast
-//! put the index of the login itself after them.
+//! Only the letters are secret, and only the letters identify a token. The index is not compared, because etcd 3.4 and
+//! earlier versions of Holdfast append the index of the login entry itself.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -26,7 +26,7 @@ pub(crate) struct SimpleTokens {
 
 struct TokenTable {
     by_token: HashMap<String, TokenEntry>,
-    /// Number of tokens at which the next new one removes those that have expired.
+    /// When there are this many tokens, issuing the next one removes the expired tokens.
     sweep_threshold: usize,
 }
 
@@ -85,7 +85,7 @@ impl SimpleTokens {
         }
     }
 
-    /// Whether the login of a token may follow the entry at `applied`.
+    /// Whether the token's login entry may come after the index `applied`.
     pub(super) fn is_ahead(&self, token: &str, applied: u64) -> bool {
         let index = token
             .rsplit_once('.')
@@ -96,7 +96,7 @@ impl SimpleTokens {
         })
     }
 
-    /// The user that a token belongs to; its lifetime starts again.
+    /// Returns the token's user, and restarts the token's lifetime.
     pub(super) fn user(&self, token: &str) -> Option<String> {
         let (token, now) = (secret_part(token), clock::monotonic());
         let mut table = self.lock();
@@ -141,7 +141,7 @@ mod tests {
 
     /// [AU-10]
     #[test]
-    fn tokens_end_on_expiry_user_change_or_auth_disable() {
+    fn tokens_are_invalidated_by_expiry_user_change_or_auth_disable() {
         let tokens = SimpleTokens::new(Duration::from_secs(60));
         tokens.apply_change(issued("a", "one"));
         tokens.apply_change(issued("b", "two"));

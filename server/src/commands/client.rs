@@ -142,7 +142,7 @@ impl ClientArguments {
         ] {
             flags.extend(path.as_ref().map(|path| (name, path.display().to_string())));
         }
-        // The flag would override the variable, including any password in it.
+        // Passing `--user` would override `ETCDCTL_USER`, including any password in that variable.
         let variable = std::env::var("ETCDCTL_USER").ok();
         if let Some(user) = self.user.as_ref().filter(|_| self.user != variable) {
             let name = match (user.split_once(':'), &self.password) {

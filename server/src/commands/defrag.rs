@@ -38,7 +38,7 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
 fn defragment(disk: &Arc<dyn Disk>, path: &Path) -> Result<(u64, u64), CommandError> {
     let before = size(&**disk, path)?;
     let mut store = Store::open(disk.clone(), path)?;
-    // Do not copy damage: the evidence in the old file would be lost.
+    // Refuse to rewrite a damaged database: the evidence in the old file would be lost.
     storage::check(store.committed())?;
     // An interrupted run leaves a partial file.
     remove_partial_files(&**disk, path);

@@ -14,7 +14,8 @@ use super::client::{ClientArguments, Connection, block_on};
 use super::output_format::TextOrJson;
 use super::{CommandError, ToolExit, parse};
 
-/// The member queries all others, each with a timeout of two seconds.
+/// Timeout for the response. It is long because the member queries all other members, each with a timeout of two
+/// seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Show or change the level of a running cluster. The level is the version whose data format all members use: etcd of

@@ -30,20 +30,20 @@ pub(super) struct Column {
     pub(super) title: &'static str,
     /// The key in the JSON object.
     pub(super) json: &'static str,
-    /// The name in a line of its own.
+    /// The field name in the `fields` format.
     pub(super) field: &'static str,
     pub(super) value: ColumnValue,
 }
 
 /// The value of a column.
 pub(super) enum ColumnValue {
-    /// A number, the same in every form.
+    /// A number, printed identically in every format.
     Number(i64),
-    /// A hash: hexadecimal in the line and the table, decimal otherwise.
+    /// A hash: hexadecimal in the `simple` and `table` formats, decimal otherwise.
     Hash(u32),
-    /// A size in bytes: rounded in the line and the table.
+    /// A size in bytes: rounded in the `simple` and `table` formats.
     Bytes(u64),
-    /// Text.
+    /// A string.
     Text(String),
 }
 

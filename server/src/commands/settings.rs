@@ -1,4 +1,5 @@
-//! `holdfast settings`: the settings that flags, variables and a file give a server, without starting it.
+//! `holdfast settings`: shows a server's effective settings from flags, variables and a configuration file, without
+//! starting the server.
 
 use std::ffi::OsString;
 

@@ -4,7 +4,7 @@ use super::CommandError;
 use super::output_format::pluralize;
 use crate::sys::clock;
 
-/// For the help of the tools that take a time.
+/// Example times, appended to the help text of the tools that take a time.
 pub(super) const EXAMPLES: &str = "Examples of TIME: 10m, \"an hour ago\", \"14:03:10 UTC\", \"yesterday 14:03 +01:00\", \
     \"2026-12-20 14:03:10 Europe/Berlin\", 1797775390, or a time as date and journalctl print it. The zone may be left \
     out on a host in UTC.";
@@ -21,7 +21,8 @@ pub(super) fn format_utc(second: i64) -> String {
     timespec::format_utc(second.cast_unsigned())
 }
 
-/// A time in UTC and how long ago it was, which exposes a misread zone: "2026-12-20T14:03:10Z (2 minutes ago)".
+/// Formats a time in UTC together with its age, so that the user notices a wrong time zone: "2026-12-20T14:03:10Z (2
+/// minutes ago)".
 pub(super) fn format_with_age(second: i64) -> String {
     let now = clock::since_unix_epoch().as_secs();
     let age = usize::try_from(now.saturating_sub(second.cast_unsigned())).unwrap_or(usize::MAX);

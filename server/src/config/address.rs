@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Deref;
 use std::path::PathBuf;
 
-/// Why a text is not a valid URL of a member.
+/// Why a string is not a valid member URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
     /// The scheme is not one of etcd's.
@@ -190,8 +190,8 @@ impl Address {
     }
 }
 
-/// Splits `host:port`, `[address]:port` and `[v6%25zone]:port` (RFC 6874). Characters that are invalid in a host name,
-/// such as those of a user name or a query, are rejected.
+/// Splits `host:port`, `[address]:port` and `[v6%25zone]:port` (RFC 6874). Rejects characters that are invalid in a
+/// host name, such as the delimiters of a user name or a query.
 fn split_host_port(text: &str) -> Option<(String, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let is_name = |name: &str| {

@@ -17,7 +17,7 @@ const UNITS: [(&str, u64); 8] = [
 /// Go keeps durations in a signed 64-bit count of nanoseconds, about 292 years.
 const NANOSECONDS_MAX: u64 = i64::MAX as u64;
 
-/// Parses a duration; the error texts are Go's. Negative durations are rejected: no setting has a use for them.
+/// Parses a duration, with Go's error messages. Negative durations are rejected: no setting has a use for them.
 pub(super) fn parse(text: &str) -> Result<Duration, String> {
     let invalid = || format!("time: invalid duration {text:?}");
     let unsigned = text.strip_prefix('+').unwrap_or(text);

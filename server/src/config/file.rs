@@ -19,8 +19,8 @@ use super::unsupported::{self, UnsupportedKind};
 /// Maximum size of a configuration file; a larger one is a mistake and would only cost memory.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Maximum number of keys, values, lists and mappings in a file; far more than there are settings. Each takes hundreds
-/// of bytes during parsing, however short it is.
+/// Maximum number of YAML nodes (keys, values, lists and mappings) in a file; far more than there are settings. Even a
+/// short node takes hundreds of bytes during parsing.
 const FILE_NODES_MAX: usize = 10_000;
 
 /// The settings of a file.
@@ -205,7 +205,8 @@ impl SettingsCollector {
         Ok(())
     }
 
-    /// Of keys that differ only in letter case, the last one in byte order wins: etcd reads them in that order.
+    /// Stores a setting. If several keys differ only in letter case, the last in byte order wins, because etcd reads
+    /// keys in that order.
     fn set(&mut self, raw_key: &str, flag: &'static FlagSpec, setting: RawSetting) {
         let mut settings = self.settings.iter_mut();
         let before = settings.find(|(other, _)| other.name == flag.name);
@@ -376,13 +377,13 @@ impl Value {
                 Ok(Some(self.to_string()))
             }
             (Value::Boolean(_) | Value::Float(_), _) => {
-                reject("a text or a whole number; use quotes")
+                reject("a string or an integer; use quotes")
             }
             (Value::List(items), ValueKind::List) => {
                 if items.iter().all(|item| matches!(item, Value::Text(_))) {
                     Ok(Some(self.to_string()))
                 } else {
-                    reject("a list of texts")
+                    reject("a list of strings")
                 }
             }
             (Value::List(_) | Value::Mapping(_), _) => reject("one value"),

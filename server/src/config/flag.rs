@@ -28,11 +28,11 @@ pub(super) struct FlagSpec {
 pub(super) enum ValueKind {
     /// A string.
     Plain,
-    /// A whole number.
+    /// An integer.
     Number,
     /// A comma-separated string or a list.
     List,
-    /// A duration, or a whole number of nanoseconds.
+    /// A duration, or an integer number of nanoseconds.
     Duration,
     /// True or false; on the command line, the name alone means true.
     Boolean,
@@ -40,7 +40,7 @@ pub(super) enum ValueKind {
     Switch,
 }
 
-/// A flag whose value is of the type `V`. An unset flag has its default, which is read in the same way.
+/// A flag whose value is of the type `V`. An unset flag has its default, which is parsed like an explicit value.
 #[derive(Clone, Copy)]
 pub(super) struct Flag<V> {
     pub(super) name: &'static str,
@@ -176,7 +176,7 @@ impl Flag<Number> {
         self.number(settings, self.value.min, self.value.max)
     }
 
-    /// For a maximum that etcd does not have: a larger value is clamped to it, with a notice.
+    /// Reads a flag whose maximum etcd does not enforce. A larger value is clamped to the maximum, with a notice.
     pub(super) fn read_clamped(
         &self,
         settings: &RawSettings,
@@ -194,7 +194,7 @@ impl Flag<Number> {
         Ok(max)
     }
 
-    /// For a flag whose maximum fits into a `u32`.
+    /// Reads a flag whose maximum fits into a `u32`.
     pub(super) fn read_u32(&self, settings: &RawSettings) -> Result<u32, ConfigError> {
         let number = self.read(settings)?;
         Ok(u32::try_from(number).expect("the maximum is small"))
@@ -227,8 +227,7 @@ impl Flag<Interval> {
     }
 }
 
-/// Parses a whole number in Go's notation: decimal or with the prefix of another base, optionally with `_` between
-/// digits.
+/// Parses an integer in Go's notation: decimal or with the prefix of another base, optionally with `_` between digits.
 pub(super) fn parse_number(text: &str) -> Option<i128> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),

@@ -7,15 +7,16 @@ use super::flag::{
     Boolean, Count, Flag, FlagSpec, Integer, Interval, List, Number, Switch, Text, Time,
 };
 
-/// Each learner costs the leader as much as a voter.
+/// Upper bound for `--max-learners`. Each learner costs the leader as much as a voter.
 const LEARNERS_MAX: u64 = 1_000;
-/// gRPC frames a message with a 32-bit length, and the receive limit is 512 KiB above this.
+/// Upper bound for the request size. gRPC frames a message with a 32-bit length, and the receive limit is 512 KiB above
+/// the request size.
 const REQUEST_BYTES_MAX: u64 = i32::MAX as u64 - (512 << 10);
-/// A higher value would not limit anything.
+/// Upper bound for the response memory; a higher value would not limit anything.
 const RESPONSE_MEMORY_BYTES_MAX: u64 = 1 << 40;
-/// A century, which cannot overflow the clock.
+/// Upper bound for a token's lifetime: a century, which cannot overflow the clock.
 const TOKEN_SECONDS_MAX: u64 = 100 * 366 * 24 * 3600;
-/// A gigabyte of pages in one commit.
+/// Upper bound for the pages moved in one commit: one gigabyte.
 const SPACE_RETURN_PAGES_MAX: u64 = 1 << 18;
 
 /// Defines a constant for each flag, through which its value is read, and a table of all flags for lookup by name. A

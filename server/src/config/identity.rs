@@ -22,8 +22,8 @@ impl NodeIdentity {
     }
 }
 
-/// The id of a new member: SHA-1 over its peer URLs, sorted, and a salt. The salt is the cluster's token for the
-/// first members, and for later ones the time at which they are added, in Unix seconds.
+/// The id of a new member: SHA-1 over its sorted peer URLs and a salt. For initial members the salt is the cluster
+/// token. For later members it is the Unix time at which they are added.
 pub(crate) fn member_id(peer_urls: &[String], salt: &str) -> MemberId {
     let mut sorted = peer_urls.to_vec();
     sorted.sort_unstable();

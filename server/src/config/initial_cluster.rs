@@ -24,7 +24,7 @@ pub struct InitialMember {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiscoverySrv {
     pub domain: String,
-    /// Appended to `etcd-server-ssl` and `etcd-server` after a dash.
+    /// A suffix appended to `etcd-server-ssl` and `etcd-server` after a dash.
     pub suffix: Option<String>,
 }
 

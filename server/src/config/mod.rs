@@ -1,6 +1,6 @@
 //! The server's configuration: flags, `ETCD_*` variables or one file become a [`Config`].
 //!
-//! `raw` collects the settings as text, `validate` checks and interprets them. Neither reads the process's state:
+//! `raw` collects the settings as strings; `validate` checks and interprets them. Neither reads the process's state:
 //! arguments and environment are passed in as data, so that every rule can be tested.
 
 mod address;

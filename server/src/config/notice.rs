@@ -19,7 +19,7 @@ pub enum Notice {
         /// The variable that was probably intended.
         meant: Option<String>,
     },
-    /// An environment variable for something that cannot be set.
+    /// An environment variable for a flag that cannot be set through the environment.
     VariableSpecial {
         /// Its full name.
         name: String,

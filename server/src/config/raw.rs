@@ -35,7 +35,7 @@ pub(super) enum RawInvocation {
     Serve(RawSettings),
 }
 
-/// The effective settings by flag name, and notices for the operator about the others.
+/// The effective settings by flag name, and notices about ignored or deprecated settings.
 #[derive(Default)]
 pub(super) struct RawSettings {
     by_name: SettingMap,

@@ -410,7 +410,7 @@ const ACCEPTED: &[Accepted] = &[
 ];
 
 #[test]
-fn flag_variable_and_file_key_are_equivalent() {
+fn flag_env_variable_and_file_key_are_equivalent() {
     for (name, value, change) in ACCEPTED {
         let mut expected = with_flags(&[]);
         change(&mut expected);
@@ -950,7 +950,7 @@ fn empty_value_counts_as_unset() {
 }
 
 #[test]
-fn setting_both_flag_and_variable_is_rejected() {
+fn setting_both_flag_and_env_variable_is_rejected() {
     let text = run(&["--name=a"], &[("ETCD_NAME", "a")], None).expect_err("conflict");
     assert!(text.contains("ETCD_NAME is shadowed"), "{text}");
     assert!(text.contains("--name"), "{text}");
@@ -1074,7 +1074,7 @@ fn last_duplicate_key_wins_with_warning() {
         config.notes[1..],
         [repeated("name", 2), repeated("name", 3)]
     );
-    // Of two spellings, etcd reads the lower-case one last.
+    // If a key appears in two letter cases, etcd reads the lower-case spelling last.
     for text in [
         "name: a\nNAME: b\ndata-dir: d\n",
         "NAME: b\nname: a\ndata-dir: d\n",
@@ -1502,7 +1502,7 @@ fn only_unknown_etcd_variables_cause_warnings() {
 }
 
 #[test]
-fn variable_names_must_match_exactly() {
+fn env_variable_names_must_match_exactly() {
     let environment = [("ETCD_data_dir", "x"), ("ETCD_MAX-WALS", "1")];
     let config = config(run(&["--name=m", "--data-dir=d"], &environment, None));
     assert_eq!(config.data_dir, PathBuf::from("d"));
@@ -1557,7 +1557,7 @@ fn revision_mode_retention_is_a_revision_count() {
 }
 
 #[test]
-fn bootstrap_settings_must_agree() {
+fn inconsistent_bootstrap_settings_are_rejected() {
     let error = |arguments: &[&str]| check_bootstrap(&with_flags(arguments)).expect_err("disagree");
     let text = error(&["--name=a", "--initial-cluster=b=http://localhost:2380"]);
     assert!(text.contains("couldn't find local name \"a\""), "{text}");

@@ -25,7 +25,8 @@ pub(super) fn display_value(name: &str, value: &str) -> String {
 }
 
 /// etcd's settings that have no effect here. They are accepted with a warning, so that files, units and manifests
-/// written for etcd keep working. Settings with a value are here, booleans in [`IGNORED_BOOLEANS`].
+/// written for etcd keep working. This list has the settings that take a value; the booleans are in
+/// [`IGNORED_BOOLEANS`].
 const IGNORED: &[&str] = &[
     "backend-bbolt-freelist-type",
     "client-cert-file",

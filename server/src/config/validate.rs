@@ -26,18 +26,18 @@ use crate::auth::{BCRYPT_COSTS, JwtOptions, TokenSetting};
 
 /// etcd's default quota.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
-/// Above this, etcd warns: such a database is slow to copy and to open.
+/// etcd warns about a larger quota, because a database of that size is slow to copy and to open.
 const QUOTA_BYTES_RECOMMENDED_MAX: u64 = 8 << 30;
-/// Above this, etcd warns: one such request blocks all others.
+/// etcd warns about a larger request limit, because one request of that size blocks all others.
 const REQUEST_BYTES_RECOMMENDED_MAX: u64 = 10 << 20;
 /// etcd's limit: a longer timeout would be an outage, not an election.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 /// With fewer heartbeats per election timeout than this, followers start needless elections.
 const ELECTION_PER_HEARTBEAT_MIN: u64 = 5;
 const JWT_LIFETIME_DEFAULT: Duration = Duration::from_secs(5 * 60);
-/// etcd's limit; more frequent notifications would only be noise.
+/// etcd's minimum interval between progress notifications; more frequent ones would only be noise.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The maximum that Go's durations can hold.
+/// The longest retention in hours that a Go duration can hold.
 const RETENTION_HOURS_MAX: u64 = i64::MAX as u64 / 3_600_000_000_000;
 /// Maximum number of URLs of one kind; more would only slow down every connection attempt.
 pub(super) const URLS_MAX: usize = 64;

@@ -41,13 +41,13 @@ pub struct Config {
     pub socket_reuse_port: bool,
     /// URLs advertised to other members, never empty.
     pub initial_advertise_peer_urls: Vec<PeerUrl>,
-    /// Whether the operator has set these URLs.
+    /// Whether the operator has set `initial_advertise_peer_urls` explicitly.
     pub peer_urls_are_set: bool,
     /// All members of the cluster; only used while the member has no data.
     pub initial_cluster: Vec<InitialMember>,
-    /// DNS records that list the members instead.
+    /// DNS records that list the members, instead of `initial_cluster`.
     pub discovery_srv: Option<DiscoverySrv>,
-    /// Discovery service that lists the members instead.
+    /// Discovery service that lists the members, instead of `initial_cluster`.
     pub discovery: Option<Discovery>,
     /// Whether to create or join the cluster; only used while the member has no data.
     pub initial_cluster_state: InitialClusterState,
@@ -154,7 +154,7 @@ pub struct Config {
 /// When the members compare their data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CorruptionChecks {
-    /// At startup, before this member serves requests.
+    /// Whether to compare at startup, before this member serves requests.
     pub at_start: bool,
     /// Interval at which the leader compares the members' data.
     pub interval: Option<Duration>,
@@ -194,9 +194,9 @@ pub enum AutoCompaction {
 /// How many files of a kind to keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeepFiles {
-    /// All of them.
+    /// Keep all files.
     All,
-    /// This number of the newest ones.
+    /// Keep this many of the newest files.
     Newest(NonZeroU64),
 }
 

@@ -6,7 +6,7 @@ pub enum MetricsDetail {
     /// Only metrics with negligible cost.
     #[default]
     Basic,
-    /// Durations of calls by method, too.
+    /// The basic metrics, plus call durations by method.
     Extensive,
 }
 

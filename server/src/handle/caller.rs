@@ -54,7 +54,7 @@ impl Caller {
             .map_err(from_request_error)
     }
 
-    /// Accepts callers that may read `key`, or all of `key..range_end` in the wire's form.
+    /// Accepts callers that may read `key`, or the whole range given by a request's `key` and `range_end`.
     pub(crate) fn require_read(
         &self,
         state: &AppliedState,

@@ -67,7 +67,7 @@ pub(crate) struct MemberLimits {
     pub progress_interval: Duration,
 }
 
-/// The hash of a history, for comparison between members.
+/// The hash of the key-value history, for comparison between members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HashKv {
     /// The store's newest revision.
@@ -99,7 +99,7 @@ pub(crate) struct LocalMember {
     pub(crate) watches: Arc<WatchHub>,
     pub(crate) tokens: Arc<TokenProvider>,
     pub(crate) limits: MemberLimits,
-    /// The keys of waiting `Lock` and `Campaign` calls, until they are kept or deleted.
+    /// Tracks the keys of waiting `Lock` and `Campaign` calls, until each key is kept or deleted.
     pub(crate) queued_keys: TaskTracker,
     pub(crate) read_pools: ReadPools,
     pub(crate) response_memory: ResponseMemory,
@@ -206,9 +206,9 @@ impl LocalMember {
             .then_some(state)
     }
 
-    /// Returns the response to a read, of size `bytes`, if `permit` covers it or memory is available. Otherwise the
-    /// response is dropped, and must be read again under the returned permit, so that a waiting request holds no
-    /// memory.
+    /// Returns a read's response, of size `bytes`, if `permit` covers it or memory is available. Otherwise drops the
+    /// response, so that a waiting request holds no memory, and waits for a permit. The caller must then repeat the
+    /// read with the returned permit.
     pub(crate) async fn response_with_permit<M>(
         &self,
         permit: MemoryPermit,
@@ -243,8 +243,8 @@ impl LocalMember {
         acquired.map_err(status::from_memory_error)
     }
 
-    /// The status for a failed read. Corruption stops the member: nothing else it sent to clients or members could
-    /// be trusted.
+    /// Maps a failed read to a status. Corruption also stops the member, because nothing that it sends to clients or
+    /// other members could be trusted.
     pub(crate) fn handle_read_error(&self, error: impl Into<ApplyError>) -> Status {
         match error.into() {
             ApplyError::Rejected(refusal) => status::from_request_error(refusal),
@@ -520,7 +520,7 @@ impl LocalMember {
             // The sender is dropped if there is nothing to truncate.
             let _ = truncated.await;
         }
-        // When consensus responds, it has saved the snapshot.
+        // Once `raft_thread` responds to the ping, it has saved the snapshot.
         self.ping().await;
     }
 

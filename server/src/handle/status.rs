@@ -1,4 +1,4 @@
-//! Maps request errors to gRPC codes and etcd's error texts, which clients match on.
+//! Maps request errors to gRPC codes and etcd's error messages, which clients match on.
 
 use state_machine::RequestError;
 use tokio::task::JoinError;
@@ -12,9 +12,9 @@ use crate::threads::requests::SubmitError;
 pub enum BadRequest {
     /// A key needs at least one byte.
     EmptyKey,
-    /// `ignore_value` excludes a value.
+    /// A put has both `ignore_value` and a value.
     ValueProvided,
-    /// `ignore_lease` excludes a lease.
+    /// A put has both `ignore_lease` and a lease.
     LeaseProvided,
     /// A transaction has more operations than are allowed.
     TooManyOperations,
@@ -76,7 +76,7 @@ impl From<BadRequest> for Status {
                 FailedPrecondition,
                 "etcdserver: can only promote a learner member which is in sync with leader",
             ),
-            // etcd's own table lists another code for this text, but this one is on the wire.
+            // etcd's error table lists a different code for this message, but etcd actually sends this code.
             BadRequest::NotEnoughStarted => (
                 Unknown,
                 "etcdserver: re-configuration failed due to not enough started members",
@@ -124,7 +124,7 @@ pub(crate) fn from_join_error(error: &JoinError) -> Status {
     }
 }
 
-/// The error for a response that gets no memory.
+/// The status for a response whose memory cannot be reserved.
 pub(crate) fn from_memory_error(error: ResponseMemoryError) -> Status {
     Status::new(Code::ResourceExhausted, error.to_string())
 }
@@ -229,7 +229,7 @@ impl From<SubmitError> for Status {
     fn from(reason: SubmitError) -> Status {
         let (code, text) = match reason {
             SubmitError::TooLarge => (Code::InvalidArgument, "etcdserver: request is too large"),
-            // etcd's own table lists another code for this text, but this one is on the wire.
+            // etcd's error table lists a different code for this message, but etcd actually sends this code.
             SubmitError::TooManyRequests => (Code::Unknown, "etcdserver: too many requests"),
             // etcd silently drops such a change and leaves the caller waiting for it.
             SubmitError::MembersChanging => (

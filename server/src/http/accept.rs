@@ -185,7 +185,7 @@ pub(crate) async fn accept_all<H, R, B>(
     }
 }
 
-/// Closes a connection and discards its input, so that the client reads the end instead of failing to write.
+/// Closes a connection and discards its input, so that the client sees EOF instead of a write error.
 async fn close_gracefully(mut stream: Connection, _slot: OwnedSemaphorePermit) {
     let closed = async {
         stream.shutdown().await?;
@@ -219,8 +219,10 @@ impl HandshakeContext {
     fn assign_worker(&self, is_http2: bool, connection: &mut Connection) -> Option<WorkerSlot> {
         let workers = self.workers.as_ref().filter(|_| is_http2)?;
         let slot = workers.assign(connection);
-        slot.inspect_err(|error| tracing::debug!(%error, "cannot move a connection"))
-            .ok()
+        slot.inspect_err(
+            |error| tracing::debug!(%error, "cannot assign a connection to a worker thread"),
+        )
+        .ok()
     }
 
     fn accepted(self, certificate: Option<ClientCertificate>) -> ConnectionContext {

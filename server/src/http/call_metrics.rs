@@ -65,7 +65,7 @@ pub(crate) struct CallResponse<B> {
 }
 
 impl<B> CallResponse<B> {
-    /// The memory permit of the response, for a response that is derived from it.
+    /// The response's memory permit, so that a response derived from this one can hold it too.
     pub(super) fn permit(&self) -> MemoryPermit {
         self.permit.clone()
     }

@@ -38,8 +38,8 @@ pub(super) struct WorkerSlot {
 }
 
 impl ConnectionWorkers {
-    /// Starts a thread for every second core: consensus and applying need the others. Long-running requests run on
-    /// `calls`.
+    /// Starts one thread per two cores, leaving the other cores to raft and the apply loop. Long-running requests run
+    /// on `calls`.
     pub(crate) fn start(calls: Handle) -> io::Result<ConnectionWorkers> {
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let workers = (0..cores.div_ceil(2)).map(|_| Worker::start());

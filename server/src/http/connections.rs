@@ -11,12 +11,12 @@ const RESERVED_FILES: u64 = 150;
 const CONNECTIONS_MAX: u64 = 65_536;
 /// The peer listeners and the metrics listeners each get this fraction (1/n) of the slots.
 const SHARE_DIVISOR: u64 = 16;
-/// A member needs about ten connections, and more while it forwards calls to the leader.
+/// Minimum slots for peers. A member needs about ten connections, and more while it forwards calls to the leader.
 const PEER_CONNECTIONS_MIN: u64 = 128;
-/// Enough for a supervisor, a load balancer and some scrapers.
+/// Minimum slots for metrics: enough for a supervisor, a load balancer and some scrapers.
 const METRICS_CONNECTIONS_MIN: u64 = 16;
 
-/// The file descriptor limit leaves none for clients.
+/// The file descriptor limit is too low to accept any client.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "file descriptor limit of the process is too low: {limit}, of which the server itself needs \

@@ -1,8 +1,8 @@
 //! HTTP/1 clients that close their sending side after the request, as `nc -N` and socat do.
 //!
-//! The server cannot distinguish them from clients that are gone. hyper either cancels every request at the end of
-//! input, or none; but a probe needs its response, while a watch or a waiting lock must end with its client. So the
-//! handler of each request decides, and the end of input is hidden from hyper if the request is to be completed.
+//! The server cannot distinguish these clients from clients that have disconnected. hyper cancels either every request
+//! at EOF, or none. But a probe needs its response, while a watch or a waiting lock must end with its client. So each
+//! request's handler decides, and EOF is hidden from hyper if the request should complete.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -27,8 +27,8 @@ struct State {
 }
 
 impl HalfClose {
-    /// Lets `request` complete after the end of input. The handler must call this before it returns its future: hyper
-    /// reads again before it polls that.
+    /// Lets `request` complete after the end of input. The handler must call this before it returns its future, because
+    /// hyper reads from the socket again before it polls the future.
     pub(crate) fn allow<B>(request: &Request<B>) {
         if let Some(HalfClose(state)) = request.extensions().get() {
             state.is_allowed.store(true, Ordering::Relaxed);
@@ -55,7 +55,7 @@ impl HalfClose {
         Poll::Ready(read)
     }
 
-    /// Waits until the end of input was hidden. The caller must then close the connection after the response.
+    /// Waits until an EOF has been hidden from hyper. The caller must then close the connection after the response.
     pub(super) async fn wait_for_eof(&self) {
         self.0.eof_seen.notified().await;
     }

@@ -1,4 +1,4 @@
-//! Listening sockets with the same options as in Go and etcd, and client connections to such sockets.
+//! Listening sockets with the same options as in Go and etcd, and outgoing connections.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -35,8 +35,8 @@ pub(crate) struct SocketFile(PathBuf);
 pub(crate) type Connection = Either<TcpStream, UnixStream>;
 
 impl Listener {
-    /// Opens a socket. The wildcards `0.0.0.0` and `[::]` accept connections over IPv4 and IPv6. With
-    /// `reuse_port`, a TCP address may overlap with those of other such sockets.
+    /// Opens a socket. The wildcards `0.0.0.0` and `[::]` accept connections over IPv4 and IPv6. With `reuse_port`, a
+    /// TCP address may overlap with the addresses of other sockets that set `SO_REUSEPORT`.
     pub(crate) async fn open(bind_address: &BindAddress, reuse_port: bool) -> io::Result<Listener> {
         match bind_address {
             BindAddress::Port(address) => listen(*address, reuse_port).map(Listener::Port),

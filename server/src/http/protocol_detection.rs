@@ -1,5 +1,5 @@
-//! Detects TLS, HTTP/1 and HTTP/2 by the first bytes of a connection. They are read here, so that a client that never
-//! completes them is distinguished from an idle one.
+//! Detects TLS, HTTP/1 and HTTP/2 from the first bytes of a connection. Reading these bytes here distinguishes a client
+//! that never finishes sending them from an idle client.
 
 use std::io;
 use std::pin::Pin;

@@ -1,6 +1,6 @@
 //! TLS for clients and members. Certificate, key, CA certificates and revocation lists are reloaded when one of their
-//! files changes, so that a renewal needs no restart. If that fails, a warning is logged and the previous ones stay in
-//! use.
+//! files changes, so that a renewal needs no restart. If reloading fails, a warning is logged and the previous
+//! configuration stays in use.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -161,7 +161,7 @@ impl TlsSettings {
                                                                      {error}"
             )
         })?;
-        // The last one wins, as in etcd.
+        // If there are several common names, the last one wins, as in etcd.
         let common_name = parsed.subject().iter_common_name().last();
         let common_name = common_name
             .and_then(|name| name.as_str().ok())

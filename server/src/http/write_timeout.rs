@@ -17,7 +17,7 @@ use super::head_timer::ReceivedBytes;
 /// A connection that fails if no pending data can be written for some time.
 pub(super) struct WriteTimeout<S> {
     stream: S,
-    /// `None` waits forever.
+    /// How long a write may be blocked; `None` is unlimited.
     timeout: Option<Duration>,
     /// Runs while a write is blocked.
     timer: Option<Pin<Box<Sleep>>>,

@@ -19,8 +19,8 @@ use crate::config::identity::ClusterId;
 
 /// Maximum size of a response; the largest one is a list of members. The keys of a lease are never requested.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// Connections for single renewals. The leader accepts a limited number of connections from all members together, and those
-/// for raft must always find a slot.
+/// Maximum connections for unbatched lease renewals. The leader accepts a limited number of connections from all
+/// members together, and raft connections must always find a slot.
 const RENEWAL_CONNECTIONS_MAX: usize = 16;
 /// Connections for other forwarded calls.
 const CALL_CONNECTIONS_MAX: usize = 4;
@@ -36,11 +36,11 @@ pub(crate) struct PeerClient {
     queries: Pool,
 }
 
-/// At most `size` requests in flight, and as many connections to one URL.
+/// A connection pool with at most `size` requests in flight, and at most `size` connections per URL.
 struct Pool {
     size: usize,
     permits: Semaphore,
-    /// With their URLs, least recently used first.
+    /// The idle connections with their URLs, least recently used first.
     idle: Mutex<Vec<(String, SendRequest<BoxBody>)>>,
 }
 

@@ -1,13 +1,16 @@
 //! A member whose clock differs from the majority's stamps entries with the majority's time.
 
-/// Smaller differences are tolerated, in milliseconds. Each change of the correction is a step of the clock.
+/// Clock differences up to this many milliseconds are tolerated, because each change of the correction counts as a
+/// clock step.
 const TOLERANCE: u64 = 1_000;
 
-/// The milliseconds to add to this member's clock, given the previous value and how far each other member is ahead.
+/// Computes the correction to add to this member's clock, in milliseconds. `previous` is the current correction;
+/// `offsets` says how far each other member's clock is ahead.
 pub(super) fn next_correction(previous: i64, mut offsets: Vec<i64>) -> i64 {
     offsets.push(0);
     offsets.sort_unstable();
-    // Of two middle values, the one that is closer to this member's clock.
+    // With an even number of offsets, pick the value between the two middle ones that is closest to this member's
+    // clock.
     let median = 0.clamp(offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]);
     if median.abs_diff(previous) <= TOLERANCE {
         previous
@@ -23,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_majority_corrects_the_clock() {
+    fn clock_is_corrected_only_if_majority_differs() {
         for (previous, offsets, expected) in [
             (0, &[][..], 0),
             (0, &[9_000], 0),

@@ -27,7 +27,8 @@ use crate::http::{HalfClose, ListenerConfig, RequestBody, accept_all, redirect};
 use crate::sys::clock;
 use crate::telemetry::logging::format_size;
 
-/// Maximum size of a posted message; other members may accept larger requests than this one.
+/// Maximum size of a posted message. It is generous because other members may have a higher request limit than this
+/// member.
 const POST_BYTES_MAX: usize = 512 << 20;
 /// Maximum size of the message that precedes a snapshot's database; etcd's value.
 const SNAPSHOT_MESSAGE_BYTES_MAX: u64 = 64 << 20;
@@ -153,7 +154,7 @@ fn header_value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// Records the URLs announced by a sender that is not a known member: responses to it need them.
+/// Records the URLs announced by a sender that is not a known member, so that responses can reach it.
 fn register_remote(transport: &Transport, headers: &HeaderMap) {
     let from =
         header_value(headers, SERVER_FROM).and_then(|from| u64::from_str_radix(from, 16).ok());

@@ -18,7 +18,7 @@ use crate::sys::clock;
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 /// Clock differences above this are logged; etcd's value.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(1);
-/// Minimum interval between such log lines; etcd's value.
+/// Minimum interval between warnings about a clock difference; etcd's value.
 const CLOCK_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum size of the response to a probe, which is a line of JSON.
 const PROBE_BYTES_MAX: usize = 4 << 10;
@@ -60,14 +60,14 @@ pub(super) async fn probe(shared: Arc<TransportState>, peer: Arc<Peer>) {
 /// The result of a probe.
 pub(super) struct ProbeResult {
     pub(super) round_trip: Duration,
-    /// The difference between its clock and this member's.
+    /// The difference between the peer's clock and this member's.
     pub(super) clock_difference: Duration,
     /// Whether the peer's clock is ahead.
     is_ahead: bool,
 }
 
 impl ProbeResult {
-    /// Milliseconds by which its clock is ahead.
+    /// Milliseconds by which the peer's clock is ahead.
     fn clock_offset(&self) -> i64 {
         let offset = i64::try_from(self.clock_difference.as_millis()).unwrap_or(i64::MAX);
         if self.is_ahead { offset } else { -offset }

@@ -80,8 +80,8 @@ impl OutboundStream {
         receiver
     }
 
-    /// Waits until the next dial attempt is due, or until the peer opens its stream, which shows that it is reachable.
-    /// A member that waited for the peer to start thus counts it as connected before the peer reports readiness.
+    /// Waits until the next dial attempt is due, or until the peer opens its stream, which shows that the peer is
+    /// reachable. This way, a peer that has just started counts as connected here before it reports readiness.
     pub(super) async fn wait_for_redial(&self, until: Instant) {
         tokio::select! {
             () = tokio::time::sleep_until(until) => {}

@@ -381,7 +381,7 @@ async fn invalid_requests_get_same_responses_as_etcd() {
     )
     .await;
     check("POST", raft, &[], good, (204, "")).await;
-    // etcd would accept it.
+    // etcd would accept this request.
     check(
         "POST",
         raft,
@@ -568,7 +568,7 @@ async fn full_disk_leaves_no_partial_snapshot() {
     two.shutdown().await;
 }
 
-/// [M5] The receiver would continue after entries that its database does not have.
+/// [M5] Otherwise the receiver would skip entries that its database does not have.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_message_without_database_is_rejected() {
     let (one, two) = connected_pair().await;
@@ -678,7 +678,7 @@ async fn removing_peer_aborts_its_snapshot() {
     one.shutdown().await;
 }
 
-/// Consensus sends no other snapshot before this one has ended.
+/// The timeout matters because raft sends no other snapshot until this one has ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_to_stalled_receiver_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -48,16 +48,17 @@ pub(super) struct TransportState {
 pub(super) struct Peer {
     pub(super) id: NodeId,
     urls: Mutex<UrlPicker>,
-    /// The stream for entries that it opened.
+    /// The stream, opened by the peer, on which log entries are sent.
     pub(super) appends: OutboundStream,
-    /// The stream for all other messages that it opened.
+    /// The stream, opened by the peer, on which all other messages are sent.
     pub(super) messages: OutboundStream,
     posts: mpsc::Sender<Envelope>,
     /// Since when its messages have been arriving.
     active_since: Mutex<Option<Instant>>,
     /// Its running tasks; `None` after it was removed.
     tasks: Mutex<Option<Vec<AbortHandle>>>,
-    /// Whether it is not a member yet according to the log. Messages are sent to it, but no streams are opened to it.
+    /// Whether the peer is not yet a member according to the local log. Messages are sent to it, but no streams are
+    /// opened to it.
     is_remote: bool,
     /// Milliseconds by which its clock is ahead of this member's; 0 if unknown.
     clock_offset: AtomicI64,
@@ -210,7 +211,7 @@ impl Transport {
         since.map(|since| clock::monotonic() - since)
     }
 
-    /// The time since 1970 on this member's clock, or on those of the majority if they differ from it.
+    /// The Unix time according to this member's clock, corrected to the majority's time if the two differ.
     pub(crate) fn cluster_time(&self) -> Duration {
         let correction = self.shared.clock_correction.load(Ordering::Relaxed);
         let (own, by) = (
@@ -350,7 +351,7 @@ impl Peer {
         }
     }
 
-    /// Whether it is not a member yet according to the log.
+    /// Whether the peer is not yet a member according to the local log.
     pub(super) fn is_remote(&self) -> bool {
         self.is_remote
     }

@@ -1,4 +1,5 @@
-//! Which users made changes, while authentication is on. Consecutive revisions of one user are one record.
+//! Records which user made each change while authentication is enabled. Consecutive revisions by the same user share
+//! one record.
 //!
 //! ```text
 //! member/authors          records of 24 bytes, ascending: first and last revision, user; little endian
@@ -16,7 +17,7 @@ use storage::disk::{Disk, File, OpenMode};
 use super::table::{Record, RecordTable};
 use super::{ValidUntil, lock};
 
-/// Records of a file.
+/// Maximum number of records per file.
 const RECORDS_MAX: u64 = 1 << 20;
 const FILE_NAME: &str = "authors";
 const NAMES_FILE_NAME: &str = "authors.names";
@@ -60,7 +61,7 @@ impl Record for AuthorRun {
 }
 
 impl Authors {
-    /// Opens the files in this directory.
+    /// Opens the author files in `dir`.
     pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path) -> Authors {
         let mut names = UserNames {
             disk: disk.clone(),
@@ -71,8 +72,8 @@ impl Authors {
         };
         let mut runs = RecordTable::open(disk, dir, FILE_NAME, RECORDS_MAX);
         if let Err(error) = names.read() {
-            tracing::warn!(%error, path = %names.path.display(), "cannot read the users who made earlier changes");
-            // Without the names, the stored user numbers are meaningless.
+            tracing::warn!(%error, path = %names.path.display(), "cannot read the author names of earlier revisions");
+            // Without the names file, the user indexes in the records are meaningless.
             runs.best_effort(|runs| runs.truncate(0));
         }
         Authors {
@@ -104,7 +105,7 @@ impl Authors {
         files
     }
 
-    /// The author of this revision, if known, and the last revision with the same result.
+    /// Returns the author of `revision`, if known, and the last revision for which the same answer holds.
     pub(super) fn author_at(&self, revision: i64) -> io::Result<ValidUntil<Option<String>>> {
         let files = self.flush_and_lock();
         let index = files.runs.find_first(|run| run.last >= revision)?;
@@ -151,9 +152,9 @@ struct UserNames {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     all: Vec<String>,
-    /// `None` before the first name.
+    /// The names file; `None` until the first name is stored.
     file: Option<Arc<dyn File>>,
-    /// Bytes of the file that hold these names.
+    /// Length in bytes of the valid part of the file.
     size: u64,
 }
 
@@ -181,8 +182,8 @@ impl UserNames {
         self.all.get(usize::try_from(number).ok()?).cloned()
     }
 
-    /// The number of a user. A new name is synced before any record refers to it, so that a power loss cannot reassign
-    /// its number.
+    /// Returns the index of a user, adding the name if it is new. A new name is synced before any record refers to it,
+    /// so that its index cannot be given to another user after a power loss.
     fn intern(&mut self, name: &str) -> io::Result<u64> {
         if let Some(index) = self.all.iter().position(|known| known == name) {
             return Ok(index as u64);

@@ -1,9 +1,10 @@
-//! Identifies one incarnation of a cluster: from a bootstrap, a restore or `--force-new-cluster` to the next. The
-//! cluster ID cannot be used for this, because it is derived from the peer URLs and the token.
+//! Identifies one incarnation of a cluster. A new incarnation begins with each bootstrap, restore or
+//! `--force-new-cluster`. The cluster ID cannot tell incarnations apart, because it is derived from the peer URLs and
+//! the token.
 //!
-//! The upper 32 bits are the second in which the incarnation began, the lower 32 are random. A leader that knows none
-//! proposes one in its stamps, and the first proposal in the log wins. From then on every stamp repeats it, so a member
-//! that starts from a snapshot learns it with its next entry.
+//! The upper 32 bits of an incarnation ID are the Unix time at which it began; the lower 32 are random. A leader that
+//! knows no ID proposes one in its stamps, and the first proposal in the log wins. From then on every stamp repeats the
+//! ID, so a member that starts from a snapshot learns it from the next entry.
 //!
 //! ```text
 //! member/incarnation    one line, hexadecimal: the incarnation (0 for none), the entry it holds from, CRC-32C of both
@@ -26,18 +27,18 @@ const LINE_BYTES: usize = 43;
 pub(crate) struct Incarnation {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
-    /// 0 while it is unknown.
+    /// The incarnation ID; 0 while it is unknown.
     id: AtomicU64,
-    /// Stamps up to this entry are outdated.
+    /// The log index at which `id` was last set. Stamps of entries up to this index are ignored.
     since_index: Mutex<u64>,
     is_dirty: AtomicBool,
 }
 
 impl Incarnation {
-    /// Reads the file of a member whose log ends at `last_index`.
+    /// Reads the incarnation file of a member whose log ends at `last_index`.
     pub(super) fn open(disk: Arc<dyn Disk>, directory: &Path, last_index: u64) -> Incarnation {
         let found = read(&*disk, &directory.join(FILE_NAME));
-        // A file from beyond the end of the log belongs to another log.
+        // If the index in the file is beyond the end of the log, the file belongs to another log.
         let (id, since_index) = found
             .filter(|(_, index)| *index <= last_index)
             .unwrap_or_default();
@@ -50,7 +51,7 @@ impl Incarnation {
         }
     }
 
-    /// Ends the incarnation of a stopped member after this entry, durably.
+    /// Durably records that the incarnation of a stopped member ends after the entry at `index`.
     pub(crate) fn end(disk: &dyn Disk, directory: &Path, index: u64) -> io::Result<()> {
         write(disk, directory, 0, index)
     }
@@ -59,7 +60,7 @@ impl Incarnation {
         Some(self.id.load(Ordering::Acquire)).filter(|id| *id != 0)
     }
 
-    /// Records the stamp of an applied entry.
+    /// Updates the incarnation from the stamp of an applied entry.
     pub(super) fn record(&self, stamp: &LogStamp, index: u64) {
         let known = self.get();
         if known == Some(stamp.incarnation) || known.is_some() && stamp.is_proposal {

@@ -1,7 +1,7 @@
 //! Metadata that the database lacks: the time and author of each revision, and the cluster's incarnation.
 //!
-//! All of it comes from the entries of the log. The files are optional: a failed write is only logged, and etcd ignores
-//! them. Missing records are reported as unknown, never guessed.
+//! This metadata is derived from the raft log entries. Its files are optional: a failed write is only logged, and etcd
+//! ignores the files. Missing records are reported as unknown, never guessed.
 
 mod authors;
 mod incarnation;
@@ -31,7 +31,7 @@ pub(crate) struct RevisionLog {
     pub(crate) times: RevisionTimes,
     pub(crate) authors: Authors,
     pub(crate) incarnation: Incarnation,
-    /// The end of the log at startup. Entries up to there were committed at some earlier time.
+    /// The last log index at startup. Entries up to this index may be old, so the local clock cannot date them.
     recovered_index: u64,
     /// The term of the last entry with a stamp.
     stamped_term: AtomicU64,
@@ -56,7 +56,7 @@ pub(crate) struct RevisionMetadata {
 }
 
 impl RevisionLog {
-    /// Opens the files in this directory.
+    /// Opens the metadata files in `directory`.
     pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         directory: &Path,
@@ -77,7 +77,7 @@ impl RevisionLog {
         }
     }
 
-    /// Records an applied entry, with the store's revision before and after it.
+    /// Records the time and incarnation of an applied entry, given the store's revision before and after the entry.
     pub(crate) fn record_entry(&self, entry: &Entry, revision_before: i64, last_revision: i64) {
         if entry.kind != EntryKind::Normal || entry.data.is_empty() {
             return;
@@ -109,7 +109,7 @@ impl RevisionLog {
         self.times.record(batch);
     }
 
-    /// A leader's snapshot has replaced the entries up to `index`.
+    /// Notifies subscribers that a snapshot from the leader has replaced the entries up to `index`.
     pub(crate) fn record_snapshot(&self, index: u64, revision: i64) {
         self.snapshots.send_replace(Some((index, revision)));
     }
@@ -126,7 +126,7 @@ impl RevisionLog {
         self.authors.flush();
     }
 
-    /// When and by whom changes were made, for ascending revisions.
+    /// Returns a reader for the time and author of revisions, which must be looked up in ascending order.
     pub(crate) fn reader(&self) -> MetadataReader<'_> {
         MetadataReader {
             revision_log: self,

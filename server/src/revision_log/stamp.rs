@@ -1,7 +1,8 @@
 //! The stamp that a leader appends to each request in the log: the time, and the cluster's incarnation.
 //!
-//! It is one more field of `InternalRaftRequest`. etcd skips it, and it has no effect on the state. As part of the entry
-//! it reaches every member and the archive, however late they get the entry.
+//! The stamp is an extra field of `InternalRaftRequest`. etcd ignores it, and it has no effect on the state machine.
+//! Because it is part of the entry, every member and the log archive see the same stamp, however late they receive the
+//! entry.
 
 use std::time::{Duration, Instant};
 
@@ -11,15 +12,16 @@ use proto::holdfastpb::LogStamp;
 use state_machine::{STAMP_FIELD, stamp_of};
 use timespec::timeline::{ClockId, ClockReading};
 
-/// A clock that moves by more than this against the monotonic clock was stepped. Slewing moves both.
+/// If the wall clock jumps by more than this relative to the monotonic clock, it was stepped. Slewing affects both
+/// clocks equally.
 const STEP_MIN: Duration = Duration::from_millis(500);
 
-/// The stamp of a request in the log.
+/// Extracts the stamp from an encoded request, if it has one.
 pub(crate) fn read(request: &[u8]) -> Option<LogStamp> {
     LogStamp::decode(stamp_of(request)?).ok()
 }
 
-/// The time in a stamp of an entry of this term.
+/// Converts the stamp of an entry in `term` to a clock reading.
 pub(crate) fn reading(stamp: &LogStamp, term: u64) -> ClockReading {
     ClockReading {
         clock: ClockId::for_leader(term, stamp.clock_steps),
@@ -27,20 +29,20 @@ pub(crate) fn reading(stamp: &LogStamp, term: u64) -> ClockReading {
     }
 }
 
-/// Makes the stamps of one process.
+/// Generates the stamps of this process, and detects clock steps.
 pub(crate) struct Stamper {
-    /// The random part of the incarnation that this member proposes while it knows none.
+    /// The random half of the incarnation ID that this member proposes while the ID is unknown.
     random: u32,
     last: LogStamp,
-    /// Both clocks at the last update.
+    /// The wall clock and the monotonic clock at the last update.
     clocks: Option<(Duration, Instant)>,
 }
 
-/// A stamp that differs from the one before.
+/// A stamp that differs from the previous stamp.
 pub(crate) struct NewStamp {
-    /// The encoded field.
+    /// The stamp, encoded as a protobuf field.
     pub(crate) field: Bytes,
-    /// Whether the clock was stepped in between.
+    /// Whether the wall clock was stepped since the previous update.
     pub(crate) is_after_step: bool,
 }
 
@@ -53,7 +55,8 @@ impl Stamper {
         }
     }
 
-    /// Takes the time since 1970, the monotonic time of the same moment, and the incarnation if it is known.
+    /// Computes the stamp from the Unix time, the monotonic time of the same instant, and the incarnation if it is
+    /// known. Returns `None` if the stamp is unchanged.
     pub(crate) fn update(
         &mut self,
         (wall, monotonic): (Duration, Instant),

@@ -1,4 +1,5 @@
-//! Ascending records in two files: when the newer one is full, it replaces the older one.
+//! A table of sorted, fixed-size records in two rotating files. When the newer file is full, it replaces the older
+//! file.
 
 use std::io;
 use std::marker::PhantomData;
@@ -35,7 +36,7 @@ pub(super) struct RecordTable<R> {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     name: &'static str,
-    /// The older one first.
+    /// The files of the table, oldest first.
     parts: Vec<TableFile>,
     /// Maximum records per file.
     records_max: u64,
@@ -66,7 +67,7 @@ impl<R: Record> RecordTable<R> {
             kind: PhantomData,
         };
         if let Err(error) = table.open_parts() {
-            tracing::warn!(%error, folder = %dir.display(), name, "cannot read what is known of earlier changes");
+            tracing::warn!(%error, folder = %dir.display(), name, "cannot read the metadata of earlier revisions");
             table.parts.clear();
         }
         table
@@ -109,7 +110,7 @@ impl<R: Record> RecordTable<R> {
     ) {
         if let Err(error) = action(self) {
             let dir = self.dir.display();
-            tracing::warn!(%error, folder = %dir, name = self.name, "cannot store what is known of changes");
+            tracing::warn!(%error, folder = %dir, name = self.name, "cannot write revision metadata");
         }
     }
 
@@ -122,7 +123,7 @@ impl<R: Record> RecordTable<R> {
         self.rotations
     }
 
-    /// The records at these indexes, as far as they exist.
+    /// Reads the records at `indexes`; indexes beyond the end are skipped.
     pub(super) fn read(&self, indexes: Range<u64>) -> io::Result<Vec<R>> {
         let (mut records, mut first) = (Vec::new(), 0);
         for part in &self.parts {
@@ -145,12 +146,13 @@ impl<R: Record> RecordTable<R> {
         }
     }
 
-    /// Binary search for the first index at which `predicate` is true. It must be true for all later records.
+    /// Binary search for the first record that satisfies `predicate`; returns its index. All later records must satisfy
+    /// `predicate` too.
     pub(super) fn find_first(&self, predicate: impl Fn(&R) -> bool) -> io::Result<u64> {
         self.find_first_in(0..self.len(), predicate)
     }
 
-    /// The same within a range of indexes; returns the end of the range if no record matches.
+    /// Like [`Self::find_first`], but within a range of indexes. Returns the end of the range if no record matches.
     pub(super) fn find_first_in(
         &self,
         indexes: Range<u64>,

@@ -1,4 +1,4 @@
-//! The times of revisions: one record for each second in which the log has entries.
+//! The timestamps of revisions, with a resolution of one second. Log entries with the same timestamp share one record.
 //!
 //! ```text
 //! member/times        records of 48 bytes, in the order of the log; numbers of 8 bytes, little endian:
@@ -6,10 +6,12 @@
 //! member/times.old    the ones before them
 //! ```
 //!
-//! A record's time comes from the leader's stamps. Entries without a stamp, from a leader that runs etcd or an earlier
-//! release, have the time at which this member applied them ([`ClockId::LOCAL`]), which is only an upper bound.
-//! Revisions in a gap between two records have no time: they came with a snapshot, etcd applied them, or their records
-//! were lost in a power failure.
+//! A record's timestamp comes from the leader's stamps. A leader that runs etcd or an earlier Holdfast release writes
+//! no stamps. Its entries get the time at which this member applied them ([`ClockId::LOCAL`]), which is only an upper
+//! bound.
+//!
+//! Revisions in a gap between two records have no timestamp: they arrived in a snapshot, etcd applied them, or their
+//! records were lost in a power failure.
 
 use std::io;
 use std::ops::Range;
@@ -27,12 +29,12 @@ const RECORDS_MAX: u64 = 1 << 20;
 /// Records per read.
 const READ_RECORDS: u64 = 1 << 14;
 const FILE_NAME: &str = "times";
-/// The files of format version 2.
+/// The file name used by format version 2.
 const FILE_NAME_V2: &str = "moments";
-/// The clock of a record without entries that marks the start of an incarnation.
+/// Reserved clock ID for a marker record, which covers no entries and marks the start of an incarnation.
 const NEW_INCARNATION: ClockId = ClockId(u64::MAX);
 
-/// Consecutive entries with the same time.
+/// A run of consecutive log entries with the same timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TimeRecord {
     pub(crate) time: ClockReading,
@@ -41,11 +43,11 @@ pub(crate) struct TimeRecord {
     pub(crate) last_revision: i64,
 }
 
-/// The revision at a time.
+/// The result of looking up the store's revision at a point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RevisionAt {
     Exact(i64),
-    /// A lower bound: this member had applied it by then, but others may have been ahead.
+    /// A lower bound: this member had applied this revision by that time, but other members may have been ahead.
     AtLeast(i64),
     Unknown(LocateError),
 }
@@ -57,16 +59,16 @@ pub(crate) struct RevisionTimes {
 }
 
 struct TimeFiles {
-    /// `None` is a damaged record.
+    /// The records on disk; a damaged record reads as `None`.
     table: RecordTable<Option<TimeRecord>>,
-    /// Covers a prefix of the records, and is extended when a time is looked up.
+    /// An in-memory index over a prefix of the records. Each lookup by time first extends it to all records.
     timeline: Timeline,
-    /// [`RecordTable::rotations`] when the timeline began.
+    /// The value of [`RecordTable::rotations`] when `timeline` was last reset.
     rotations: u64,
 }
 
 impl RevisionTimes {
-    /// Opens the files in this directory, for a database that has applied `index` and is at `revision`.
+    /// Opens the timestamp files in `directory`, for a database that has applied `index` and is at `revision`.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -91,7 +93,7 @@ impl RevisionTimes {
         }
     }
 
-    /// Buffers the record of applied entries.
+    /// Buffers the timestamp record of applied entries until the next flush.
     pub(super) fn record(&self, record: TimeRecord) {
         let mut unwritten = lock(&self.unwritten);
         match unwritten.last().and_then(|last| last.merged(record)) {
@@ -100,8 +102,8 @@ impl RevisionTimes {
         }
     }
 
-    /// An incarnation begins with these entries. A cluster that was forced from a member that was behind lacks changes
-    /// from the time before them.
+    /// Records a marker before `first`, the first record of a new incarnation. The marker is needed because
+    /// `--force-new-cluster` on a lagging member loses changes made before that point.
     pub(super) fn record_incarnation(&self, first: TimeRecord) {
         self.record(TimeRecord {
             time: ClockReading {
@@ -131,7 +133,8 @@ impl RevisionTimes {
         stored
     }
 
-    /// The revision that the store had when a second began. It was at `newest` when the second `now` had begun.
+    /// Looks up the store's revision at the Unix time `second`. `newest` is the revision that the store had reached by
+    /// the current Unix time `now`.
     pub(crate) fn revision_at(&self, second: u64, now: u64, newest: i64) -> io::Result<RevisionAt> {
         let mut stored = self.flush_and_lock();
         stored.extend_timeline()?;
@@ -165,13 +168,13 @@ impl RevisionTimes {
         })
     }
 
-    /// The first second on record.
+    /// The Unix time of the oldest record.
     pub(crate) fn first_second(&self) -> io::Result<Option<u64>> {
         let first = self.flush_and_lock().table.get(0)?.flatten();
         Ok(first.map(|first| first.time.second))
     }
 
-    /// The time of a revision, if known, and the last revision with the same result.
+    /// Returns the timestamp of `revision`, if known, and the last revision for which the same answer holds.
     pub(super) fn time_of(&self, revision: i64) -> io::Result<ValidUntil<Option<ClockReading>>> {
         let table = &self.flush_and_lock().table;
         let found = table.get(table.index_of(revision)?)?.flatten();
@@ -187,7 +190,7 @@ impl RevisionTimes {
         })
     }
 
-    /// The last records up to the entry `index`, at most `limit`, for a member that received a snapshot of that entry.
+    /// Encodes the newest `limit` records up to log index `index`, for a member that received a snapshot at that index.
     pub(crate) fn export(&self, index: u64, limit: u64) -> io::Result<Vec<u8>> {
         let table = &self.flush_and_lock().table;
         let last = table.find_first(|record| record.is_none_or(|it| it.last_index >= index))?;
@@ -196,12 +199,12 @@ impl RevisionTimes {
         Ok(records.iter().flat_map(Record::encode).collect())
     }
 
-    /// Fills the gap that a snapshot of the entry `index` at `revision` has left, with another member's export. Returns
-    /// whether the export reaches the snapshot.
+    /// Imports another member's export to fill the gap left by a snapshot at `index` and `revision`. Returns false, and
+    /// imports nothing, if the export ends before the snapshot.
     pub(crate) fn import(&self, export: &[u8], index: u64, revision: i64) -> io::Result<bool> {
         let records = export.chunks_exact(<Option<TimeRecord>>::BYTES);
         let records = records.filter_map(<Option<TimeRecord>>::decode);
-        // Another member's local times are not valid for this one.
+        // Skip timestamps from the exporter's local clock: they only say when that member applied the entries.
         let mut records: Vec<TimeRecord> = records.filter(|record| !record.is_local()).collect();
         let Some(last) = records.pop().filter(|last| last.last_index >= index) else {
             return Ok(false);
@@ -242,13 +245,13 @@ impl TimeFiles {
             for record in self.table.read(index..end)? {
                 let pair = before.zip(record);
                 if pair.is_none_or(|(before, record)| {
-                    // The first incarnation after an upgrade loses nothing.
+                    // A new incarnation may have lost changes, except for the first one after an upgrade.
                     let is_forced = record.time.clock == NEW_INCARNATION && !before.is_local();
                     is_forced || before.last_revision != record.revision_before
                 }) {
                     self.timeline.interrupt();
                 }
-                // A damaged record keeps its number, as a period without seconds.
+                // Push a placeholder for a damaged record, so that the indexes of timeline and table stay aligned.
                 self.timeline.push(record.map_or(
                     ClockReading {
                         clock: ClockId::LOCAL,
@@ -269,7 +272,7 @@ impl TimeRecord {
         self.time.clock == ClockId::LOCAL
     }
 
-    /// Both as one record, if `next` continues this one in the same second.
+    /// Merges this record with `next`, if `next` has the same timestamp and continues its revisions.
     fn merged(self, next: TimeRecord) -> Option<TimeRecord> {
         let continues = self.time == next.time && self.last_revision == next.revision_before;
         continues.then_some(TimeRecord {
@@ -278,7 +281,7 @@ impl TimeRecord {
         })
     }
 
-    /// The part of this record up to the entry `index`, which left the store at `revision`.
+    /// Truncates this record at log index `index`, where the store was at `revision`. `None` if nothing remains.
     fn trimmed(self, index: u64, revision: i64) -> Option<TimeRecord> {
         let is_included = self.last_index <= index && self.last_revision <= revision;
         (is_included || self.revision_before < revision).then_some(TimeRecord {
@@ -297,12 +300,12 @@ impl RecordTable<Option<TimeRecord>> {
         }
     }
 
-    /// The first record that ends at or after a revision.
+    /// The index of the first record that ends at or after `revision`.
     fn index_of(&self, revision: i64) -> io::Result<u64> {
         self.find_first(|record| record.is_some_and(|record| record.last_revision >= revision))
     }
 
-    /// Drops the records of entries that the database lacks; they will be replayed.
+    /// Drops the records of entries that are not in the database yet. Replaying the entries records them again.
     fn trim(&mut self, index: u64, revision: i64) -> io::Result<()> {
         while let Some(last) = self.last()? {
             match last.and_then(|last| last.trimmed(index, revision)) {
@@ -313,7 +316,8 @@ impl RecordTable<Option<TimeRecord>> {
         Ok(())
     }
 
-    /// Moves the records of format version 2 here. Their times are those at which this member applied the entries.
+    /// Migrates the records of format version 2 into this table. Their timestamps say when this member applied the
+    /// entries.
     fn migrate(
         &mut self,
         old: RecordTable<TimeRecordV2>,
@@ -384,7 +388,7 @@ impl Record for Option<TimeRecord> {
     }
 }
 
-/// A record of format version 2: the index and revision that a member had applied at the start of a second.
+/// A record of format version 2: the log index and revision that a member had applied at a given Unix time.
 struct TimeRecordV2 {
     second: u64,
     index: u64,

@@ -10,7 +10,7 @@ pub(crate) fn prefix_range(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (key, prefix_end(prefix))
 }
 
-/// The first key after all keys with this prefix; a zero if there is none.
+/// The first key after all keys with this prefix; a single zero byte if there is no such key.
 fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

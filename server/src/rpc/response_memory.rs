@@ -16,7 +16,7 @@ use tokio::time;
 
 use crate::sys::clock;
 
-/// Smaller responses are not counted: the number of concurrent calls is limited, too.
+/// Smaller responses are not counted: the limit on concurrent calls already bounds their memory.
 const COUNTED_FROM_BYTES: u64 = 16 << 10;
 /// The largest response that never waits.
 pub(crate) const UNCOUNTED_BYTES_MAX: u64 = COUNTED_FROM_BYTES - 1;
@@ -32,13 +32,13 @@ const RESPONSE_BYTES_MAX: u64 = i32::MAX as u64;
 /// [`BYTES_PER_SECOND_MIN`] bytes.
 const READ_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-/// How often a waiting response causes a check for late clients.
+/// Interval between checks for slow clients while a response waits for memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the rate of a connection with a late response is measured.
+/// How long the throughput of a connection with an overdue response is measured.
 const RATE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a response waits for memory: long enough for a stalled client with 12 MiB to be disconnected.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// When responses wait and none has got memory for this long, further ones are refused at once.
+/// If no waiting response has obtained memory for this long, further responses are refused at once.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// The memory for all responses.
@@ -54,7 +54,7 @@ pub(crate) struct ResponseMemory {
 #[derive(Debug, Default)]
 struct Waiters {
     count: usize,
-    /// When the first one arrived, or when one last got its memory. `None` while there are none.
+    /// When the first waiter arrived, or when a waiter last obtained memory. `None` while there are no waiters.
     last_progress: Option<time::Instant>,
 }
 
@@ -71,7 +71,8 @@ impl Drop for Waiter<'_> {
     }
 }
 
-/// Memory for one response, held until the last clone of this and the last of the response's bytes are dropped.
+/// Memory reserved for one response. It is released when all clones of the permit and all of the response's bytes are
+/// dropped.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MemoryPermit(Option<Arc<Reservation>>);
 
@@ -269,7 +270,7 @@ impl AsRef<[u8]> for ReservedBytes {
 }
 
 impl MemoryPermit {
-    /// The same bytes, which now hold this memory. The connection may keep them long after the response itself is
+    /// Wraps `bytes` so that they hold this permit. The connection may keep the bytes long after the response itself is
     /// dropped.
     pub(crate) fn attach_to(&self, bytes: Bytes) -> Bytes {
         match self.0.clone() {
@@ -291,7 +292,7 @@ impl MemoryPermit {
         }
     }
 
-    /// Whether it is enough for a response that has grown meanwhile.
+    /// Whether this permit is large enough for a response that has since grown to `bytes`.
     pub(crate) fn covers(&self, bytes: u64, memory: &ResponseMemory) -> bool {
         let own = self
             .0
@@ -305,8 +306,9 @@ impl MemoryPermit {
     }
 }
 
-/// Returns when a connection must be closed: `late` keeps being notified, and the bytes `sent` on it grow too slowly. One
-/// late response does not show that, because it may share a fast connection with many others.
+/// Returns when a connection must be closed: `late` keeps being notified, and the byte count `sent` grows too slowly.
+/// One late response does not prove that the client is slow, because it may share a fast connection with many other
+/// responses.
 pub(crate) async fn detect_slow_reader(late: &Notify, sent: &AtomicU64) {
     loop {
         late.notified().await;

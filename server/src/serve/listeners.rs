@@ -241,7 +241,7 @@ fn warn_on_peer_url_mismatch(config: &Config, member: &LocalMember) {
     tracing::warn!(
         "cluster-peer-urls" = own.peer_urls.join(","),
         "initial-advertise-peer-urls" = configured,
-        "other members dial this one at other URLs than those in --initial-advertise-peer-urls; if it has \
+        "other members dial this member at URLs that differ from --initial-advertise-peer-urls; if it has \
          moved, run `etcdctl member update {id} --peer-urls={configured}`; if the quorum is lost for good, \
          start one member with --force-new-cluster first"
     );

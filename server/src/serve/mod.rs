@@ -115,8 +115,8 @@ pub fn run(mut config: Config) -> ExitCode {
     }
 }
 
-/// The runtimes for clients. Tasks of one runtime wait for each other, so neither is the runtime of the control plane:
-/// peer traffic, the metrics listeners and the member's background work.
+/// The runtimes for clients. Tasks on one runtime delay each other, so both are separate from the control plane's
+/// runtime, which runs peer traffic, the metrics listeners and the member's background work.
 struct ClientRuntimes {
     /// Accepts connections, and runs TLS handshakes and HTTP/1, which includes health checks.
     listeners: Handle,

@@ -4,8 +4,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::ServeError;
 
-/// Ignores SIGHUP. Hooks send it after they have renewed a certificate or rotated a log, and systemd regards an
-/// exit by it as a clean one. Certificates are reloaded automatically.
+/// Ignores SIGHUP. Hooks send it after renewing a certificate or rotating a log, and systemd would treat termination by
+/// SIGHUP as a clean exit. Certificates are reloaded automatically.
 pub(super) fn ignore_sighup() -> Result<(), ServeError> {
     let hangups = signal(SignalKind::hangup());
     let mut hangups = hangups.map_err(ServeError::system("wait for SIGHUP"))?;

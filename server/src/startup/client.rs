@@ -28,7 +28,7 @@ const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientTimeouts {
-    /// For connecting.
+    /// Timeout for connecting.
     pub(crate) connect: Duration,
     /// Idle time before a keepalive ping while a call is in flight.
     pub(crate) keepalive: Duration,

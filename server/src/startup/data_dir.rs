@@ -48,7 +48,7 @@ pub(crate) fn data_paths(config: &Config) -> DataDirPaths {
     DataDirPaths::in_dir(&config.data_dir, config.wal_dir.as_deref())
 }
 
-/// Opens the configured data directory, or creates it if there is none. Only then does it contact other members.
+/// Opens the configured data directory, or creates it if there is none. Contacts other members only when creating it.
 pub(crate) fn open(
     config: &Config,
     disk: &Arc<dyn Disk>,

@@ -45,8 +45,8 @@ fn device_of(path: &Path, root: &Path) -> Option<PathBuf> {
     target.file_name().map(PathBuf::from)
 }
 
-/// Whether a kernel of this release has the bugs, which came with 5.10 and are fixed in 5.15.27 and 5.17. Releases
-/// that distributions number themselves, such as 5.15.0-91, count as not fixed.
+/// Whether this kernel release has the `fast_commit` bugs, which were introduced in 5.10 and fixed in 5.15.27 and 5.17.
+/// Releases with a distribution's own numbering, such as 5.15.0-91, count as not fixed.
 fn is_affected_kernel(release: &str) -> bool {
     let digits = release.split(|character: char| !character.is_ascii_digit());
     let mut numbers = digits.map(|digits| digits.parse::<u32>().ok());
@@ -62,8 +62,8 @@ fn is_affected_kernel(release: &str) -> bool {
     }
 }
 
-/// Whether ext4 has counted fast commits since it was mounted. Without the feature there are none; with it, every
-/// sync after a file has grown is one, unless something rules it out.
+/// Whether ext4 has counted fast commits since it was mounted. Without the feature the count is 0. With it, every sync
+/// after a file has grown is a fast commit, unless ext4 falls back to a full commit.
 fn makes_fast_commits(statistics: &str) -> bool {
     let counted = statistics
         .lines()

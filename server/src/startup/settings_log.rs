@@ -81,7 +81,7 @@ fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// 0 means all, as on the command line.
+/// The number of files to keep; 0 means all, as on the command line.
 fn kept_file_count(files: KeepFiles) -> u64 {
     match files {
         KeepFiles::All => 0,

@@ -20,14 +20,14 @@ pub(crate) fn monotonic() -> Instant {
     Instant::now()
 }
 
-/// The time of day as text, with nanoseconds, in UTC.
+/// The wall-clock time as an RFC 3339 string in UTC, with nanoseconds.
 pub(crate) fn rfc3339() -> String {
     let now = time::OffsetDateTime::from(wall());
     now.format(&time::format_description::well_known::Rfc3339)
         .unwrap_or_default()
 }
 
-/// The time of day since 1970; zero before that.
+/// The wall-clock time since the Unix epoch; zero if the clock is set before the epoch.
 pub(crate) fn since_unix_epoch() -> Duration {
     wall().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

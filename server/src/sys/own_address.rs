@@ -1,4 +1,4 @@
-//! The address at which others reach this host: that of the interface with the default route.
+//! Finds the address at which other hosts reach this host: the address of the interface with the default route.
 
 use std::fs;
 use std::net::IpAddr;
@@ -43,8 +43,9 @@ fn default_ipv4_interface(routes: &str) -> Option<String> {
     routes.min().map(|(_, interface)| interface)
 }
 
-/// The same for IPv6. Columns: destination and its prefix length, source and its prefix length, next hop, metric,
-/// references, uses, flags, interface; numbers are hexadecimal. The last route of all rejects packets, on `lo`.
+/// The interface of the IPv6 default route with the lowest metric. Columns: destination and its prefix length, source
+/// and its prefix length, next hop, metric, references, uses, flags, interface; numbers are hexadecimal. The kernel's
+/// final reject route, on `lo`, is ignored.
 fn default_ipv6_interface(routes: &str) -> Option<String> {
     let routes = routes.lines().filter_map(|line| {
         let columns: Vec<&str> = line.split_whitespace().collect();

@@ -9,15 +9,15 @@ use std::thread;
 
 use tokio::sync::oneshot;
 
-/// Identifies a client connection. Connections without an address count as one.
+/// Identifies a client connection. All connections without an address count as one client.
 type ClientAddr = Option<SocketAddr>;
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Two pools, so that a page of a list never queues behind a scan of the whole store.
+/// Two pools, so that a paginated range request never queues behind a scan of the whole store.
 pub(crate) struct ReadPools {
-    /// A thread for each core.
+    /// The pool for short reads, with one thread per core.
     pub(crate) short: ReadPool,
-    /// A thread for every second core: consensus and other clients need the rest.
+    /// The pool for long reads, with one thread per two cores: raft and other clients need the remaining cores.
     pub(crate) long: ReadPool,
 }
 

@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// systemd shows the status as one line.
+/// Maximum length of the status, which systemd shows on one line.
 const STATUS_CHARS_MAX: usize = 200;
 
 /// The connection to systemd. Without a socket there is no service manager, and messages are silently dropped.
@@ -111,7 +111,7 @@ fn one_line(text: &str) -> String {
         .collect()
 }
 
-/// systemd's watchdog applies to this process unless another one is named.
+/// The watchdog interval, unless `WATCHDOG_PID` names another process.
 fn watchdog_interval(usec: Option<&str>, pid: Option<&str>, own_pid: u32) -> Option<Duration> {
     if pid.is_some_and(|pid| pid.parse() != Ok(own_pid)) {
         return None;

@@ -1,9 +1,9 @@
 //! Compacts old history automatically, as often and as far as the operator has configured.
 //!
-//! Both modes work like etcd's. `periodic` keeps everything that was current within the last period. It compacts
-//! once a period, at least once an hour, and is late by a tenth of that at most. `revision` keeps a number of
-//! revisions, and checks every five minutes. The leader compacts for the whole cluster; every member keeps track,
-//! so that a new leader continues at once. A failed compaction is retried at the next check.
+//! Both modes work like etcd's. `periodic` keeps everything that was current within the last period. It compacts once
+//! per period, but at least once an hour, and is late by at most a tenth of that interval. `revision` keeps a number of
+//! revisions, and checks every five minutes. The leader compacts for the whole cluster. Every member samples the
+//! revisions, so that a new leader can continue at once. A failed compaction is retried at the next check.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
@@ -20,9 +20,10 @@ use crate::handle::local_member::LocalMember;
 use crate::sys::clock;
 
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Longest interval between two compactions in `periodic` mode; a shorter period is its own interval.
+/// Longest interval between two compactions in `periodic` mode. If the period is shorter, the interval equals the
+/// period.
 const PERIODIC_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
-/// Checks of the revision per interval.
+/// How many times per interval the revision is sampled.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 
 /// Runs until it is dropped.
@@ -151,7 +152,7 @@ mod tests {
                 compacted.push((sample, at.0));
             }
         }
-        // After an hour the revision of an hour ago, then once an hour.
+        // The first compaction happens after an hour, at the revision of an hour ago; further ones follow hourly.
         assert_eq!(compacted, [(10, 100), (20, 110), (30, 120)]);
     }
 
@@ -170,7 +171,7 @@ mod tests {
         assert_eq!(compactions, 1);
     }
 
-    /// For example because another member led, or the cluster had no leader.
+    /// A compaction can fail because another member is the leader, or because the cluster has no leader.
     #[test]
     fn failed_compaction_is_retried_at_next_sample() {
         let start = clock::monotonic();

@@ -16,27 +16,29 @@ use crate::handle::local_member::LocalMember;
 use crate::handle::status::from_join_error;
 use crate::revision_log::RevisionAt;
 
-/// The peer route for one member's revision at a time. The body is the second, in decimal.
+/// The peer route that returns the revision at a given time, according to one member's records. The request body is the
+/// Unix time, in decimal.
 pub(crate) const REVISION_ROUTE: &str = "/holdfast/revision";
-/// The peer route that exports change times up to an entry. The body is the entry's index, in decimal.
+/// The peer route that exports the timestamp records up to a log index. The request body is that index, in decimal.
 pub(crate) const TIMES_ROUTE: &str = "/holdfast/times";
 /// Maximum records per response, to stay below the peer client's size limit. Covers a day of continuous writes.
 const EXPORTED_RECORDS_MAX: u64 = 86_400;
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Rounds in which a member requests the times of a snapshot, and the pause between them.
+/// Number of attempts to fetch the timestamps of the revisions in a snapshot, and the pause between attempts.
 const IMPORT_ROUNDS: u32 = 10;
 const IMPORT_PAUSE: Duration = Duration::from_secs(2);
 
 /// The outcome of a request to another member.
 enum PeerResponse {
     Body(Bytes),
-    /// It runs etcd or an earlier release.
+    /// The member runs etcd or an earlier Holdfast release.
     Unsupported,
     Failed,
 }
 
 impl LocalMember {
-    /// The revision that the store had when a second began.
+    /// Looks up the store's revision at the Unix time `second`. Queries the other members if the local records give no
+    /// exact answer.
     pub(crate) async fn revision_at(&self, second: u64) -> Result<PastRevisionResponse, Status> {
         let own = self.own_revision_at(second).await?;
         if own.revision > 0 && !own.is_lower_bound {
@@ -60,8 +62,8 @@ impl LocalMember {
                 PastRevisionResponse { revision, .. } => return Ok(own.with_outcome(Ok(revision))),
             }
         }
-        // Without stamps, the highest lower bound is correct. Any member may hold it, so all must respond, and the
-        // members with records must intersect every quorum.
+        // For entries without stamps, each member knows only a lower bound, and the highest bound is the exact
+        // revision. Any member may hold that bound, so all must respond, and a majority must have records.
         let all_responded = !responses
             .iter()
             .any(|it| matches!(it, PeerResponse::Failed));
@@ -107,7 +109,7 @@ impl LocalMember {
         })
     }
 
-    /// The approximate revision of a minute ago; `None` if this member does not know it.
+    /// The store's approximate revision one minute ago; `None` if this member has no record of it.
     pub(crate) fn revision_a_minute_ago(&self) -> Option<Revision> {
         let now = self.transport.cluster_time().as_secs();
         let newest = self.state().view.revision().0;
@@ -121,7 +123,7 @@ impl LocalMember {
         }
     }
 
-    /// The body of a response of [`TIMES_ROUTE`].
+    /// Builds the response body for [`TIMES_ROUTE`].
     pub(crate) async fn export_times(&self, index: u64) -> Result<Bytes, Status> {
         let revision_log = self.revision_log.clone();
         let records = run_blocking(move || revision_log.times.export(index, EXPORTED_RECORDS_MAX));
@@ -143,7 +145,7 @@ impl LocalMember {
         PeerResponse::Failed
     }
 
-    /// Requests the times of the entries that a snapshot has replaced; returns whether a member had them.
+    /// Fetches the timestamps of the entries that a snapshot has replaced. Returns whether any member had them.
     async fn import_times(&self, index: u64, revision: i64) -> bool {
         let state = self.state();
         for other in state
@@ -165,8 +167,8 @@ impl LocalMember {
     }
 }
 
-/// After each snapshot, fetches the times of its changes, so that they outlive the replacement of all members. Runs until
-/// it is dropped.
+/// After each received snapshot, fetches the timestamps of its revisions from other members, so that the timestamps
+/// survive even if all members are replaced one by one. Runs until it is dropped.
 pub(crate) async fn run(member: Arc<LocalMember>) {
     let mut snapshots = member.revision_log.watch_snapshots();
     loop {
@@ -179,7 +181,7 @@ pub(crate) async fn run(member: Arc<LocalMember>) {
                 tokio::time::sleep(IMPORT_PAUSE).await;
             }
         }
-        // The sender belongs to `member`.
+        // This cannot fail: `member` owns the sender.
         let _ = snapshots.changed().await;
     }
 }
@@ -204,5 +206,7 @@ async fn run_blocking<T: Send + 'static>(
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
     let done = done.map_err(|lost| from_join_error(&lost))?;
-    done.map_err(|error| Status::internal(format!("cannot access the times of changes: {error}")))
+    done.map_err(|error| {
+        Status::internal(format!("cannot access the revision timestamps: {error}"))
+    })
 }

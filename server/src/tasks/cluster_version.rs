@@ -107,7 +107,8 @@ fn next_version(members: &Members, oldest: Version) -> Option<Version> {
     (now < Some(next)).then_some(next)
 }
 
-/// Raises the version to the highest one that all members support, if all of them report theirs.
+/// Raises the cluster version to the highest version that all members support, provided that every member reports its
+/// version.
 async fn raise_if_supported(member: &LocalMember) {
     let versions = server_versions(member).await;
     let versions: Option<Vec<Version>> = versions.iter().map(ServerVersion::major_minor).collect();
@@ -286,7 +287,7 @@ async fn server_version(
                 }
             }
             Err(error) => {
-                tracing::debug!(member = %server.id, url, error, "cannot ask a member for its version");
+                tracing::debug!(member = %server.id, url, error, "cannot query a member's version");
             }
         }
     }

@@ -1,9 +1,9 @@
 //! Detects corruption by comparing this member's data with that of the others.
 //!
-//! All members apply the same entries, so their histories have the same hashes; a difference means that one of
-//! them is corrupted. As in etcd, a member may compare before it serves, and the leader may compare periodically:
-//! either whole histories, which must be read for that, or only the hashes that compactions leave on every member
-//! anyway. A difference raises the alarm CORRUPT.
+//! All members apply the same entries, so their histories have the same hashes; a difference means that a member is
+//! corrupted. As in etcd, a member may compare hashes before it serves clients, and the leader may compare them
+//! periodically. The periodic check either hashes the whole history, which requires reading all of it, or uses the
+//! hashes that every member computes during compactions anyway. A difference raises the alarm CORRUPT.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ struct PeerHashHeader {
     revision: i64,
 }
 
-/// Compares once, before this member serves.
+/// Compares this member's hash with its peers' hashes once, before it serves clients.
 ///
 /// # Errors
 /// Names the member that differs.
@@ -64,7 +64,7 @@ pub(crate) async fn check_at_start(member: &LocalMember) -> Result<(), String> {
     Ok(())
 }
 
-/// Compares as often as configured, until it is dropped.
+/// Runs the periodic corruption checks at their configured intervals, until the future is dropped.
 pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
     let whole = async {
         let Some(interval) = checks.interval else {
@@ -117,7 +117,7 @@ async fn compare_full_history(member: &LocalMember) {
     }
 }
 
-/// The position of this member after all responses.
+/// This member's position after all peers have responded.
 #[derive(Debug, Clone, Copy)]
 struct LatestPosition {
     revision: i64,
@@ -125,8 +125,8 @@ struct LatestPosition {
 }
 
 /// The members that are corrupted by etcd's rules: their hash of a past revision has changed, they are ahead of the
-/// leader, or their hash differs at the same compact revision. `hashes` are this member's, before and after the
-/// responses.
+/// leader, or their hash differs at the same compact revision. `hashes` holds this member's own hashes, computed before
+/// and after it queried the peers.
 fn suspects(
     own: MemberId,
     hashes: (HashKv, HashKv),
@@ -147,7 +147,7 @@ fn suspects(
     own.into_iter().chain(others.map(|(id, _)| *id)).collect()
 }
 
-/// Compares the hashes that compactions have left, from the newest down to the last one compared.
+/// Compares the hashes computed during compactions, from the newest compaction back to the last one already compared.
 async fn compare_compactions(member: &LocalMember, compared: &mut Revision) {
     let view = member.state().view.clone();
     let hashes = view.compaction_hashes();
@@ -167,8 +167,8 @@ async fn compare_compactions(member: &LocalMember, compared: &mut Revision) {
         let members = member.state().members.iter().count();
         let suspects = minority(&comparable, members);
         if !suspects.is_empty() {
-            // Compared again as long as they differ: the alarm may not have been raised, or may be disarmed too
-            // early.
+            // Differing hashes are compared again in every check: raising the alarm may have failed, or the alarm may
+            // be disarmed too early.
             for suspect in suspects {
                 raise_alarm(member, suspect).await;
             }
@@ -185,8 +185,9 @@ async fn compare_compactions(member: &LocalMember, compared: &mut Revision) {
     );
 }
 
-/// The members whose hash differs from that of the majority of all members. Id 0 stands for all members if no hash
-/// has a majority: members corrupted in the same way may outnumber the others that responded.
+/// The members whose hash differs from the hash of a majority of the cluster. If no hash has a majority, returns id 0,
+/// which stands for all members: among the members that responded, identically corrupted ones may outnumber the healthy
+/// ones.
 fn minority(hashes: &[(MemberId, u32)], members: usize) -> Vec<MemberId> {
     let mut groups: BTreeMap<u32, usize> = BTreeMap::new();
     for (_, hash) in hashes {
@@ -228,14 +229,14 @@ async fn fetch_peer_hashes(member: &LocalMember, revision: Revision) -> Vec<(Mem
                     }
                     break;
                 }
-                // Compacted there, or not applied yet.
+                // The peer has compacted this revision, or has not applied it yet.
                 Ok(response) => {
                     let text = String::from_utf8_lossy(response.body()).trim().to_owned();
-                    tracing::debug!(member = %other.id, text, "no hash to compare with");
+                    tracing::debug!(member = %other.id, text, "the member has no hash at this revision");
                     break;
                 }
                 Err(error) => {
-                    tracing::warn!(member = %other.id, url, error, "cannot compare with a member");
+                    tracing::warn!(member = %other.id, url, error, "cannot fetch a member's hash for the corruption check");
                 }
             }
         }
@@ -300,7 +301,7 @@ mod tests {
         check(hash(7, 50), response(105, 8, 50), &[2]);
         check(hash(7, 50), response(111, 7, 50), &[2]);
         check(hash(7, 50), response(105, 7, 51), &[2]);
-        // It has not compacted yet.
+        // The peer has not compacted yet.
         check(hash(7, 50), response(105, 8, 40), &[]);
     }
 

@@ -20,7 +20,8 @@ use crate::threads::requests::SubmitError;
 
 /// How often the leader checks for expired leases; etcd's value.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A batch of revocations ends with the lease that brings it to this many keys: a few milliseconds to apply.
+/// A batch of revocations is closed once its leases have this many keys in total. Such a batch takes a few milliseconds
+/// to apply.
 const BATCH_KEYS: usize = 2048;
 
 /// Revokes expired leases and writes checkpoints while this member leads. Runs until it is dropped.
@@ -37,7 +38,7 @@ async fn revoke_expired(member: &LocalMember) {
             if !revoke(member, term, &expired).await {
                 break;
             }
-            // A step may find only leases that were renewed.
+            // Yield explicitly: if all due leases had been renewed, this iteration awaited nothing.
             tokio::task::yield_now().await;
         }
     }
@@ -56,8 +57,8 @@ async fn write_checkpoints(member: &LocalMember) {
     }
 }
 
-/// Revokes leases that have expired by the clocks of the leader of `term`. The clocks of the next leader may
-/// differ, so it stops as soon as there is one. Returns whether all leases are gone.
+/// Revokes leases that have expired by the clocks of the leader of `term`. Stops as soon as there is a new leader,
+/// whose lease clocks may differ. Returns whether all leases are gone.
 async fn revoke(member: &LocalMember, term: Term, mut leases: &[LeaseId]) -> bool {
     let mut all_revoked = true;
     while !leases.is_empty() && member.lessor.is_primary_in(term) {

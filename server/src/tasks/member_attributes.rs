@@ -1,7 +1,7 @@
 //! Publishes member attributes and the cluster version through the log.
 //!
-//! etcd 3.4 exits when it finds these requests in their current form. While the cluster version is below 3.5,
-//! there may be such members, and the requests use the form of the v2 API, which versions up to 3.6 read.
+//! etcd 3.4 exits when it finds these requests in their current form in its log. While the cluster version is below
+//! 3.5, the cluster may have 3.4 members, so the requests use the form of the v2 API, which etcd reads up to 3.6.
 
 use proto::etcdserverpb::{InternalRaftRequest, Request};
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};

@@ -1,8 +1,8 @@
 //! The log: one line per event, as JSON with etcd's keys or as text, to standard error by default.
 //!
-//! Each line is written in one call. Line breaks inside values are escaped, so that a line of the log is a line of
-//! the journal. If standard error is the journal itself, lines start with their priority (`<6>`), which the
-//! journal removes, and text has no time of its own.
+//! Each line is written in one call. Line breaks inside values are escaped, so that a log line is one journal entry. If
+//! standard error is connected to the journal, lines start with their priority (`<6>`), which the journal removes, and
+//! the text format omits the timestamp.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
@@ -25,14 +25,14 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::config::{LogFormat, LogLevel, LogOutput};
 use crate::sys::clock;
 
-/// The crates whose debug lines are logged; those of libraries would drown them.
+/// The crates whose debug lines are logged. Debug lines of libraries would flood the log.
 const OWN_CRATES: [&str; 5] = ["holdfast", "consensus", "state_machine", "mvcc", "storage"];
 
 /// Why the log could not be started.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogError {
     /// Logging is already initialized.
-    #[error("the log of this process is already running")]
+    #[error("logging is already initialized")]
     AlreadyStarted,
     /// An output cannot be opened.
     #[error("--log-outputs: cannot write the log to {}: {source}", path.display())]
@@ -96,8 +96,9 @@ fn open(output: &LogOutput) -> Result<(LogWriter, bool), LogError> {
     }
 }
 
-/// systemd sets `JOURNAL_STREAM` to the device and inode of the journal's socket. Child processes that write
-/// elsewhere inherit the variable, so the numbers must match.
+/// Whether standard error is connected to the journal. systemd sets `JOURNAL_STREAM` to the device and inode of the
+/// journal's socket. Child processes that write elsewhere inherit the variable, so its device and inode must match
+/// standard error's.
 fn is_journal(variable: Option<&str>, stderr: Option<(u64, u64)>) -> bool {
     let Some((device, inode)) = variable.and_then(|text| text.split_once(':')) else {
         return false;
@@ -215,7 +216,7 @@ fn write_text(line: &mut String, event: &Event<'_>, now: Option<Duration>) -> fm
     Ok(())
 }
 
-/// The directory and the file, as etcd names callers.
+/// Shortens a source path to its last directory and file name, as in etcd's `caller` field.
 fn short_path(file: &str) -> &str {
     let mut separators = file.rmatch_indices('/').map(|(at, _)| at);
     separators.nth(1).map_or(file, |at| &file[at + 1..])
@@ -224,11 +225,11 @@ fn short_path(file: &str) -> &str {
 /// One value of an event.
 enum FieldValue<'a> {
     Text(&'a str),
-    /// Numbers and booleans, as they print.
+    /// A number or boolean, written without quotes.
     Bare(&'a dyn fmt::Display),
 }
 
-/// An event's message and its other fields, in the form of one format.
+/// An event's message and its other fields, rendered in one log format.
 struct EventFields {
     message: String,
     fields: Vec<(Cow<'static, str>, String)>,
@@ -265,8 +266,8 @@ impl EventFields {
 }
 
 impl Visit for EventFields {
-    /// Bytes are JSON: a list, or an object whose members become fields of the line, since an event holds 32
-    /// fields at most.
+    /// A bytes value holds JSON: either a list, or an object whose members become fields of the log line. The object
+    /// form works around the limit of 32 fields per event.
     fn record_bytes(&mut self, field: &Field, value: &[u8]) {
         match serde_json::from_slice(value) {
             Ok(serde_json::Value::Object(members)) => {
@@ -375,14 +376,14 @@ pub(crate) fn format_size(bytes: u64) -> String {
     }
 }
 
-/// A time of day in the format of the log.
+/// Formats a timestamp as in log lines.
 pub(crate) fn format_time(since_unix_epoch: Duration) -> String {
     let mut text = String::new();
     write_time(&mut text, since_unix_epoch).expect("writing to a String succeeds");
     text
 }
 
-/// The time of day in UTC with microseconds, in etcd's layout.
+/// Writes a UTC timestamp with microseconds, in etcd's layout.
 fn write_time(line: &mut String, since_unix_epoch: Duration) -> fmt::Result {
     let elapsed = since_unix_epoch.try_into().unwrap_or(time::Duration::MAX);
     let utc = OffsetDateTime::UNIX_EPOCH.saturating_add(elapsed);
@@ -483,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn text_for_the_journal_has_a_priority_and_no_time() {
+    fn text_format_for_journal_has_priority_and_no_timestamp() {
         let text = logged(LogLevel::Debug, LogFormat::Text, true, || {
             tracing::error!(file = "x y", size = 3, "cannot\nread");
             tracing::warn!("w");
@@ -497,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn text_for_a_terminal_has_time_and_level() {
+    fn text_format_for_terminal_has_timestamp_and_level() {
         let text = logged(LogLevel::Info, LogFormat::Text, false, || {
             tracing::info!("started");
         });

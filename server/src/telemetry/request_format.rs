@@ -1,7 +1,7 @@
 //! Formats requests for the log: in protobuf's text format, as in etcd, without secrets.
 //!
-//! Only the fields named in [`LOGGABLE_FIELDS`] appear with their text. Of a value the log gets the size; passwords, tokens
-//! and any fields that a later version adds are left out.
+//! Only the fields named in [`LOGGABLE_FIELDS`] appear with their content. For a value, only the size is logged;
+//! passwords, tokens and any fields that a later version adds are left out.
 
 use std::fmt::{self, Write as _};
 
@@ -10,7 +10,7 @@ use prost_reflect::{DynamicMessage, Kind, ReflectMessage, Value};
 
 use crate::rpc::methods;
 
-/// Text fields whose content may be logged.
+/// String fields whose content may be logged.
 const LOGGABLE_FIELDS: [&str; 13] = [
     "key",
     "keys",
@@ -135,7 +135,7 @@ fn write_field(text: &mut String, name: &str, kind: &Kind, value: &Value) -> fmt
     }
 }
 
-/// Writes text in quotes, with protobuf's escapes.
+/// Writes a string in quotes, with protobuf's escapes.
 fn write_text(text: &mut String, name: &str, bytes: &[u8]) -> fmt::Result {
     write!(text, "{name}:\"")?;
     for byte in &bytes[..bytes.len().min(BYTES_MAX)] {

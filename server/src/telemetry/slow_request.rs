@@ -67,7 +67,7 @@ pub(crate) fn log_range(
     log_read(took, expected, "read-only range ", &request, response);
 }
 
-/// The same for a read-only transaction.
+/// Logs a slow read-only transaction, like [`log_range`].
 pub(crate) fn log_txn(
     took: Duration,
     expected: Duration,
@@ -110,7 +110,7 @@ pub(crate) struct CompletedCall<'a> {
     pub(crate) path: &'a str,
     /// The client's address.
     pub(crate) remote: Option<SocketAddr>,
-    /// The stages that it passed.
+    /// The time that the call spent in each stage.
     pub(crate) trace: &'a Trace,
     /// When the client had its response, or had disconnected.
     pub(crate) at: Instant,

@@ -17,22 +17,22 @@ use proto::etcdserverpb::{RangeRequest, TxnRequest};
 /// The stages of a call, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The request itself, and the checks before it is proposed.
+    /// Receiving the request, and checking it before it is proposed.
     Receive,
-    /// `raft_thread`, which is busy with earlier requests.
+    /// Waiting for `raft_thread`, which is busy with earlier requests.
     Queue,
     /// Writing and syncing the log of this member.
     LogSync,
-    /// The other members: the leader, if another member leads, and the quorum that must have the entry.
+    /// Waiting for other members: for the leader, if another member leads, and for a quorum to store the entry.
     Quorum,
-    /// Applying it, and everything before it.
+    /// Applying the entry and all entries before it.
     Apply,
-    /// The client, which reads the response.
+    /// Sending the response, as fast as the client reads it.
     Respond,
 }
 
 impl Stage {
-    /// All of them, in order.
+    /// All stages, in order.
     pub(crate) const ALL: [Stage; 6] = [
         Stage::Receive,
         Stage::Queue,
@@ -58,11 +58,11 @@ impl Stage {
 /// When a batch of entries was written to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LoggedBatch {
-    /// The last of them.
+    /// The index of the last entry in the batch.
     pub last: Index,
     /// When writing started.
     pub started: Instant,
-    /// When they were durable.
+    /// When the entries were durable.
     pub synced: Instant,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct LoggedBatch {
 pub(crate) struct UncommittedBatches(VecDeque<LoggedBatch>);
 
 impl UncommittedBatches {
-    /// Adds a batch that starts with `first`. It replaces everything from there on.
+    /// Adds a batch whose first entry has the index `first`. It replaces any entries from that index on.
     pub(crate) fn push(&mut self, first: Index, batch: LoggedBatch) {
         let replaced = self.0.iter_mut().rev();
         for earlier in replaced.take_while(|earlier| earlier.last >= first) {
@@ -94,11 +94,11 @@ impl UncommittedBatches {
 
 /// Committed entries on their way to `apply_thread`.
 pub(crate) struct CommittedEntries {
-    /// In order.
+    /// The entries, in log order.
     pub entries: Vec<Entry>,
     /// When they became known to be committed.
     pub at: Instant,
-    /// The batches in which they were logged, if that was since the start.
+    /// The batches in which the entries were written to the log. Entries written before this process started have none.
     pub logged: Vec<LoggedBatch>,
 }
 
@@ -116,11 +116,11 @@ pub(crate) struct EntryTimings {
 /// The request of a call, kept as it is until it must be logged.
 #[derive(Debug, Clone)]
 pub(crate) enum TracedRequest {
-    /// The entry of the log.
+    /// A proposed request, as its encoded log entry.
     Entry(Bytes),
-    /// A read.
+    /// A range request.
     Range(RangeRequest),
-    /// Several reads.
+    /// A read-only transaction.
     Txn(Arc<TxnRequest>),
 }
 
@@ -130,7 +130,7 @@ pub(crate) struct Trace {
     started: Instant,
     /// The address of the client's connection, if it has one.
     pub(crate) client: Option<SocketAddr>,
-    /// Nanoseconds by stage, except the last one.
+    /// Nanoseconds spent in each stage, except the last stage.
     spent: [AtomicU64; Stage::ALL.len() - 1],
     /// Nanoseconds from the start until `raft_thread` took the last request.
     proposed_nanos: AtomicU64,
@@ -170,7 +170,7 @@ impl Trace {
         }
     }
 
-    /// The same, for a call of this client.
+    /// Like [`Trace::new`], with the client's address.
     pub(crate) fn for_client(started: Instant, client: Option<SocketAddr>) -> Trace {
         Trace {
             client,
@@ -248,7 +248,7 @@ impl Trace {
         }
     }
 
-    /// Whether any part of it went through the log.
+    /// Whether any request of this call went through the raft log.
     pub(crate) fn is_logged(&self) -> bool {
         self.applied.load(Ordering::Relaxed) != 0
     }

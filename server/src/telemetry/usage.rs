@@ -9,11 +9,11 @@ use mvcc::{MvccError, Revision, View};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct KeyUsage {
     pub(crate) keys: u64,
-    /// Of keys and values, without past versions.
+    /// Bytes of the keys and their current values, without past versions.
     pub(crate) bytes: u64,
-    /// Of past versions.
+    /// Bytes of past versions.
     pub(crate) past_bytes: u64,
-    /// Since each key was created.
+    /// Number of writes since each key was created.
     pub(crate) writes: u64,
     pub(crate) writes_last_minute: u64,
 }
@@ -120,7 +120,7 @@ impl UsageByDir {
         rows
     }
 
-    /// The sums of the next level below a prefix, and of the keys directly in it.
+    /// The usage of each prefix one level below `prefix`, and of the keys directly in `prefix`.
     fn children(&self, prefix: &[u8]) -> BTreeMap<Vec<u8>, KeyUsage> {
         let mut children: BTreeMap<Vec<u8>, KeyUsage> = BTreeMap::new();
         let below = self

@@ -77,7 +77,8 @@ pub(crate) struct ApplyThread {
     transport: Transport,
     members: MemberChanges,
     alarms: AlarmReport,
-    /// Consensus stopped before it reported the configuration after an entry. Uncommitted changes are then discarded.
+    /// Set if consensus stopped before it reported the configuration that results from an entry. Uncommitted changes
+    /// are then discarded.
     is_consensus_stopped: bool,
     job: Option<RunningJob>,
     compaction_steps: SyncSender<CompactionStep>,
@@ -132,7 +133,7 @@ pub(crate) struct ApplyChannels {
     pub tokens: Arc<TokenProvider>,
     /// The member's metrics.
     pub metrics: Arc<Metrics>,
-    /// The times and authors of the changes.
+    /// Records the time and author of each revision.
     pub(crate) revision_log: Arc<RevisionLog>,
 }
 
@@ -369,7 +370,7 @@ impl ApplyThread {
         }
     }
 
-    /// Passes a change of the members to consensus, and waits for the configuration after it.
+    /// Passes a membership change to consensus, and waits for the resulting configuration.
     fn configure(&mut self, mut pending: PendingChange) -> Option<AppliedEntry> {
         let (reply, configuration) = sync_channel(1);
         let change = pending.change.take();
@@ -398,7 +399,7 @@ impl ApplyThread {
         );
         let in_progress = self.metrics.server.snapshot_apply_in_progress.clone();
         in_progress.set(1);
-        // 1. Replace the database, once the job on the old one is finished.
+        // 1. Replace the database, once the running job on the old database has finished.
         while self.job.is_some() {
             match self.outcomes.recv() {
                 Ok(outcome) => self.finish_job(outcome?)?,
@@ -418,7 +419,7 @@ impl ApplyThread {
         };
         self.job = None;
 
-        // 2. Open the state in it.
+        // 2. Load the state from the new database.
         let ReplacedState { revision, members } =
             self.apply_loop.install_snapshot(received, committed)?;
         self.compaction_report.reset();
@@ -573,8 +574,8 @@ impl ApplyThread {
             CompactionAction::Idle => {}
             // `compaction_thread` ends before this one only if it panics, which ends the member.
             CompactionAction::Scan(step) => drop(self.compaction_steps.send(step)),
-            // Without publishing, the old index would stay in memory until the next write, which would wait while it
-            // is freed.
+            // Publish now. Otherwise the old index would stay in memory until the next write, and freeing it would
+            // delay that write.
             CompactionAction::IndexCompacted(at) => {
                 self.compaction_report.record_index_step(at, started);
                 self.publish();

@@ -19,7 +19,7 @@ pub(crate) struct CommitThread {
     /// Is woken when there is a result.
     pub apply: Sender<ApplyInput>,
     pub metrics: Arc<Metrics>,
-    /// The times of the changes.
+    /// Records the time of each revision.
     pub(crate) revision_log: Arc<RevisionLog>,
 }
 
@@ -27,7 +27,8 @@ impl CommitThread {
     /// Runs until the channel of jobs is closed.
     pub(crate) fn run(mut self) {
         while let Ok(job) = self.jobs.recv() {
-            // Write these first: after a crash, only the entries missing from the database are applied again.
+            // Flush the revision log before the commit: after a crash, only the entries missing from the database are
+            // applied again.
             self.revision_log.flush();
             let started = clock::monotonic();
             let (outcome, vacuum) = match job {
@@ -50,7 +51,7 @@ impl CommitThread {
                 took,
             });
             let failed = outcome.is_err();
-            // If the receiver is gone, the member is stopping, and the log has what is lost here.
+            // If the receiver is gone, the member is stopping. Any changes lost here are still in the raft log.
             let _ = self.outcomes.send(outcome);
             let _ = self.apply.send(ApplyInput::Wake);
             if failed {

@@ -1,4 +1,5 @@
-//! Reads the records that a compaction examines. Some come from disk, and entries are applied meanwhile.
+//! Reads the records that a compaction examines. Some reads go to disk, so they run on this thread while `apply_thread`
+//! keeps applying entries.
 
 use std::sync::mpsc::{Receiver, Sender};
 

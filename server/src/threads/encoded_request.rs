@@ -14,8 +14,8 @@ const HEADER_BYTES: usize = 48;
 /// An encoded `InternalRaftRequest` that still lacks its header. The decoded struct takes 2 kB regardless of its
 /// content, and would be copied on every move.
 ///
-/// An entry is always encoded from the validated request, never copied from the client's bytes: decoders disagree about
-/// non-canonical protobuf, and a committed entry that one of them rejects stops every member that uses it.
+/// An entry is always encoded from the validated request, never copied from the client's bytes. Protobuf decoders
+/// disagree about non-canonical encodings, and a committed entry would stop every member whose decoder rejects it.
 pub(crate) struct EncodedRequest(Vec<u8>);
 
 /// A client request that is stored unchanged in a field of `InternalRaftRequest`.

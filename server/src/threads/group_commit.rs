@@ -15,7 +15,7 @@ const PROBE_EVERY_ROUNDS: u32 = 32;
 #[derive(Debug, Default)]
 pub(crate) struct GroupCommit {
     expected_clients: usize,
-    /// The proposals of the last round, whose clients have their results now.
+    /// The number of proposals in the last round. Their clients have their results now.
     last_batch: usize,
     count: u32,
     /// When the current round stops waiting.

@@ -17,21 +17,21 @@ use crate::telemetry::trace::{CommittedEntries, Trace};
 
 /// Requests to `raft_thread`.
 pub(crate) enum RaftInput {
-    /// Append this to the log.
+    /// Append this proposal to the log.
     Propose(Proposal),
-    /// Append all of these.
+    /// Append all of these proposals to the log.
     ProposeAll(Vec<Proposal>),
     /// Request a read index for a linearizable read.
     Read(ReadIndexSender),
-    /// A message of another member.
+    /// A raft message from another member.
     Step(Envelope),
-    /// A message to this member could not be delivered.
+    /// A message to the given peer could not be delivered.
     Unreachable(NodeId),
-    /// This member's host reports that no server listens there any more.
+    /// The given peer's host reports that no server listens at the peer's address any more.
     PeerDown(NodeId),
-    /// A snapshot for this member was delivered, or failed.
+    /// A snapshot for the given peer was delivered, or its transfer failed.
     SnapshotSent(NodeId, bool),
-    /// Transfer leadership to this member.
+    /// Transfer leadership to the given member.
     TransferLeadership(NodeId),
     /// Report the replication progress of all members, as the leader sees it; nothing if another member leads.
     Progress(oneshot::Sender<Vec<Progress>>),
@@ -43,7 +43,7 @@ pub(crate) enum RaftInput {
     Configuration {
         /// The change.
         change: Option<ConfigurationChange>,
-        /// Receives the configuration after it.
+        /// Receives the resulting configuration.
         reply: SyncSender<ConfState>,
     },
     /// The database holds everything up to a snapshot's index: the log before it may be removed.
@@ -64,7 +64,8 @@ pub(crate) type ReadIndexSender = oneshot::Sender<Index>;
 pub(crate) enum ApplyInput {
     /// Committed entries, in order.
     Entries(CommittedEntries),
-    /// Replace this member's state with a leader's. Its database is in the same directory as ours.
+    /// Replace this member's state with a leader's snapshot. The received database is in the same directory as this
+    /// member's own.
     Install(SnapshotReceived),
     /// Send this member's state along with this message.
     SendSnapshot(Envelope),
@@ -89,7 +90,7 @@ pub(crate) enum ApplyInput {
 pub(crate) enum CommitJob {
     /// Make these changes durable.
     Commit(Batch),
-    /// The same, for a state that is about to be copied.
+    /// Like `Commit`, for a state that is about to be copied.
     CommitForCopy(Batch),
     /// Continue a vacuum pass with a commit that writes about this many pages.
     Vacuum(Vacuum, u64),

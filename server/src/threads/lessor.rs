@@ -23,11 +23,11 @@ pub(crate) struct Lessor {
     consensus: Arc<ConsensusState>,
     /// The zero point of the clocks.
     start: Instant,
-    /// [`LeaseClocks::leads_in`], readable without the lock; 0 for none.
+    /// [`LeaseClocks::leader_term`], readable without the lock; 0 for none.
     primary_term: AtomicU64,
     state: Mutex<LessorState>,
     metrics: Arc<Metrics>,
-    /// Used while another member leads.
+    /// Renewals to forward to the leader while another member leads.
     pub(crate) forwarded: ForwardedRenewals,
 }
 
@@ -175,7 +175,7 @@ impl Lessor {
         self.primary_term.load(Ordering::Acquire) == term.0
     }
 
-    /// Stops the clocks: leases run on another member's, or on none.
+    /// Stops the lease clocks, because this member no longer leads.
     pub(crate) fn demote(&self) {
         if self.is_primary() {
             let mut state = self.lock();
@@ -207,8 +207,8 @@ impl Lessor {
         let _ = gone.await;
     }
 
-    /// The remaining whole seconds of a lease, negative once it has expired, and the granted ones. `None` if there
-    /// is no such lease, or if this member does not lead.
+    /// The remaining TTL of a lease in whole seconds (negative once it has expired), and its granted TTL. `None` if
+    /// there is no such lease, or if this member does not lead.
     pub(crate) fn time_to_live(&self, id: LeaseId) -> Option<(i64, i64)> {
         self.lock().clocks.time_to_live(id, self.now())
     }
@@ -223,7 +223,8 @@ impl Lessor {
                 break;
             };
             after = Some(last);
-            // Sorting here, outside the lock, lets other threads take it between steps; the final sort only merges.
+            // Sorting each chunk here, outside the lock, lets other threads take the lock between chunks; the final
+            // sort only merges.
             step.sort_unstable();
             leases.append(&mut step);
         }

@@ -1,7 +1,8 @@
 //! Lease revocations that are committed but not applied yet.
 //!
-//! A renewal must fail once the revocation of its lease is committed: a follower may already have acknowledged that.
-//! Other entries do not affect it. With this list, the leader can renew leases while it applies a long entry.
+//! A renewal must fail once the revocation of its lease is committed, because a follower may already have acknowledged
+//! the revocation. Unrelated entries do not affect a renewal. With this list, the leader can renew leases while it
+//! applies a slow entry.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,7 +20,8 @@ pub(crate) struct PendingRevocations(Mutex<RevocationList>);
 struct RevocationList {
     /// The last committed entry that was recorded.
     last: Option<(Term, Index)>,
-    /// By ascending index; `None` affects all leases. Bounded by the limit on unapplied entries.
+    /// The index and lease of each pending entry, sorted by index; `None` affects all leases. Bounded by the limit on
+    /// unapplied entries.
     entries: VecDeque<(Index, Option<LeaseId>)>,
 }
 
@@ -28,7 +30,7 @@ struct RevocationList {
 struct LeaseFields {
     #[prost(message, optional, tag = "9")]
     lease_revoke: Option<LeaseRevokeRequest>,
-    /// A renewal must reset the checkpoint of its lease, so it has to see it.
+    /// A renewal must reset the checkpoint of its lease, so it has to wait for pending checkpoints.
     #[prost(message, optional, tag = "11")]
     lease_checkpoint: Option<()>,
 }

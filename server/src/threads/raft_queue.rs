@@ -17,7 +17,7 @@ pub(crate) struct RaftSender(Arc<Queue>);
 /// The thread's end of the queue.
 pub(crate) struct RaftReceiver {
     queue: Arc<Queue>,
-    /// Taken from the queue, and not returned yet.
+    /// Inputs that were taken from the shared queue, but not returned to the caller yet.
     taken: VecDeque<RaftInput>,
 }
 

@@ -35,11 +35,11 @@ use crate::threads::views::ConsensusState;
 const INPUT_BATCH_MAX: usize = 4096;
 /// Bytes of proposals taken at once: about what a disk writes in a few milliseconds.
 const INPUT_BATCH_BYTES_MAX: usize = 8 << 20;
-/// Maximum delay before followers are sent a new commit index, if no request is waiting for it there. The next entry
-/// usually carries it sooner.
+/// Maximum delay before followers are sent a new commit index, if no request on a follower is waiting for it. The next
+/// appended entry usually carries the commit index sooner.
 const COMMIT_BROADCAST_DELAY: Duration = Duration::from_millis(1);
-/// How long raft snapshots stay beyond the number to keep, so that a copy of the directory finds every file that it
-/// has listed; etcd's value.
+/// How long surplus raft snapshots are kept before they are purged, so that a process copying the directory finds every
+/// file that it has listed; etcd's value.
 const PURGE_AFTER: Duration = Duration::from_secs(30);
 /// Syncs of the log that take longer are logged; etcd's value.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ pub(crate) struct RaftThread {
     /// Duration of one tick.
     pub heartbeat_interval: Duration,
     pub metrics: Arc<Metrics>,
-    /// When to remove raft snapshots beyond the number to keep, if there may be any.
+    /// When to purge surplus raft snapshots; `None` if there cannot be any.
     pub purge_due: Option<Instant>,
     /// When the uncommitted entries were appended to the log.
     pub uncommitted: UncommittedBatches,
@@ -73,7 +73,7 @@ pub(crate) struct RaftThread {
     pub effects: Vec<Effect>,
     /// Decides how long to wait for more proposals before a sync.
     pub(crate) group_commit: GroupCommit,
-    /// Stamps entries while this member is the leader.
+    /// Adds timestamps to entries while this member is the leader.
     pub(crate) stamper: Stamper,
     /// Provides the cluster's incarnation.
     pub(crate) revision_log: Arc<RevisionLog>,
@@ -157,7 +157,7 @@ impl RaftThread {
                 }
                 RaftInput::Applied => self.refresh_applied(),
                 RaftInput::Installed(index) => {
-                    // Entries after it may have been applied by now.
+                    // Entries after the snapshot may have been applied by now.
                     self.refresh_applied();
                     self.remove_received(wal::Index(index.0))?;
                 }
@@ -188,8 +188,8 @@ impl RaftThread {
         Ok(true)
     }
 
-    /// Group commit: waits for clients that are expected to send their next request. Only in a single-member cluster,
-    /// since it would delay other members too.
+    /// Group commit: waits for clients that are expected to send their next request. Only a single-member cluster
+    /// waits, since in a larger one the wait would also delay the other members.
     fn await_more(&mut self, proposed: usize) -> Option<RaftInput> {
         if !self.state.is_sole_leader() {
             return None;
@@ -215,18 +215,19 @@ impl RaftThread {
         }
     }
 
-    /// Reads the clock. This follows the arrival of a proposal, so that a stamp is never earlier than its request, however
-    /// long the thread was paused.
+    /// Updates the timestamp for new entries from the clock. It is called after a proposal has arrived, so that a
+    /// timestamp is never earlier than its request, however long the thread was paused.
     fn update_stamp(&mut self) {
         let clocks = clock::with_monotonic(|| self.transport.cluster_time());
         let incarnation = self.revision_log.incarnation.get();
         let Some(stamp) = self.stamper.update(clocks, incarnation) else {
             return;
         };
-        // Entries before and after a clock step record which seconds it affects, even in an idle cluster.
+        // Propose one no-op with the old timestamp and one with the new. The pair records the time range that the clock
+        // step affects, even in an idle cluster.
         if stamp.is_after_step {
             tracing::warn!(
-                "the clock was stepped; undo and restore refuse the times that it skipped or repeats"
+                "the clock was stepped; undo and restore refuse times in the skipped or repeated range"
             );
             self.propose_no_op();
         }
@@ -251,8 +252,8 @@ impl RaftThread {
         let size = match &proposal.content {
             ProposalContent::Request(data) => data.len(),
             ProposalContent::Configuration(_) => {
-                // Consensus rejects a change while the previous one is unapplied, and the client may already have
-                // received the response to that one.
+                // Consensus rejects a membership change while the previous change is unapplied. Refresh the applied
+                // index, since the client may already have received the response to the previous change.
                 self.refresh_applied();
                 0
             }

@@ -40,7 +40,8 @@ pub enum SubmitError {
     NoLeader,
     /// It was not applied in time; it may still be.
     TimedOut,
-    /// Its leader failed, and the new leader's log lacks it; it may still be applied.
+    /// The leader that received the request failed, and the new leader's log lacks the request; it may still be
+    /// applied.
     LeaderFailed,
     /// Another member did not take over leadership in time.
     TransferTimedOut,
@@ -283,7 +284,7 @@ impl RequestTracker {
         RequestId(self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// A positive lease id, made like the ids of requests.
+    /// A new positive lease id, generated in the same way as request ids.
     pub(crate) fn new_lease_id(&self) -> i64 {
         (self.new_id().0 & (u64::MAX >> 1)).cast_signed()
     }

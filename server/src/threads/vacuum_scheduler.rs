@@ -17,12 +17,12 @@ use crate::telemetry::metrics::Metrics;
 
 /// No vacuum pass starts automatically for fewer free bytes.
 const FREE_BYTES_MIN: u64 = 4 << 20;
-/// No vacuum pass starts automatically until the file size divided by this is free.
+/// No vacuum pass starts automatically until at least `file size / FREE_DIVISOR` bytes are free.
 const FREE_DIVISOR: u64 = 8;
-/// Leaves are packed once their slack, beyond what the last packing could not reclaim, exceeds the space in use divided
-/// by this.
+/// Leaves are packed once their slack exceeds `bytes in use / SLACK_DIVISOR`. Slack that the last packing could not
+/// reclaim does not count.
 const SLACK_DIVISOR: u64 = 4;
-/// A vacuum pass that gains less than the file size divided by this is the last one.
+/// A vacuum pass that reclaims less than `file size / GAIN_DIVISOR` bytes is the last one.
 const GAIN_DIVISOR: u64 = 64;
 /// Maximum number of vacuum passes per Defragment call.
 const DEFRAG_PASSES_MAX: u32 = 6;
@@ -48,15 +48,16 @@ const DEFRAG_PACE: SpaceReturnPace = SpaceReturnPace {
 pub(crate) struct VacuumScheduler {
     pace: SpaceReturnPace,
     metrics: Arc<Metrics>,
-    /// The current vacuum pass while `commit_thread` does not have it, and when it continues.
+    /// The current vacuum pass and the time at which it continues; `None` while `commit_thread` runs it.
     vacuum: Option<(Vacuum, Instant)>,
     /// Whether `commit_thread` is running the pass.
     is_in_flight: bool,
     /// The file's size when the vacuum pass started.
     size_before: u64,
-    /// The newest size.
+    /// The file's latest known size.
     size: u64,
-    /// No pass starts automatically before this time, unless significantly more than this many bytes are free.
+    /// A deadline and a number of free bytes. No pass starts automatically before the deadline, unless significantly
+    /// more bytes are free.
     backoff: Option<(Instant, u64)>,
     /// An upper bound on the slack that the last packing could not reclaim.
     slack_kept: u64,
@@ -116,7 +117,7 @@ impl VacuumScheduler {
         self.is_out_of_space = is_out_of_space;
     }
 
-    /// When [`VacuumScheduler::take`] has something to do, if nothing else happens.
+    /// When [`VacuumScheduler::take_due_pass`] has something to do, if nothing else happens.
     pub(crate) fn next_due(&self, now: Instant) -> Option<Instant> {
         match &self.vacuum {
             _ if self.is_in_flight => None,
@@ -163,7 +164,7 @@ impl VacuumScheduler {
                 passes: 0,
             });
             self.size_before = self.size;
-            // The first pass packs, for which it reads the whole file.
+            // The first pass packs leaves, which requires reading the whole file.
             return Some(Vacuum::new(committed, true));
         }
         let threshold = |part: u64| {
@@ -229,7 +230,7 @@ impl VacuumScheduler {
         self.size_before = self.size;
         if let Some(defrag) = &mut self.defrag {
             defrag.passes += 1;
-            // The first pass packs, which needs space of its own; only later ones truncate the file.
+            // The first pass packs leaves, which needs extra space; only later passes truncate the file.
             if (worthwhile || defrag.passes < 2) && defrag.passes < DEFRAG_PASSES_MAX {
                 self.vacuum = Some((Vacuum::new(committed, false), now));
                 return;

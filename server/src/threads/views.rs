@@ -31,8 +31,9 @@ pub(crate) struct AppliedState {
     pub size_in_use: u64,
 }
 
-/// Pages freed by a commit are reused one commit later than in etcd, and even a defragmentation leaves some. This
-/// many free bytes do not count against the quota, which may itself be only a few pages.
+/// Free bytes that do not count against the quota, which may itself be only a few pages. The allowance is needed
+/// because pages freed by a commit are reused one commit later than in etcd, and even a defragmentation leaves some
+/// free pages.
 const QUOTA_ALLOWANCE_BYTES: u64 = 256 << 10;
 
 impl AppliedState {
@@ -60,7 +61,7 @@ impl AppliedState {
 /// The latest [`AppliedState`]. Only `apply_thread` stores it; all others load it without waiting.
 pub(crate) struct Views {
     latest: ArcSwap<AppliedState>,
-    /// For callers that wait for an entry.
+    /// Notifies callers that wait for an entry to be applied.
     progress: watch::Sender<ApplyProgress>,
 }
 
@@ -179,8 +180,9 @@ impl ConsensusState {
         self.local_reads_from.load(Ordering::Acquire) != 0
     }
 
-    /// Whether a state at `applied` includes every write acknowledged so far by any member: this member is the sole
-    /// leader, and the state has everything committed while other members could still acknowledge writes.
+    /// Whether the state at `applied` includes every write that any member has acknowledged so far. That holds if this
+    /// member is the sole leader, and the state includes all entries that were committed while other members could
+    /// still acknowledge writes.
     pub(crate) fn can_read_locally(&self, applied: LogPosition) -> bool {
         (1..=applied.index).contains(&self.local_reads_from.load(Ordering::Acquire))
     }
@@ -214,8 +216,8 @@ impl ConsensusState {
 mod tests {
     use super::*;
 
-    /// [L5] The other of two members has acknowledged a write and is removed, all in one batch that is still being
-    /// applied here.
+    /// [L5] In a cluster of two, the other member has acknowledged a write and is then removed. Both entries are in one
+    /// batch, which this member is still applying.
     #[test]
     fn local_reads_wait_for_earlier_commits() {
         let at = |index| LogPosition { index, term: 3 };

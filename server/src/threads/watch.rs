@@ -24,7 +24,7 @@ pub(crate) struct WatchHub {
     /// Set when [`WatchHub::run`] has begun.
     thread: OnceLock<Thread>,
     is_stopped: AtomicBool,
-    /// One permit for each core: after a restart, thousands of streams read history at once.
+    /// Limits concurrent history reads to one per CPU: after a restart, thousands of streams read history at once.
     history_reads: Arc<Semaphore>,
     metrics: Arc<Metrics>,
 }
@@ -76,7 +76,7 @@ impl WatchHub {
             let stats = self.watchers.deliver(batch);
             self.metrics.watch.events.inc_by(stats.events as u64);
             if let Some(fault) = stats.fault {
-                tracing::error!(%fault, "cannot read the pair before an event");
+                tracing::error!(%fault, "cannot read the previous key-value pair of a watch event");
             }
         }
         self.watchers.stop();

@@ -202,7 +202,7 @@ struct PeerMessage {
     entries: Vec<PeerEntry>,
     #[prost(uint64, optional, tag = "8")]
     commit: Option<u64>,
-    /// With the same fields as the content of a raft snapshot's file.
+    /// Has the same fields as the content of a raft snapshot file.
     #[prost(bytes = "vec", optional, tag = "9")]
     snapshot: Option<Vec<u8>>,
     #[prost(bool, optional, tag = "10")]

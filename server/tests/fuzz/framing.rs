@@ -63,7 +63,7 @@ pub(crate) fn unframe_log(mut segment: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Rebuilds the segment from such records of [`unframe_log`]. `crc` runs through all segments.
+/// Rebuilds a segment from records in the format of [`unframe_log`]. `crc` is the running checksum across all segments.
 pub(crate) fn frame_log(mut records: &[u8], crc: &mut u32) -> Vec<u8> {
     let mut segment = Vec::new();
     while let [kind, ..] = records {
@@ -104,7 +104,7 @@ pub(crate) fn frame_snapshot(content: &[u8]) -> Vec<u8> {
 
 /// Corrects the checksums of a database's two meta pages.
 pub(crate) fn frame_database(mut database: Vec<u8>, page_bytes: usize) -> Vec<u8> {
-    // After the page's header of 16 bytes: 56 bytes that are checked, and their FNV-1a.
+    // The 16-byte page header is followed by 56 checksummed bytes and their FNV-1a hash.
     for start in [16, page_bytes + 16] {
         let Some(body) = database.get_mut(start..start + 64) else {
             continue;
@@ -140,8 +140,9 @@ pub(crate) fn pack_dir<'a>(files: impl IntoIterator<Item = (&'a str, Vec<u8>)>) 
     packed
 }
 
-/// Creates the directory from such an input, replacing the existing one. `frame` wraps the content in frames. Returns
-/// whether it contains directories, which may have names of files.
+/// Creates a directory from an input in the format of [`pack_dir`], replacing the existing directory. `frame` wraps
+/// each file's content in frames. Returns whether the result has subdirectories, which may be named like the expected
+/// files.
 pub(crate) fn unpack_dir(
     dir: &Path,
     mut packed: &[u8],

@@ -25,9 +25,9 @@ use targets::{FuzzTarget, targets};
 const SECONDS: u64 = 20;
 /// Minimum number of inputs per target, however slow the machine is.
 const INPUTS_MIN: u64 = 50;
-/// Maximum number of inputs per target in an ordinary test run, however fast the machine is. The quick targets
-/// have been tested with this many, and the slow ones with twenty times as many as a run gives them, so a failure
-/// should come from a change of the code.
+/// Maximum number of inputs per target in an ordinary test run, however fast the machine is. The fast targets are known
+/// to pass this many inputs, and the slow targets twenty times as many as they get in a run. A failure should therefore
+/// come from a code change.
 const INPUTS_MAX: u64 = 100_000;
 /// Memory that an empty input may take: files are read in chunks of 1 MiB.
 const MEMORY_BYTES_BASE: usize = (1 << 20) + (64 << 10);

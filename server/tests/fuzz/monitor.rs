@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 /// An input that takes longer counts as a hang. The slowest known one takes a few milliseconds.
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
-/// An allocation that would exceed the memory in use at the start by this much is refused, which ends the process:
-/// the machine must survive the test.
+/// The limit on memory growth since the start. An allocation beyond it is refused, which aborts the process before it
+/// can exhaust the machine's memory.
 const ALLOCATION_BYTES_MAX: usize = 1 << 30;
 
 /// The system allocator, with usage counters.

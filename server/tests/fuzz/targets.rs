@@ -34,14 +34,14 @@ type DecodeFn = dyn Fn(&[u8]) -> bool;
 pub(crate) struct FuzzTarget {
     pub(crate) name: &'static str,
     pub(crate) corpus: Vec<Vec<u8>>,
-    /// Bytes of memory for each byte of an input.
+    /// The memory that decoding may use per input byte, in bytes.
     pub(crate) memory_per_byte: usize,
     pub(crate) read: Box<DecodeFn>,
 }
 
 /// Enough for most decoders.
 const MEMORY_PER_BYTE: usize = 16;
-/// An empty submessage takes two bytes, and as much memory as one with all its fields.
+/// The limit for nested messages: an empty submessage is two bytes on the wire, but takes as much memory as a full one.
 const MEMORY_PER_BYTE_NESTED: usize = 300;
 
 impl FuzzTarget {
@@ -126,7 +126,8 @@ fn messages() -> Vec<FuzzTarget> {
 /// The HTTP/2 frames of a client, after the connection preface.
 fn http2_frames() -> FuzzTarget {
     let settings = [&[0, 0, 6, 4, 0, 0, 0, 0, 0][..], &[0, 4, 0, 0, 255, 255]].concat();
-    // POST, http, a path in a literal field that is added to the table, and the same by its index.
+    // HPACK: POST, http, the path as a literal that is added to the dynamic table, and the path again by its table
+    // index.
     let path = b"/etcdserverpb.KV/Put";
     let first = [&[0x83, 0x86, 0x44, path.len() as u8][..], path].concat();
     let head = |stream: u8, block: &[u8]| {
@@ -204,8 +205,8 @@ fn peer_messages(scratch: &ScratchDir) -> Vec<FuzzTarget> {
     ]
 }
 
-/// Passes a message to a member of three with entries 4 to 8 after a snapshot at 3; returns whether it is
-/// accepted.
+/// Passes a message to a member of a three-member cluster, whose log has entries 4 to 8 after a snapshot at index 3.
+/// Returns whether the message is accepted.
 fn step(envelope: Envelope) -> bool {
     let entry = |index| Entry {
         kind: EntryKind::Normal,
@@ -256,7 +257,7 @@ fn read_stream<R>(bytes: &[u8], new_reader: impl Fn() -> R) -> bool
 where
     R: FnMut(&mut BytesMut) -> Result<Option<Frame>, MalformedMessage>,
 {
-    // Only their number and a checksum, so that the test itself uses little memory.
+    // Keeps only a count and a checksum of the frames, so that the test itself uses little memory.
     let read = |chunks: [&[u8]; 2]| {
         let (mut reader, mut received) = (new_reader(), BytesMut::new());
         let (mut count, mut sum) = (0, 0);

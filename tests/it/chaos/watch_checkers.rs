@@ -37,7 +37,7 @@ pub(super) struct WatchChecker {
     parts: Vec<WatchRecord>,
     /// The highest revision at which any client has requested a compaction.
     compacted: Arc<AtomicI64>,
-    /// Its compactions.
+    /// The compaction calls that this checker has made.
     pub(super) calls: Vec<Call>,
 }
 

@@ -180,7 +180,7 @@ async fn check_reports_file_and_location_of_corruption() {
         assert!(error.contains(path_str(&segment)), "{error}");
         assert!(error.contains("offset "), "{error}");
     }
-    // Synced entries are missing from the log, which the applied index in the database shows.
+    // Synced entries are missing from the log; the applied index in the database reveals the loss.
     let error = with_zeros(&segment, value / 512 * 512, check).failure(3);
     assert!(
         error.contains("entries are missing") || error.contains("promised"),
@@ -241,7 +241,7 @@ fn with_flip(path: &Path, at: usize, bits: u8, test: impl Fn() -> CommandOutput)
     with_flips(path, &[at], bits, test)
 }
 
-/// Runs a test on a file with flipped bits, then restores them.
+/// Flips bits in a file, runs a test, and restores the file.
 fn with_flips(
     path: &Path,
     offsets: &[usize],

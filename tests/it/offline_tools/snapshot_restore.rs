@@ -404,7 +404,7 @@ async fn corrupt_backup_is_rejected_without_leftovers() {
     let mut longer = backup.clone();
     longer.extend_from_slice(&[0; 512]);
     check(&longer, DAMAGED);
-    // A damaged file that the hash does not cover is detected by its number of pages.
+    // A truncated file that no hash protects is detected by its page count.
     for size in [4096, length / 2 / 4096 * 4096] {
         fs::write(&path, &backup[..size]).expect("a file");
         let data = dir.sibling_path("restored");

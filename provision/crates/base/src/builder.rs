@@ -9,7 +9,7 @@ use clap::{Args, Subcommand, ValueEnum};
 
 /// The name of the builder's binary.
 pub const PROGRAM: &str = "provision-image";
-/// The Debian package that contains it.
+/// The Debian package that contains the builder.
 pub const PACKAGE: &str = "holdfast-image";
 /// The environment variable with the path of the calling `provision`, which is the binary that is installed in the
 /// image.
@@ -210,7 +210,7 @@ pub enum AcceleratorChoice {
     Tcg,
 }
 
-/// A guest with less memory does not boot.
+/// The minimum memory of a guest; with less, it does not boot.
 const MEMORY_MIB_MIN: i64 = 256;
 
 fn memory() -> clap::builder::RangedI64ValueParser<u32> {

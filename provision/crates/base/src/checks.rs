@@ -66,7 +66,7 @@ pub enum EntryCheck {
         path: String,
         /// Its owner and mode.
         attributes: Attributes,
-        /// Whether nothing is in it.
+        /// Whether the directory must be empty.
         empty: Option<bool>,
         /// No entry's name may start with this prefix.
         without_prefix: Option<String>,
@@ -82,7 +82,7 @@ pub enum EntryCheck {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Attributes {
     mode: Option<u32>,
-    /// As in `root:holdfast`.
+    /// The user and group, as in `root:holdfast`.
     owner: Option<String>,
 }
 
@@ -97,7 +97,7 @@ pub struct CheckResult {
     pub found: String,
 }
 
-/// Read access to a file system: that of this host, or the one in an image file.
+/// Read access to a file system, either this host's or the one in an image file.
 pub trait FileSystemView {
     /// The metadata of a path, or `None` if it does not exist. Symlinks are not followed.
     fn entry(&self, path: &str) -> Result<Option<Entry>, String>;
@@ -125,7 +125,9 @@ impl Checks {
                 Check::Entry(check) => Ok(check),
                 other => {
                     let name = other.name();
-                    Err(format!("{name:?} needs a running system: say [[booted]]"))
+                    Err(format!(
+                        "{name:?} needs a running system: move it to [[booted]]"
+                    ))
                 }
             })?,
             booted: validate_all(text, raw.booted, Ok)?,
@@ -414,7 +416,7 @@ impl RawCheck {
             .iter()
             .find(|(word, is_set)| *is_set && !allowed.contains(word))
         {
-            Some((word, _)) => Err(format!("{word} says nothing about a {subject}")),
+            Some((word, _)) => Err(format!("{word} does not apply to a {subject}")),
             None => Ok(()),
         }
     }
@@ -491,7 +493,7 @@ mod tests {
         check("unit = 'a.service'", Err("needs active or enabled"));
         check(
             "unit = 'a.service'\nmode = '0640'",
-            Err("mode says nothing about a unit"),
+            Err("mode does not apply to a unit"),
         );
         check("file = 'a'", Err("must begin with a slash"));
         check("file = '/a'\nmode = '640'", Err("four octal digits"));
@@ -509,7 +511,7 @@ mod tests {
         let message = Checks::parse("\n\n[[sealed]]\nport = 1\n").expect_err("refused");
         assert_eq!(
             message,
-            "line 3: \"port 1\" needs a running system: say [[booted]]"
+            "line 3: \"port 1\" needs a running system: move it to [[booted]]"
         );
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// Interval of polling loops.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// For durations and time limits.
+/// The monotonic time, for measuring durations and timeouts.
 #[expect(
     clippy::disallowed_methods,
     reason = "the provisioner measures and limits real time"
@@ -26,7 +26,7 @@ pub fn unix_seconds() -> u64 {
         .as_secs()
 }
 
-/// Time since 1970, to compare with another host's; zero for a clock set before that.
+/// The time since the Unix epoch, for comparison with another host's clock; zero if the clock is set before 1970.
 #[expect(
     clippy::disallowed_methods,
     reason = "clocks of members are compared with this one"

@@ -113,8 +113,8 @@ impl Output {
         self.json
     }
 
-    /// Prints one step of the work: `ok  files  /etc/x (0.1 s)`. With `--json`, an event with the same content and
-    /// the members of `facts`.
+    /// Prints one step of the work: `ok  files  /etc/x (0.1 s)`. With `--json`, prints an event with the same content
+    /// plus the fields of `facts`.
     pub fn step(&self, line: &StepLine<'_>) {
         if self.json {
             let mut event = json!({

@@ -38,20 +38,20 @@ pub const ALERTS_FILE: &str = "/usr/share/holdfast/alerts.yml";
 pub const DASHBOARD_FILE: &str = "/usr/share/holdfast/dashboard.json";
 /// Where Debian's node exporter reads text files.
 pub const TEXTFILE_DIR: &str = "/var/lib/prometheus/node-exporter";
-/// The file that we write there.
+/// The name of the metrics file that we write in [`TEXTFILE_DIR`].
 pub const TEXTFILE_NAME: &str = "holdfast.prom";
 /// Default directory of the backups.
 pub const BACKUP_DIR: &str = "/var/backups/holdfast";
 
 /// Directory of the provisioner's persistent state.
 pub const PROVISION_DIR: &str = "/var/lib/provision";
-/// Hashes of the written files, and a run that has not finished.
+/// The hashes of the written files, and the record of an unfinished run.
 pub const STATE_FILE: &str = "/var/lib/provision/state.json";
 /// Results of `provision check`; the newest are kept.
 pub const PREFLIGHT_DIR: &str = "/var/lib/provision/preflight";
 /// What `check --fix` changed, with the previous values.
 pub const FIXES_STATE: &str = "/var/lib/provision/fixes.json";
-/// Repeats the same fixes at each boot.
+/// Reapplies the fixes of `check --fix` at each boot.
 pub const FIXES_TMPFILES: &str = "/etc/tmpfiles.d/60-holdfast-fixes.conf";
 /// State of the maintenance units, which may write here.
 pub const MAINTENANCE_DIR: &str = "/var/lib/provision/maintenance";
@@ -92,11 +92,11 @@ pub const UNIT_DIR: &str = "/etc/systemd/system";
 pub const PROGRAMS_DIR: &str = "/var/lib/provision/programs";
 /// Makes the server's unit run a binary in [`PROGRAMS_DIR`] instead of [`SERVER_BINARY`].
 pub const PROGRAM_DROP_IN: &str = "/etc/systemd/system/holdfast.service.d/50-program.conf";
-/// The same until the next boot; overrides [`PROGRAM_DROP_IN`].
+/// Like [`PROGRAM_DROP_IN`], which it overrides, but lasts only until the next boot.
 pub const TRIAL_DROP_IN: &str = "/run/systemd/system/holdfast.service.d/60-trial.conf";
 /// The state needed to roll back to the etcd whose data is being adopted.
 pub const ADOPTION_FILE: &str = "/var/lib/provision/adoption.json";
-/// The same state, after the adoption has completed.
+/// The content of [`ADOPTION_FILE`], kept here after the adoption has completed.
 pub const ADOPTED_FILE: &str = "/var/lib/provision/adopted.json";
 
 /// The service user and its group.

@@ -9,7 +9,7 @@ const BYTES: &str =
     "...      {prefix:<11}  {msg}  [{wide_bar}] {percent:>3} % of {total_bytes}, {eta} left";
 const COUNTED: &str = "...      {prefix:<11}  {msg}  [{wide_bar}] {percent:>3} % of {human_len}";
 const UNKNOWN: &str = "...      {prefix:<11}  {elapsed:>4}  {wide_msg}";
-/// Often enough to show that the work continues.
+/// The redraw interval; short enough to show that the work continues.
 const TICK: Duration = Duration::from_secs(1);
 
 /// A progress line. It disappears when this is dropped.
@@ -21,7 +21,7 @@ pub struct ProgressLine {
 }
 
 impl ProgressLine {
-    /// Shown on a terminal only: in a log, the lines would stay.
+    /// Creates a progress line. It should be shown only on a terminal, because a log would keep every redraw.
     pub fn new(phase: &'static str, is_shown: bool) -> ProgressLine {
         ProgressLine::with_target(
             phase,

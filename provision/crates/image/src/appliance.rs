@@ -26,7 +26,7 @@ use provision_base::clock;
 const NAME: &str = "appliance";
 const CLIENT_PORT: u16 = 2379;
 const SSH_PORT: u16 = 22;
-/// Tried first, because it is easy to remember.
+/// The SSH port that is tried first, because it is easy to remember.
 const PREFERRED_SSH_PORT: u16 = 2222;
 const KEY: &str = "hello";
 /// The server may take a minute to stop, and an emulated guest another minute.
@@ -172,7 +172,7 @@ fn boot(plan: &AppliancePlan, dir: &Path) -> Result<Appliance, ImageError> {
         .args(["-daemonize", "-pidfile"])
         .arg(pid_file(dir))
         .run()?;
-    let process = read_pid(dir).ok_or_else(|| machine.error("QEMU left no process id"))?;
+    let process = read_pid(dir).ok_or_else(|| machine.error("QEMU wrote no PID file"))?;
     let guest = Guest {
         ssh_port,
         key,
@@ -201,7 +201,7 @@ fn boot(plan: &AppliancePlan, dir: &Path) -> Result<Appliance, ImageError> {
         }
         Some(false) => Err(machine.error("QEMU exited before the server responded")),
         None => Err(machine.error(format!(
-            "the server did not answer within {} s; `make appliance-stop` ends the guest",
+            "the server did not answer within {} s; `make appliance-stop` stops the guest",
             accelerator.boot_timeout().as_secs()
         ))),
     }

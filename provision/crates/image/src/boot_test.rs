@@ -30,7 +30,7 @@ const CLIENT_PORT: u16 = 2379;
 const SSH_PORT: u16 = 22;
 /// Log of all guest commands and their output, in the work directory.
 const TRANSCRIPT: &str = "transcript.txt";
-/// Written during the first boot and read during the second.
+/// The key that is written during the first boot and read during the second.
 const KEY: &str = "image-trial/key";
 const VALUE: &str = "kept on the disk";
 /// Matches the smallest cloud instance types suitable for a server.
@@ -51,7 +51,7 @@ pub(super) struct BootTestPlan {
     /// Overrides the UEFI firmware of the second boot.
     pub(super) firmware: Option<PathBuf>,
     pub(super) memory_mib: u32,
-    /// In CI a part that cannot run is a failure.
+    /// Whether this is a CI run, in which a test part that cannot run counts as a failure.
     pub(super) ci: bool,
 }
 
@@ -166,7 +166,7 @@ impl<'a> BootTest<'a> {
         Ok(())
     }
 
-    /// A fresh overlay, so that the file itself is only read.
+    /// Creates a fresh overlay disk, so that the image file is never written.
     fn fresh_disk(&self, part: &str) -> Result<PathBuf, ImageError> {
         let image =
             fs::canonicalize(&self.plan.image).map_err(file_error("find", &self.plan.image))?;

@@ -119,7 +119,7 @@ fn find_server(provisioner: &Path) -> PathBuf {
     first_file(&[own, &installed], "holdfast").unwrap_or_else(|| own.to_owned())
 }
 
-/// The first of these that is a file, or else the program of this name in PATH.
+/// The first of `candidates` that is a file, or else the program `name` in PATH.
 fn first_file(candidates: &[&Path], name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let in_path = std::env::split_paths(&path).map(|dir| dir.join(name));

@@ -22,7 +22,7 @@ pub(super) struct CrateId {
 /// A crate from a registry.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Crate {
-    /// As an SPDX expression.
+    /// The licence, as an SPDX expression.
     pub(super) licence: Option<String>,
     /// The checksum of the registry's archive.
     pub(super) sha256: Option<String>,
@@ -40,7 +40,7 @@ pub(super) struct LinkedCrates {
 }
 
 impl LinkedCrates {
-    /// For a binary of this release whose crates are unknown.
+    /// A placeholder for a binary of this release whose crates are unknown.
     pub(super) fn unknown() -> LinkedCrates {
         LinkedCrates {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -100,7 +100,7 @@ struct Package {
     name: String,
     version: String,
     license: Option<String>,
-    /// None for crates of the workspace.
+    /// The registry or other source; `None` for crates of the workspace.
     source: Option<String>,
     targets: Vec<Target>,
 }

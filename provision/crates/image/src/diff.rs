@@ -220,7 +220,7 @@ mod tests {
 
     /// Reading the ext4 file system returns what was written into it.
     #[test]
-    fn an_image_has_the_content_of_its_tree() {
+    fn image_content_matches_its_source_tree() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let root = dir.path().join("tree");
         tree(&root, "1");

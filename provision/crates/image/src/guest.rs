@@ -10,11 +10,11 @@ use super::subprocess::{CommandOutput, Subprocess};
 
 /// An emulated guest responds slowly when the host is busy.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
-/// One attempt to log in while a guest boots.
+/// Timeout for one login attempt while a guest boots.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer output is a file's content, and is left out of the transcript.
+/// Output longer than this is assumed to be a file's content, and is left out of the transcript.
 const TRANSCRIPT_BYTES_MAX: usize = 16 << 10;
-/// One request to the server.
+/// Timeout for one request to the server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An SSH key pair for one guest.

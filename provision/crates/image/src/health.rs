@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// A forwarded port accepts connections even before anything listens in the guest.
+/// A timeout is needed because a forwarded port accepts connections even before anything listens in the guest.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A real response has about a hundred bytes.
 const RESPONSE_BYTES_MAX: u64 = 64 << 10;
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn healthy_requires_status_200_and_true() {
+    fn healthy_requires_status_200_and_health_true_in_body() {
         let response =
             |status: &str, body: &str| format!("HTTP/1.1 {status}\r\nA: b\r\n\r\n{body}");
         assert!(is_healthy_response(&response(

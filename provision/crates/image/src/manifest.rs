@@ -17,14 +17,14 @@ pub(super) struct Package {
 pub(super) struct Manifest {
     pub(super) schema: u32,
     pub(super) name: String,
-    /// The image in each of its formats; the others are derived from the first.
+    /// The image file in each format; the first is the primary one, from which the others are converted.
     pub(super) files: Vec<ImageFile>,
     /// The virtual size of the disk.
     pub(super) disk_bytes: u64,
     pub(super) suite: String,
     /// The Debian architecture name.
     pub(super) architecture: String,
-    /// Seconds since 1970.
+    /// The creation time, in Unix seconds.
     pub(super) created: u64,
     pub(super) server: BinaryInfo,
     pub(super) provisioner: BinaryInfo,

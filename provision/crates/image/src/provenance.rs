@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn artifacts_are_found_from_any_of_their_files() {
+    fn artifact_paths_derive_from_image_or_checksum_path() {
         for name in ["a-1.2.qcow2", "a-1.2.raw", "a-1.2.SHA256SUMS.sig"] {
             let found =
                 ImageArtifacts::from_path(&Path::new("images").join(name)).expect("it is one");

@@ -28,7 +28,7 @@ pub(super) struct Measurements {
     pub(super) accelerator: &'static str,
     /// Seconds from the start of QEMU to the first successful get; `None` if there was none.
     pub(super) first_get_seconds: Option<f64>,
-    /// The host CPU time that the guest used until then, in seconds.
+    /// The host CPU time that the guest used until the first successful get, in seconds.
     pub(super) first_get_work_seconds: Option<f64>,
     /// The time to the first get at the second boot, which uses UEFI if firmware is available.
     pub(super) second_get_seconds: Option<f64>,
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn json_has_the_figures_and_the_cases() {
+    fn json_report_contains_measurements_and_test_cases() {
         let json: serde_json::Value = serde_json::from_str(&report().json()).expect("it is JSON");
         assert_eq!(json["figures"]["first_get_seconds"], 24.04);
         assert_eq!(json["cases"][1]["passed"], false);

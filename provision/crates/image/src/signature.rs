@@ -44,7 +44,7 @@ pub(super) fn verify(path: &Path, signature: &Path, signers: &Path) -> Result<St
         return Err(ImageError::Missing {
             what: "file of allowed signers",
             path: signers.to_owned(),
-            remedy: "a line for each: `NAME ssh-ed25519 AAAA…`".to_owned(),
+            remedy: "create it with one line per signer: `NAME ssh-ed25519 AAAA…`".to_owned(),
         });
     }
     if !signature.is_file() {

@@ -23,7 +23,7 @@ const TAIL_LINES_MAX: usize = 30;
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
 /// The grace period between SIGINT and SIGKILL.
 const KILL_GRACE_PERIOD: Duration = Duration::from_secs(20);
-/// For programs that need a second or less on an idle host.
+/// The default timeout, meant for programs that need a second or less on an idle host.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(120);
 
 /// A builder for an external command.
@@ -344,7 +344,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_names_the_command_its_code_and_its_last_lines() {
+    fn failure_reports_command_exit_code_and_output_tail() {
         let error = Subprocess::new("sh")
             .args(["-c", "echo first; echo last >&2; exit 7"])
             .run()
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_program_is_named() {
+    fn missing_program_error_names_the_program() {
         let error = Subprocess::new("no-such-program-of-ours")
             .run()
             .err()

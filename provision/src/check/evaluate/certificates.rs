@@ -12,7 +12,7 @@ use crate::pki::{CertificateStatus, ProblemKind};
 use crate::spec::{CheckId, Spec, TlsMode};
 
 const DAY: i64 = 86_400;
-/// Less than this is too little time to react.
+/// The minimum remaining validity; less leaves too little time to react.
 const REMAINING_MIN: i64 = DAY;
 /// The role of the file with the trusted CAs.
 const CA_ROLE: &str = "ca";
@@ -109,7 +109,8 @@ fn expires_soon(spec: &Spec, row: &CertificateStatus, now: i64) -> Option<(Verdi
     }
     let mut enough = warning_days(spec).saturating_mul(DAY);
     if is_auto_renewed(spec, row) {
-        // The timer tries every day from then on; warn after half of the remaining time.
+        // The timer attempts a renewal every day once it is due. Warn when half of the time from then until expiry has
+        // passed.
         let renewed = leaf.time_at_fraction(spec.tls.renew_at);
         enough = enough.min(leaf.not_after.saturating_sub(renewed) / 2);
     }
@@ -125,7 +126,7 @@ fn expires_soon(spec: &Spec, row: &CertificateStatus, now: i64) -> Option<(Verdi
     Some((verdict, text))
 }
 
-/// Whether `provision pki renew` issues it; bootstrap also replaces unusable ones.
+/// Whether `provision pki renew` issues this certificate. Bootstrap also replaces such a certificate if it is unusable.
 fn is_auto_renewed(spec: &Spec, row: &CertificateStatus) -> bool {
     spec.tls.mode == TlsMode::ClusterCa && row.role != CA_ROLE
 }
@@ -137,7 +138,7 @@ struct CertificateCheck<'a> {
     /// The flaws that it reports.
     flaws: &'a [ProblemKind],
     ok_text: &'a str,
-    /// For certificates that only the operator can renew.
+    /// The advice for certificates that only the operator can renew.
     advice: &'a str,
 }
 
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flaw_fails_its_check_or_warns_if_renewable() {
+    fn certificate_problem_fails_its_check_or_warns_if_renewable() {
         // The row, its flaw, the check that reports it, the verdict with mode "files" and with the cluster's own CA.
         for (row, flaw, id, elsewhere, own) in [
             (

@@ -14,7 +14,7 @@ use crate::spec::{ByteSize, CheckId, Spec};
 /// Synced writes per second: what a busy member needs, and the minimum for any member.
 const FSYNC_IOPS_OK: f64 = 500.0;
 const FSYNC_IOPS_MIN: f64 = 50.0;
-/// No disk syncs faster than this; a cache acknowledges the writes.
+/// No disk syncs faster than this; a shorter time means that a cache acknowledges the writes.
 const FSYNC_IMPLAUSIBLE: Duration = Duration::from_micros(10);
 /// Disk space for log segments and snapshots.
 const DISK_SPARE: ByteSize = ByteSize::from_gib(1);

@@ -19,7 +19,7 @@ use crate::spec::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, TimeSpan};
 const NO_PEERS: &str = "no other members";
 /// The share of lost handshakes that fails the check.
 const LOSS_FAIL: f64 = 0.01;
-/// Differences between clocks in seconds.
+/// Thresholds for the offset between two clocks, in seconds.
 const OFFSET_OK: f64 = 0.1;
 const OFFSET_FAIL: f64 = 1.0;
 /// etcd's defaults; lower values bring no benefit.
@@ -95,7 +95,7 @@ pub(super) fn reach(measured: &Measurements) -> Finding {
             unreached.iter().map(one).collect::<Vec<_>>().join(", ")
         )
     };
-    // This host counts.
+    // This host counts towards the quorum.
     let has_majority = reached.len() + 1 > peers.len().div_ceil(2);
     let is_first_start = measured.data == DataState::Empty;
     let (verdict, advice) = match (unreached.is_empty(), has_majority || is_first_start) {
@@ -137,7 +137,8 @@ pub(super) fn round_trip(spec: &Spec, measured: &Measurements) -> Finding {
         .max()
         .unwrap_or_default();
     let (proposed_heartbeat, proposed_election) = suggest_timing(average, p99);
-    // If all responses are that slow, the member loses its leader again and again; a single slow one costs a heartbeat.
+    // If the average round trip exceeds the limit, the member keeps losing its leader. A single slow round trip only
+    // costs a heartbeat.
     let verdict = if average >= limit {
         Verdict::Fail
     } else if p99 >= heartbeat.as_duration() / 2 {
@@ -148,7 +149,8 @@ pub(super) fn round_trip(spec: &Spec, measured: &Measurements) -> Finding {
     let advice = match verdict {
         Verdict::Ok => String::new(),
         _ if proposed_heartbeat <= heartbeat && proposed_election <= election => {
-            "the average round trip is short enough; find out what delays single packets".to_owned()
+            "the average round trip is short enough; find out what delays individual packets"
+                .to_owned()
         }
         _ => format!(
             "set on every member: timing.heartbeat = \"{}\", timing.election = \"{}\"",
@@ -178,8 +180,8 @@ pub(super) fn round_trip(spec: &Spec, measured: &Measurements) -> Finding {
         }))
 }
 
-/// Heartbeat interval and election timeout that fit these round trips, rounded up to ten milliseconds. The heartbeat
-/// follows the average, the election timeout the p99.
+/// A heartbeat interval and an election timeout that fit these round trips, rounded up to ten milliseconds. The
+/// heartbeat interval is derived from the average, and the election timeout from the p99.
 fn suggest_timing(average: Duration, p99: Duration) -> (TimeSpan, TimeSpan) {
     let round_up = |time: Duration| {
         let millis = micros(time).div_ceil(1000);
@@ -655,7 +657,7 @@ mod tests {
     }
 
     #[test]
-    fn only_provable_clock_offset_is_reported() {
+    fn clock_offset_within_measurement_error_is_not_reported() {
         let id = CheckId::ClockOffset;
         let clock = |least, most| {
             with(move |link: &mut PeerLink| {

@@ -17,9 +17,10 @@ struct SizingClass {
     requests_max: f64,
     data_max: ByteSize,
     cpus: usize,
-    /// Less than the nominal size: a machine sold with 8 GB reports less.
+    /// The required memory. It is below the nominal size, because a machine sold with 8 GB reports less.
     memory: ByteSize,
-    /// A tenth of the guide's IOPS, which are for many parallel writers.
+    /// The required synced writes per second: a tenth of the IOPS in etcd's hardware guide, which assumes many parallel
+    /// writers.
     syncs: f64,
 }
 

@@ -142,7 +142,7 @@ fn healthy_host_passes_all_checks() {
 }
 
 #[test]
-fn the_worst_device_decides() {
+fn worst_device_in_the_stack_determines_the_verdict() {
     let id = CheckId::DiskDevice;
     let with =
         |kind| move |measured: &mut Measurements| storage_mut(measured).leaves.push(leaf(kind));
@@ -324,7 +324,7 @@ fn median_fsync_p99_has_warn_and_fail_thresholds() {
 }
 
 #[test]
-fn the_rate_of_synced_writes_has_two_thresholds() {
+fn fsync_rate_has_warn_and_fail_thresholds() {
     let id = CheckId::DiskFsyncIops;
     let with = |millis| {
         move |measured: &mut Measurements| measured.fsync_rounds = Ok(vec![round(millis); 3])

@@ -14,7 +14,7 @@ const COMMIT_OK: TimeSpan = TimeSpan::from_millis(25);
 const COMMIT_FAIL: TimeSpan = TimeSpan::from_millis(250);
 /// A disk that is this many times slower than its baseline has changed.
 const SLOWER_WARN: u64 = 4;
-/// Shorter times depend on caches, not on the disk.
+/// Latencies below this, in microseconds, depend on caches rather than on the disk.
 const NOTICEABLE_US: u64 = 200;
 
 pub(super) fn commit_p99(measured: &Measurements) -> Finding {
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn commits_have_two_thresholds() {
+    fn commit_latency_has_warn_and_fail_thresholds() {
         let id = CheckId::DiskCommitP99;
         let with = |p99| {
             let p99 = Duration::from_millis(p99);

@@ -28,7 +28,7 @@ const PHASE: &str = "adopt";
 /// The members report their versions within seconds.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Older releases exit on an entry that lowers the level.
+/// The oldest etcd release to downgrade to. Older releases exit on a log entry that lowers the cluster's level.
 const OLDEST_DOWNGRADE_TARGET: (u64, u64) = (3, 5);
 
 pub(crate) struct Options {
@@ -57,7 +57,7 @@ pub(crate) fn run(
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let endpoint = MemberAddress::local(&spec);
     let lower = if is_unfinished {
-        // The members may be unable to respond.
+        // Do not query the level after an interrupted run: the members may be unable to respond.
         None
     } else {
         level_to_lower(&rollback, &endpoint)?
@@ -120,7 +120,7 @@ fn steps(rollback: &AdoptionRecord, lower: Option<&str>) -> Vec<PlannedStep> {
     all.map(|step| (PHASE, step)).collect()
 }
 
-/// The level that the returning etcd needs, if the cluster's is higher.
+/// The level that etcd needs in order to take the data back; `None` if the cluster's level is already low enough.
 fn level_to_lower(
     rollback: &AdoptionRecord,
     endpoint: &MemberAddress,
@@ -174,8 +174,8 @@ fn finish(rollback: &AdoptionRecord, spec: &Spec, output: &Output) -> Result<Exi
     Ok(Exit::Done)
 }
 
-/// kubeadm upgrades etcd and renews its certificates only if its record has a local etcd, which needs a static pod on
-/// every host.
+/// Restores the local etcd in kubeadm's configuration once every host runs etcd as a static pod again. kubeadm upgrades
+/// etcd and renews its certificates only if its configuration has a local etcd.
 fn restore_kubeadm_record(spec: &Spec, output: &Output) {
     let recorded = match holdfast_member(spec) {
         Ok(Some(name)) => {
@@ -271,7 +271,7 @@ mod tests {
     use crate::member::test_server::{TestServer, free_ports};
 
     #[test]
-    fn holdfast_member_reports_holdfast_or_down_members() {
+    fn holdfast_member_is_none_only_if_all_respond_as_etcd() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let urls = free_ports::<6>().map(|port| format!("http://127.0.0.1:{port}"));
         let initial = [0, 1, 2].map(|at| format!("n{at}={}", urls[3 + at]));

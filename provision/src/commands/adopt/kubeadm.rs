@@ -22,7 +22,7 @@ pub(crate) const SAVED_CONFIG_MAP: &str = "kubeadm-config-before-holdfast";
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ConfigUpdate {
     Changed,
-    /// It already had that kind of etcd.
+    /// The configuration already had the requested kind of etcd, local or external.
     Unchanged,
     /// The update failed for this reason; an operator must make it.
     Failed(String),
@@ -129,7 +129,7 @@ fn with_external(configuration: &str, endpoints: &[String]) -> Option<String> {
     (!is_external(&old)).then(|| rest + &section(endpoints))
 }
 
-/// Everything but the section `etcd`, and that section.
+/// Splits a configuration into two parts: everything except the `etcd` section, and the `etcd` section.
 fn split(configuration: &str) -> (String, String) {
     let (mut rest, mut section) = (String::new(), String::new());
     let mut is_in_section = false;
@@ -165,9 +165,11 @@ fn saved_section(saved: &str, current: &str) -> Result<String, String> {
         return Ok(split(saved).1);
     }
     if (from.as_str(), to.as_str()) != ("kubeadm.k8s.io/v1beta3", "kubeadm.k8s.io/v1beta4") {
-        return Err(format!("it is in {to}, but the saved section in {from}"));
+        return Err(format!(
+            "it has API version {to}, but the saved section has {from}"
+        ));
     }
-    // The only difference in this section: the map of arguments became a list.
+    // The API versions differ in only one way in this section: the map of arguments became a list.
     if let Some(arguments) = old.pointer_mut("/etcd/local/extraArgs") {
         let pairs = arguments.as_object().into_iter().flatten();
         let list = pairs.map(|(name, value)| json!({ "name": name, "value": value }));

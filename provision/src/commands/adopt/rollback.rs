@@ -107,7 +107,7 @@ impl AdoptionRecord {
     }
 }
 
-/// Readable by root only, until the service's group exists.
+/// Writes a file that only root can read, because the service's group may not exist yet.
 pub(crate) fn write_private_file(path: &Path, content: &[u8]) -> Result<(), HostError> {
     let dir = path.parent().unwrap_or(Path::new("/"));
     std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;

@@ -31,7 +31,7 @@ use crate::plan::Goal;
 use crate::rolling::{self, LiveCluster, LocalOperation, RollingError};
 
 const PHASE: &str = "adopt";
-/// For a member that an earlier run started.
+/// How long to wait for a member that an earlier run started to become healthy.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) fn run(

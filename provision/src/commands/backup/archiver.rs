@@ -24,7 +24,7 @@ use crate::member::{LogPosition, MemberAddress, MemberClient};
 use crate::output::{Output, StepStatus};
 use crate::paths;
 
-/// The name of the log lines in the journal.
+/// The phase label of this command's log lines.
 const PHASE: &str = "archive";
 /// How often an idle host checks whether its member is the leader; also the initial retry delay.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum backoff after a storage error.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// Another host takes over when the archive is this much more than `interval` behind.
+/// Another host takes over when the archive lags by more than `interval` plus this duration.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(120);
 /// After failing for this long, the process exits: only a restart of its unit loads new credentials.
 const RESTART_AFTER: Duration = Duration::from_secs(600);
@@ -59,19 +59,19 @@ struct Archiver<'a> {
     state: ArchiveState,
     /// Start of the current series of failures.
     failing: Option<Instant>,
-    /// Time and error of the last failed backup attempt.
+    /// The time and the error of the last failed backup attempt.
     backup_failed: Option<(Instant, String)>,
-    /// Whether it has reported that old segments cannot be removed.
+    /// Whether the failure to remove old segments has already been logged.
     has_reported_pruning: bool,
 }
 
-/// Why a host archives.
+/// The reason why this host is the one that archives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ArchiverRole {
     /// There is no bucket: the host has its own archive.
     Alone,
     Leader,
-    /// The leader's host has fallen behind.
+    /// This host has taken over, because the leader's host has fallen behind.
     Fallback,
 }
 
@@ -138,7 +138,7 @@ impl Archiver<'_> {
         self.is_last_run() || self.has_new_configuration()
     }
 
-    /// On a configuration change the process exits, and its unit restarts it.
+    /// Whether the configuration has changed. If so, the process exits and its unit restarts it.
     fn has_new_configuration(&self) -> bool {
         configuration(self.global, WhenMissing::Defaults)
             .is_ok_and(|new| new.spec.backup != self.configuration.spec.backup)
@@ -171,7 +171,7 @@ impl Archiver<'_> {
             }
             if position.incarnation.is_none() {
                 return Err(MaintenanceError::Refused(
-                    "the log has no times: this member or the leader runs etcd or an earlier release of Holdfast".to_owned(),
+                    "the log entries have no timestamps: this member or the leader runs etcd or an earlier release of Holdfast".to_owned(),
                 ));
             }
             if spec.backup.remote.is_none() {
@@ -210,7 +210,8 @@ impl Archiver<'_> {
         }
     }
 
-    /// After data loss, this record distinguishes this host's backups from those of other clusters.
+    /// Records the cluster's incarnation on this host. If the member's data is lost, the record distinguishes this
+    /// host's backups from the backups of other clusters.
     fn record_incarnation(&self, position: &LogPosition) {
         let state = &self.arguments.means.state_dir;
         if let Err(error) = catalog::record_incarnation(state, &position.storage_key()) {
@@ -239,7 +240,7 @@ impl Archiver<'_> {
         };
         let path = self.arguments.means.state_file(paths::ARCHIVE_STATE);
         if let Err(error) = maintenance::record_archive_state(&path, &self.state) {
-            // The alert fires when the state is old.
+            // A warning is enough: an alert fires when the recorded state becomes stale.
             self.warn(&error.to_string());
         }
     }

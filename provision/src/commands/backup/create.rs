@@ -76,7 +76,7 @@ pub(crate) fn before_change(
     output: &Output,
 ) -> Result<(), CommandError> {
     let configuration = configuration(global, WhenMissing::Refuse)?;
-    // A host that is not a member yet has neither directory.
+    // On a host that is not a member yet, the backup directory and the maintenance directory do not exist.
     let dirs = [
         configuration.spec.backup.dir.as_path(),
         Path::new(paths::MAINTENANCE_DIR),
@@ -110,7 +110,7 @@ pub(super) fn base_for_archive(
         place: BackupDirArguments {
             dir: place.dir.clone(),
         },
-        // A follower may not have the entry after which the archive begins.
+        // Back up the local member: a follower may not yet have the entry after which the archive begins.
         endpoint: Some(configuration.spec.local_client()),
         local: false,
         means: TestPaths {
@@ -130,8 +130,8 @@ pub(super) fn base_for_archive(
     Ok(())
 }
 
-/// Changes the owner of files that [`before_change`] made before the service account existed to the owner of their
-/// directory, so that the timers can use them.
+/// [`before_change`] may have created files before the service account existed. This gives those files the owner of
+/// their directory, so that the timer units can use them.
 pub(crate) fn fix_ownership(spec: &Spec) -> Result<(), MaintenanceError> {
     // The directory may also contain unrelated files.
     let dir = spec.backup.dir.as_path();
@@ -216,8 +216,8 @@ fn save(
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
     let uploaded = remote.map(|remote| upload(remote, &path, &meta, backup_job.deadline, output));
     if let Some(Err(_)) = &uploaded {
-        // The local backup counts anyway. Prune, so that local backups do not fill the disk while the remote is
-        // unavailable.
+        // The local backup is valid even though the upload failed. Prune, so that local backups do not fill the disk
+        // while the remote is unavailable.
         remove_old(backup_job.dir, spec, output)?;
     }
     let uploaded = uploaded.transpose()?;

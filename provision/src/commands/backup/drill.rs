@@ -19,11 +19,11 @@ use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::spec::{ByteSize, Remote, Spec};
 
-/// The name of the log lines in the journal.
+/// The phase label of this command's log lines.
 const PHASE: &str = "drill";
-/// For the test member's log, including its preallocated part.
+/// Extra disk space for the test member's log, including its preallocated part.
 const SPARE_SPACE: ByteSize = ByteSize::from_mib(256);
-/// The log archive must cover a backup within this many seconds, plus its interval.
+/// The log archive must have caught up with a backup within this many seconds plus the archive interval.
 const ARCHIVE_DELAY_MAX: u64 = 300;
 
 #[derive(Debug, Args)]
@@ -85,7 +85,7 @@ pub(crate) fn run(
         output.log(StepStatus::Ok, PHASE, &text, json!({}));
         if let Some(second) = drill.second {
             let text = format!(
-                "with the log archive, it was also brought to {}",
+                "with the log archive, it was also rolled forward to {}",
                 timespec::format_utc(second)
             );
             output.log(StepStatus::Ok, PHASE, &text, json!({ "second": second }));
@@ -99,7 +99,8 @@ pub(crate) fn run(
     Ok(Exit::VerificationFailed)
 }
 
-/// Fills in the result. An error counts as a failed test: a backup that cannot be tested cannot be relied on.
+/// Tests the newest backup and fills in the drill's result. An error counts as a failed test: a backup that cannot be
+/// tested cannot be relied on.
 fn test_newest_backup(
     spec: &Spec,
     arguments: &DrillArguments,
@@ -181,9 +182,9 @@ fn test_newest_backup(
     Ok(())
 }
 
-/// Restores a random restorable second of the backup's cluster, and compares the result with the running member's
-/// history, unless that is compacted. The inner result is the verdict: the second, or `None` if the archive has only
-/// just started.
+/// Restores the backup's cluster to a random restorable point in time. Compares the result with the running member's
+/// history, unless that revision has been compacted. The inner result is the verdict: on success the Unix time that was
+/// restored, or `None` if the archive has only just started.
 fn test_point_in_time_restore(
     spec: &Spec,
     arguments: &DrillArguments,
@@ -205,7 +206,9 @@ fn test_point_in_time_restore(
             .last()
             .is_none_or(|span| *span.end() < meta.usable_from())
     {
-        return Ok(Err("no time after this backup can be restored".to_owned()));
+        return Ok(Err(
+            "no point in time after this backup can be restored".to_owned()
+        ));
     }
     let count: u64 = spans.iter().map(|span| span.end() - span.start() + 1).sum();
     let random = getrandom::u64().unwrap_or_default() % count.max(1);
@@ -241,13 +244,13 @@ fn test_point_in_time_restore(
     })
 }
 
-/// Without the private key, this host cannot read what it has encrypted.
+/// Whether this host can read the archive. If the archive is encrypted, that takes the private key.
 fn can_decrypt_archive(spec: &Spec) -> bool {
     let remote = spec.backup.remote.as_ref();
     remote.is_none_or(|remote| remote.encrypt_to.is_empty() || remote.identity.is_some())
 }
 
-/// Without the private key, this host cannot test encrypted backups.
+/// Whether this host can test the remote's backups. If they are encrypted, that takes the private key.
 fn can_decrypt_backups(remote: &Remote, output: &Output) -> bool {
     let can_decrypt = remote.encrypt_to.is_empty() || remote.identity.is_some();
     if !can_decrypt {

@@ -1,4 +1,5 @@
-//! `provision backup history`: the changes of keys in the log archive, including compacted ones.
+//! `provision backup history`: lists the changes to keys from the log archive, including changes whose revisions were
+//! compacted.
 
 use clap::Args;
 

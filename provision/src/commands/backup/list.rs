@@ -1,4 +1,4 @@
-//! `provision backup list`: the backups, and the times that they restore together with the log archive.
+//! `provision backup list`: lists the backups, and the time spans that can be restored from them and the log archive.
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -76,7 +76,7 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
-/// The incarnations that `restore --at` would choose from, or all those in the remote.
+/// The incarnations that `restore --at` would choose from, or all incarnations in the remote.
 fn incarnations(
     recovery: &Recovery<'_>,
     is_remote: bool,

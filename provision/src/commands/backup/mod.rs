@@ -30,7 +30,7 @@ pub(crate) enum BackupCommand {
     Create(create::CreateArguments),
     /// List the backups, oldest first, and the times that can be restored
     List(list::ListArguments),
-    /// Read and open backups completely; a damaged one no longer counts
+    /// Read and open backups completely; a damaged one is no longer treated as a valid backup
     Verify(verify::VerifyArguments),
     /// Remove the backups that the configured retention does not keep; never the last verified one, and never after a
     /// failed backup

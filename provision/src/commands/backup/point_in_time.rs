@@ -1,4 +1,5 @@
-//! Chooses the cluster, the backup and the log for a time, and makes a snapshot of that time from them.
+//! Point-in-time recovery: selects the cluster, the base backup and the log segments for a target time, and builds a
+//! snapshot of the data at that time.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -19,19 +20,19 @@ use crate::member::{MemberAddress, MemberClient};
 use crate::output::{Output, StepStatus};
 use crate::spec::{ByteSize, Spec};
 
-/// The name of the progress bars.
+/// The phase label of the progress bars.
 const PHASE: &str = "backup";
 /// A member that does not respond in this time counts as stopped.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Enough to read the keys of a large database.
+/// Timeout for reading all keys of a large database.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The point in time to restore.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RestoreTarget {
-    /// The state at the start of this second.
+    /// The state at the start of this Unix time, in seconds.
     Second(u64),
-    /// Everything that is archived.
+    /// The state after the last archived entry.
     Latest,
 }
 
@@ -59,7 +60,7 @@ pub(crate) struct BackupSelection<'a> {
     pub(crate) is_remote_only: bool,
 }
 
-/// The backups and the log that this host can reach.
+/// Access to the backups and the log archives that this host can reach.
 pub(crate) struct Recovery<'a> {
     pub(crate) repository: BackupRepository<'a>,
     pub(crate) host: HostIdentity,
@@ -68,25 +69,25 @@ pub(crate) struct Recovery<'a> {
     output: &'a Output,
 }
 
-/// A verified backup and the log after it.
+/// A verified backup, and the log segments that follow it.
 pub(crate) struct FetchedBackup {
-    /// Holds the files.
+    /// The scratch directory that holds the backup and the segments.
     pub(crate) scratch: ScratchDir,
     pub(crate) sources: LogSources,
 }
 
-/// A snapshot of a past time.
+/// A snapshot of the data at a past point in time.
 pub(crate) struct RestoredSnapshot {
-    /// Holds the snapshot.
+    /// The scratch directory that holds the snapshot.
     pub(crate) scratch: ScratchDir,
     pub(crate) snapshot: PathBuf,
-    /// The backup that it was made from.
+    /// The base backup that the snapshot was built from.
     pub(crate) base: BackupMeta,
     pub(crate) replayed: ReplaySummary,
 }
 
 impl<'a> Recovery<'a> {
-    /// `directory` is that of the backups, `data` that of the member.
+    /// `directory` is the backup directory, and `data` is the member's data directory.
     pub(crate) fn open(
         spec: &'a Spec,
         (directory, data): (&'a Path, &'a Path),
@@ -104,7 +105,8 @@ impl<'a> Recovery<'a> {
         })
     }
 
-    /// Whether the host has belonged to a known cluster that stored something. A host that was only set up has not.
+    /// Whether this host has been a member of a known cluster that stored data. False for a host that was set up but
+    /// never written to.
     pub(crate) fn has_data(&self, own: &Lineage) -> bool {
         let is_written = || {
             let database = self.data.join("member/snap/db");
@@ -114,8 +116,8 @@ impl<'a> Recovery<'a> {
         own.has_data() || self.host.incarnation.is_some() && is_written()
     }
 
-    /// The lineage to restore from: the named one, or this host's. A host without data uses the only other lineage,
-    /// unless its own `suffices`.
+    /// Selects the lineage to restore from: the one that the operator named, or else this host's own. If this host has
+    /// no data and its own lineage fails `suffices`, another lineage is used, provided there is exactly one.
     pub(crate) fn lineage(
         &self,
         selection: BackupSelection<'_>,
@@ -159,7 +161,7 @@ impl<'a> Recovery<'a> {
             }
             ids = with_backup;
         }
-        // A name contains only the second and the revision, so it can occur in two clusters.
+        // A backup's name contains only a timestamp and a revision, so two clusters can have backups of the same name.
         if ids.len() > 1 {
             let own = self.repository.lineage(&self.host)?;
             if let [only] = &Vec::from_iter(ids.iter().filter(|id| own.get(id).is_some()))[..] {
@@ -191,7 +193,7 @@ impl<'a> Recovery<'a> {
         MaintenanceError::Refused(text).into()
     }
 
-    /// Makes a snapshot of a past time.
+    /// Builds a snapshot of the data at a past point in time.
     pub(crate) fn restore(
         &self,
         target: RestoreTarget,
@@ -245,7 +247,8 @@ impl<'a> Recovery<'a> {
         })
     }
 
-    /// Verifies a backup, after downloading it if necessary. The scratch directory has space for `copies` more.
+    /// Verifies a backup, after downloading it if necessary. The returned scratch directory has space for `copies`
+    /// further copies of the backup.
     pub(crate) fn fetch_backup(
         &self,
         base: &BaseBackup,
@@ -279,7 +282,8 @@ impl<'a> Recovery<'a> {
         std::fs::create_dir(&log).map_err(file_error("create", log.display()))?;
         let storage = self.repository.storage(route.id)?;
         let bar = self.output.bar(PHASE);
-        // Of the segments without entries, only the last one adds something.
+        // Skip empty segments, except at the end of the route: only there does an empty segment extend the covered
+        // time.
         let mut segments = route.segments.clone();
         segments.retain(|it| it.first <= it.last || Some(it) == route.segments.last());
         segments.extend(&route.duplicates);
@@ -303,7 +307,7 @@ impl<'a> Recovery<'a> {
     }
 }
 
-/// Why a second cannot be restored.
+/// Explains why the Unix time `second` cannot be restored.
 fn unrestorable_reason(lineage: &Lineage, second: u64) -> String {
     let spans = lineage.spans();
     let mut bases = lineage.incarnations.iter().flat_map(|it| &it.bases);
@@ -313,7 +317,7 @@ fn unrestorable_reason(lineage: &Lineage, second: u64) -> String {
         .any(|it| it.has_log_from(second));
     let (cause, advice) = match (spans.first(), spans.last()) {
         _ if !bases.any(|base| base.meta.usable_from() <= second) => {
-            ("there is no backup from before it", "")
+            ("there is no backup from before that time", "")
         }
         (Some(first), _) if second < *first.start() => ("the log archive begins later", ""),
         (_, Some(last)) if second > *last.end() && !has_later_log => (

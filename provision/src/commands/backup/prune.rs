@@ -47,7 +47,7 @@ pub(super) fn run(
     let dir = arguments.place.dir(spec);
     let needed = needed_by_archive(spec, dir, None, output)?;
     let removed = maintenance::prune(dir, spec.backup.retention, &needed, arguments.plan)?;
-    // Only the directory of this host's own cluster is pruned in the remote.
+    // In the remote, only the directory of this host's own cluster is pruned.
     let cluster = maintenance::cluster_of_newest(dir)?;
     let removed_remotely = match (&spec.backup.remote, cluster) {
         (Some(remote), Some(cluster)) if !arguments.local => {
@@ -113,7 +113,7 @@ fn refuse_if_last_backup_failed(means: &TestPaths) -> Result<(), CommandError> {
     }
 }
 
-/// Removes the backups that the retention does not keep, and returns their number.
+/// Removes the backups that the retention policy does not keep, and returns how many were removed.
 pub(super) fn remove_old(
     dir: &Path,
     spec: &Spec,
@@ -128,8 +128,8 @@ pub(super) fn remove_old(
     Ok(removed.len())
 }
 
-/// The backups that the log archive needs for its retention period: the remote ones of cluster `in_remote`, or else the
-/// local ones.
+/// The base backups that the log archive needs for its retention period. If `in_remote` names a cluster, these are that
+/// cluster's remote backups; otherwise they are local backups.
 fn needed_by_archive(
     spec: &Spec,
     dir: &Path,

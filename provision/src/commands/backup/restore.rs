@@ -22,9 +22,10 @@ use crate::maintenance::{self, MaintenanceError, MemberDirs, NewMember, ScratchD
 use crate::output::{Output, StepStatus};
 use crate::spec::{ByteSize, Spec};
 
-/// The name of the log lines in the journal.
+/// The phase label of this command's log lines.
 const PHASE: &str = "restore";
-/// A week at 1,500 writes a second: more than any client can have seen since the backup.
+/// The default revision bump: a week at 1,500 writes per second, which is more revisions than any client can have seen
+/// since the backup.
 const BUMP_DEFAULT: u64 = 1_000_000_000;
 /// Enough to restore and check a database of the largest recommended size on a slow disk.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
@@ -77,7 +78,7 @@ struct SelectedSnapshot {
     revision: u64,
     /// The incarnation that the backup belongs to; `None` for `--file`.
     origin: Option<String>,
-    /// Holds the snapshot if it was fetched.
+    /// The scratch directory that holds the snapshot, if it was fetched.
     _scratch: Option<ScratchDir>,
 }
 
@@ -238,12 +239,13 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
-/// Hosts that restore different seconds form no cluster.
+/// Refuses a relative time. Each host would resolve it to a different timestamp, and members restored to different
+/// times do not form one cluster.
 fn refuse_relative(at: &str) -> Result<(), CommandError> {
     let now = crate::clock::unix_seconds();
     match (timespec::parse(at, now), timespec::parse(at, now + 1)) {
         (Ok(second), Ok(later)) if second != later => Err(CommandError::Usage(format!(
-            "--at {at} is another second on each host; with --initial-cluster, use on all of them: --at {}",
+            "--at {at} resolves to a different time on each host; with --initial-cluster, use on all of them: --at {}",
             timespec::format_utc(second)
         ))),
         _ => Ok(()),
@@ -367,7 +369,7 @@ fn select_snapshot(
         .is_some_and(|own| meta.incarnation != Some(format!("{own:016x}")))
     {
         let text = format!(
-            "{} is of cluster {}, not of the member's present incarnation; see: provision backup list, also with --remote",
+            "{} belongs to cluster {}, not to the member's present incarnation; see: provision backup list, also with --remote",
             backup.name,
             meta.storage_key()
         );
@@ -397,7 +399,7 @@ fn at_time(
         (RestoreTarget::Latest, Some(last)) => {
             format!("the last from {}", timespec::format_utc(last))
         }
-        (RestoreTarget::Latest, None) => "which has no more".to_owned(),
+        (RestoreTarget::Latest, None) => "which has no later changes".to_owned(),
     };
     Ok(SelectedSnapshot {
         snapshot: restored.snapshot,
@@ -410,7 +412,7 @@ fn at_time(
                 format!("{} entries", replayed.entries)
             },
         ),
-        // The same on all hosts, whichever base backups they use.
+        // The last log index is the same on all hosts, whichever base backups they use.
         token_suffix: format!("{:x}", replayed.index),
         revision: replayed.revision,
         origin: Some(origin),
@@ -452,8 +454,8 @@ fn newest(
     })
 }
 
-/// Records the new cluster's predecessor, so that a second attempt finds the same backups: this host's previous
-/// cluster, or the restored one on a host without data.
+/// Records the predecessor of the new cluster, so that a second restore finds the same backups. The predecessor is this
+/// host's previous cluster or, on a host without data, the cluster that was restored.
 fn record_lineage(
     spec: &Spec,
     arguments: &RestoreArguments,
@@ -461,7 +463,7 @@ fn record_lineage(
     selected: &SelectedSnapshot,
     output: &Output,
 ) {
-    // A local backup needs no such record, and the bucket may be down.
+    // Restoring a local backup needs no predecessor record, and the bucket may be unreachable.
     if !(arguments.remote || arguments.at.is_some() || arguments.cluster.is_some()) {
         return;
     }

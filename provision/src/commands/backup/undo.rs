@@ -1,4 +1,4 @@
-//! `provision backup undo`: `holdfast undo` for times whose revisions were compacted.
+//! `provision backup undo`: like `holdfast undo`, but also for points in time whose revisions have been compacted.
 
 use clap::Args;
 
@@ -94,7 +94,8 @@ pub(crate) fn run(
     })
 }
 
-/// This command line for a shell, with the time pinned and without the flags that `holdfast undo` appends.
+/// Builds the shell command that repeats this one. The time is made absolute, and the flags that `holdfast undo`
+/// appends are left out.
 fn repeat_command(second: u64) -> String {
     let mut words = Vec::new();
     let mut given = std::env::args();

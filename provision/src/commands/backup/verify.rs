@@ -82,7 +82,7 @@ pub(super) fn run(
     report_verification(results, output)
 }
 
-/// The named backups; otherwise all, or the newest.
+/// Selects the named backups. Without names, selects either all backups or the newest one.
 fn select_backups<'a, B>(
     arguments: &VerifyArguments,
     available: &'a [B],

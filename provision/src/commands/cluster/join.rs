@@ -228,7 +228,8 @@ struct HostJoinEnvironment<'a> {
     cluster_id: Option<u64>,
     checked: bool,
     has_backup: bool,
-    /// Taken before the first step. `Some(None)`: the cluster is out of space and cannot grant it.
+    /// The cluster's lock, taken before the first step. `Some(None)` means that the cluster is out of space and cannot
+    /// grant a lock.
     lock: Option<Option<ClusterLock>>,
     output: &'a Output,
 }
@@ -289,7 +290,7 @@ impl<'a> HostJoinEnvironment<'a> {
         MembershipClient::connect(via)
     }
 
-    /// Two hosts that join or replace members at the same time could cost the quorum.
+    /// Holds the cluster's lock: two hosts that join or replace members at the same time could cause a loss of quorum.
     fn hold_cluster_lock(&mut self) -> Result<(), ClusterError> {
         let via = self
             .via
@@ -473,9 +474,10 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         let data = match data_state(spec.data_dir.as_path(), wal) {
             DataState::Empty => DataDirContent::Empty,
             DataState::Member => DataDirContent::Member,
-            DataState::Incomplete(what) => {
-                DataDirContent::Other(format!("{} has a member without {what}", spec.data_dir))
-            }
+            DataState::Incomplete(what) => DataDirContent::Other(format!(
+                "{} has incomplete member data, without {what}",
+                spec.data_dir
+            )),
             DataState::NotADatabase => DataDirContent::Other(format!(
                 "{} has another file in place of the database",
                 spec.data_dir
@@ -502,7 +504,7 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         }
         if *self.cluster_id.get_or_insert(cluster_id) != cluster_id {
             return Err(ClusterError::Unsafe(format!(
-                "{} belongs to cluster {cluster_id:x}, but the member asked before belongs to another; name a member of the right cluster with --peer URL",
+                "{} belongs to cluster {cluster_id:x}, but the member contacted earlier belongs to another; name a member of the right cluster with --peer URL",
                 contact.via
             )));
         }

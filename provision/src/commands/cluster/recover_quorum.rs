@@ -21,7 +21,7 @@ use crate::maintenance::{self, MaintenanceError, MemberDirs};
 use crate::output::{Output, StepStatus};
 use crate::spec::Spec;
 
-/// The name of the log lines in the journal.
+/// The phase label of this command's log lines.
 const PHASE: &str = "recover";
 /// Enough to copy and check data of the largest recommended size on a slow disk.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
@@ -106,7 +106,7 @@ pub(crate) fn run(
     let state = &arguments.means.state_dir;
     let ended = HostIdentity::new(None, member.data_dir(), state).incarnation;
     let status = maintenance::force_new_cluster(dirs, &name, before, &log, &tool, deadline)?;
-    // Its archive may have writes that this member has missed.
+    // Record the incarnation that has just ended: its log archive may have writes that this member missed.
     if let Some(ended) = ended
         && let Err(error) =
             record_incarnation(state, &format!("{:x}-{ended:016x}", status.cluster_id))
@@ -167,7 +167,7 @@ fn inspect(
     };
     output.log(StepStatus::Ok, PHASE, &text, facts.clone());
     output.progress(
-        "Run this on every host whose disk is left. Recover only on the one with the highest term, or if the terms are equal, the highest revision.",
+        "Run this on every host that still has its data. Recover only on the one with the highest term, or if the terms are equal, the highest revision.",
     );
     output.result(facts);
     Ok(Exit::Done)

@@ -117,7 +117,8 @@ fn leader(view: &ClusterView, id: u64) -> Option<&MemberAddress> {
     leader.address.as_ref()
 }
 
-/// Without this, the other members would be without a leader until their election timeout.
+/// Transfers leadership away from the leaving member. Otherwise the other members would have no leader until their
+/// election timeout.
 fn transfer_leadership(
     spec: &Spec,
     endpoint: &MemberAddress,

@@ -1,7 +1,7 @@
 //! `provision restart`: restarts this host's member when it is its turn.
 //!
 //! A host cannot restart the member of another host, so every host runs this command, in parallel if that is easiest.
-//! The cluster's lock lets one host work at a time, and the gate holds all of them back while a member is unhealthy.
+//! The cluster's lock lets one host work at a time, and no host proceeds while a member is unhealthy.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -69,7 +69,8 @@ pub(crate) fn run(
     if !arguments.no_backup {
         backup::before_change(global, &endpoint, paths::SERVER_BINARY.as_ref(), output)?;
     }
-    // Not earlier: waiting for the turn may take an hour, and must not block other commands on this host.
+    // The host is locked only now, because waiting for the turn may take an hour and must not block other commands on
+    // this host.
     let _host = lock_host(global)?;
     let timeout = spec.backup.timeout.as_duration();
     let _maintenance = wait_for_maintenance_lock(&arguments.state_dir, timeout, output)?;

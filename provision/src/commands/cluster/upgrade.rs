@@ -27,7 +27,7 @@ use crate::rolling::{
 use crate::spec::{Spec, TimeSpan};
 
 const PHASE: &str = "upgrade";
-/// Records failed versions by their hash, for the hosts whose turn comes later.
+/// The key prefix under which failed versions are recorded by hash, so that hosts whose turn comes later skip them.
 const FAILED_PREFIX: &str = "/provision/upgrade/failed/";
 
 #[derive(Debug, Args)]
@@ -83,7 +83,7 @@ pub(crate) fn run(
         return end_trial(global, arguments.plan, &spec, &new, output);
     }
     if new.hash == old.hash {
-        // An interrupted run may have left this undone.
+        // An interrupted run may have stopped before it reloaded systemd.
         let mut host = RealHost::open(None)?;
         if host.unit(SERVER_UNIT)?.needs_reload && !arguments.plan {
             host.reload_manager()?;
@@ -142,7 +142,8 @@ pub(crate) fn run(
     if let Err(RollingError::RolledBack(_)) = &outcome {
         let value =
             serde_json::to_vec(&LockHolder::this_process(PHASE)).expect("strings serialize");
-        // Without free space or a serving member there is no record, and each host finds out for itself.
+        // The failure cannot be recorded if the cluster is out of space or no member serves. Each host then tries the
+        // version itself.
         if let Err(error) =
             MemberClient::connect(&endpoint).and_then(|mut client| client.put(&failed, value))
         {
@@ -275,7 +276,7 @@ fn start(
     trial: Duration,
 ) -> Result<(), HostError> {
     let mut host = RealHost::open(None)?;
-    // Not a restart: systemd refuses one after too many failures.
+    // Stop and start instead of restarting: systemd refuses a restart after too many failures.
     host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
     choose()?;
     host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;

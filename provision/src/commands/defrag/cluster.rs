@@ -23,9 +23,9 @@ use crate::rolling::{
 };
 use crate::spec::{ByteSize, Spec};
 
-/// Records the last defragmentation of each member, for the host that works next.
+/// The key prefix under which each member's last defragmentation is recorded, for the host that works next.
 const HISTORY_PREFIX: &str = "/provision/history/defrag/";
-/// The operation that the lock names.
+/// The operation name that is recorded in the cluster's lock.
 const OPERATION: &str = "defrag";
 /// Once all databases are below this share of their quota, the cluster accepts writes again for a while.
 pub(crate) const HEADROOM_THRESHOLD_PERCENT: u128 = 90;
@@ -167,7 +167,7 @@ impl<'a> ClusterDefrag<'a> {
             let facts = json!({ "member": format!("{id:x}"), "decision": word, "why": why });
             self.output.log(status, PHASE, &text, facts);
         }
-        // Only the first step: each later one depends on the state at that time.
+        // Show only the first step, because each later step depends on the state at that time.
         let map = decisions.iter().cloned().collect();
         let first = match rolling::next_step(view, &map, &Default::default()) {
             DefragStep::Finished => "nothing to do".to_owned(),

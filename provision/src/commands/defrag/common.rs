@@ -11,7 +11,7 @@ use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::spec::{HttpUrl, Spec};
 
-/// The name of the log lines in the journal.
+/// The phase label of this command's log lines.
 pub(super) const PHASE: &str = "defrag";
 
 #[derive(Debug, Args)]

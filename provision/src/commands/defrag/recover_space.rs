@@ -59,7 +59,8 @@ pub(crate) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, C
     finish(job, &lock, outcome)
 }
 
-/// Members may report freed space late, so one more round decides.
+/// Clears the alarm if possible. Members may report freed space late, so this may run one more round of defragmentation
+/// before it gives up.
 fn finish(
     job: &ClusterDefrag<'_>,
     lock: &ClusterLock,
@@ -84,8 +85,8 @@ fn finish(
     Ok(Exit::Unhealthy)
 }
 
-/// Revisions to compact to, one after the other until enough space is free. The last one keeps no history: without
-/// writes, every connected watcher has caught up by then.
+/// The revisions to compact to, tried in order until enough space is free. The last compaction keeps no history. Writes
+/// are blocked, so every connected watcher has caught up by then.
 fn compactions(compaction: &Compaction, revision: i64) -> Vec<i64> {
     let kept = match compaction {
         Compaction::Off => return Vec::new(),
@@ -195,7 +196,7 @@ fn show_plan(job: &ClusterDefrag<'_>, view: &ClusterView, compaction: Option<i64
         "reclaim space on {}, without pauses between the members",
         names.join(", ")
     ));
-    steps.push("clear the NOSPACE alarm if every member has room again".to_owned());
+    steps.push("clear the NOSPACE alarm if every member is below its quota again".to_owned());
     for step in &steps {
         job.output.log(StepStatus::Pending, PHASE, step, json!({}));
     }

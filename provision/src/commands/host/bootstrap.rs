@@ -36,7 +36,7 @@ pub(crate) fn run(
         return Ok(plan::show(&plan, output, "provision bootstrap"));
     }
     let make = || {
-        // Before any step looks for data.
+        // Mount the data disk before any step looks for data.
         attach_data_disk(&configuration(global, WhenMissing::Defaults)?.spec)?;
         let prepared = prepare(global, WhenMissing::Defaults)?;
         let plan = plan::make(&prepared, Goal::Serving, arguments.overwrite_drift);
@@ -78,8 +78,8 @@ pub(crate) fn run(
     verify_serving(&mut ready.prepared, &ready.plan, output)
 }
 
-/// Hosts authenticate each other by certificate when they report that they are ready. The others may get theirs from
-/// this host, so everything but the server is installed before waiting for them.
+/// Hosts authenticate each other by certificate when they report that they are ready. The other hosts may get their
+/// certificates from this host, so everything but the server is installed before waiting for them.
 fn ensure_certificates(
     prepared: &mut PreparedTarget,
     overwrite_drift: bool,
@@ -104,7 +104,7 @@ fn ensure_certificates(
     Ok(prepared.refresh()?)
 }
 
-/// The check runs first and is part of the plan; a host in sync is not checked.
+/// Shows the host check as the first step of the plan. A host that already matches its configuration is not checked.
 fn show_check(prepared: &PreparedTarget, plan: &Plan, output: &Output) {
     if plan.is_empty() {
         return;

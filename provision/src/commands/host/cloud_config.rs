@@ -12,9 +12,9 @@ const HEADER: &str = "#cloud-config";
 /// The supported fields of cloud-init user data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UserData {
-    /// Without its domain.
+    /// The host name, without its domain.
     pub(crate) host_name: Option<String>,
-    /// The keys of all users: the images have only root.
+    /// The SSH keys of all users, merged because the images have only the root user.
     pub(crate) ssh_keys: Vec<String>,
 }
 
@@ -57,7 +57,7 @@ impl UserData {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Interface {
-    /// `Name=...` or `MACAddress=...`
+    /// The line for the `[Match]` section: `Name=...` or `MACAddress=...`.
     matches: String,
     dhcp: bool,
     addresses: Vec<String>,
@@ -189,7 +189,7 @@ fn match_line(address: &Value, name: &Value) -> String {
     }
 }
 
-/// `10.0.0.5/24`, also from an address and a mask.
+/// Returns the address in CIDR notation, such as `10.0.0.5/24`, converting a separate netmask if necessary.
 fn with_prefix(address: &str, mask: Option<&str>) -> String {
     let bits = mask.and_then(|mask| match mask.parse().ok()? {
         IpAddr::V4(mask) => Some(u32::from(mask).count_ones()),
@@ -205,7 +205,7 @@ fn yaml(text: &str) -> Result<Value, String> {
     serde_saphyr::from_str(text).map_err(|error| error.to_string())
 }
 
-/// A string, or those of a list.
+/// The strings in a value that is either a single string or a list of strings.
 fn strings(value: &Value) -> Vec<String> {
     let one = value.as_str().map(str::to_owned).into_iter();
     let many = value.as_array().into_iter().flatten();

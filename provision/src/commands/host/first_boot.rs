@@ -46,7 +46,7 @@ const BOOTSTRAP_TIMEOUT: TimeSpan = TimeSpan::from_secs(24 * 3600);
 /// Credentials are short.
 const CREDENTIAL_BYTES_MAX: u64 = 256 << 10;
 const COMMAND_LINE: &str = "/proc/cmdline";
-/// First line of user data for provision; that for cloud-init starts with `#cloud-config`.
+/// The first line of user data meant for provision. User data for cloud-init starts with `#cloud-config`.
 const USER_DATA_HEADER: &str = "#provision";
 /// Pause between two attempts to reach the host that signs certificates.
 const SIGNER_RETRY_INTERVAL: Duration = Duration::from_secs(3);
@@ -199,7 +199,7 @@ fn become_member(
     get_certificates(global, inputs.token.as_deref(), spec, output)?;
     match &spec.cluster {
         Cluster::Join { .. } => {
-            // The backup would be saved on this host, whose disk the image may have sized too small for it.
+            // Skip the backup: it would be saved on this host, whose disk may be too small for it.
             let arguments = JoinArguments {
                 membership: MembershipArguments {
                     no_backup: true,
@@ -338,7 +338,7 @@ fn identify(inputs: &BootInputs) -> Result<Identity, String> {
         ));
         source = "the seed's meta-data";
     }
-    // A broken file was reported before.
+    // Parse errors are ignored here, because they were reported earlier.
     let user_data = inputs.seed.user_data.as_deref().map(UserData::parse);
     if let Some(Ok(Some(UserData {
         host_name: Some(name),
@@ -439,7 +439,7 @@ fn read_boot_inputs() -> Result<BootInputs, HostError> {
             network,
         },
         token: credential("provision.token")?.or(seed_token),
-        // Missing in some containers.
+        // The kernel command line is missing in some containers.
         command_line: std::fs::read_to_string(COMMAND_LINE).unwrap_or_default(),
     })
 }

@@ -18,7 +18,7 @@ use crate::output::{Output, StepLine, StepStatus};
 pub(crate) enum ImageCommand {
     #[command(flatten)]
     Builder(BuilderCommand),
-    /// Run the [[booted]] checks of a checks.toml on this host
+    /// Run the `[[booted]]` checks of a checks.toml on this host
     Check(CheckArguments),
     /// Inside a guest that is being baked: remove its machine-specific state
     Sysprep,

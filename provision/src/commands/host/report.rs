@@ -64,7 +64,7 @@ pub(crate) fn run(
         None => format!("holdfast-report-{host}-{}.txt", time.replace(':', "")).into(),
     };
     let is_printed = out == Path::new("-");
-    // Before the work, so that a directory that cannot be written to is reported at once.
+    // Create the file before collecting anything, so that an unwritable directory is reported at once.
     let file = if is_printed {
         None
     } else {

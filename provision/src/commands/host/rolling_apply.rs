@@ -1,5 +1,5 @@
-//! Applies a configuration that restarts this host's member, when it is its turn. Applied on all hosts at once, it
-//! would take the cluster down.
+//! Applies a configuration that restarts this host's member, waiting for this host's turn. Restarting the members on
+//! all hosts at once would take the cluster down.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::plan::Plan;
 use crate::rolling::{self, ClusterLock, LiveCluster, LocalOperation, RollingError};
 use crate::spec::{Cluster, HttpUrl};
 
-/// The operation that the cluster's lock names.
+/// The operation name that is recorded in the cluster's lock.
 const OPERATION: &str = "apply";
 
 /// A plan that may be applied now.

@@ -117,7 +117,7 @@ fn without_systemd(
     })
 }
 
-/// Refreshes until the given number is reached; the last state determines the exit code.
+/// Refreshes the status, `--times` times if that is given. The last state determines the exit code.
 fn watch(
     prepared: &PreparedTarget,
     arguments: &StatusArguments,

@@ -13,18 +13,19 @@ use crate::{clock, paths};
 
 /// Timeout for the member, and for the first response of the bucket.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Long enough to list a week of segments.
+/// Timeout for listing the archive; enough for a week of segments.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
-/// The archive of an idle cluster is updated once a minute, and a takeover needs two.
+/// The maximum age of a healthy archive. The archive of an idle cluster is updated once a minute, and a takeover by
+/// another host takes two minutes.
 const AGE_MAX: Duration = Duration::from_secs(180);
 
-/// A row: its name, and its text as `Ok` if it is healthy.
+/// A row's name and its text; the text is `Ok` if the row is healthy, and `Err` otherwise.
 pub(crate) type StatusRow = (&'static str, Result<String, String>);
 
 /// The rows for the configured features.
 pub(crate) fn rows(spec: &Spec) -> Vec<StatusRow> {
     let (sender, results) = channel();
-    // The store retries for minutes, so the thread may be left behind.
+    // The object store client retries for minutes, so the thread is abandoned on a timeout.
     std::thread::spawn({
         let spec = spec.clone();
         move || {
@@ -88,7 +89,7 @@ fn archive(spec: &Spec) -> Result<Result<String, String>, MaintenanceError> {
         .filter(|it| it.replaced_at.is_none());
     let Some(span) = current.and_then(|current| current.spans().pop()) else {
         return Ok(Err(format!(
-            "no time of this member's incarnation of the cluster can be restored; {ADVICE}"
+            "no point in time of this member's incarnation of the cluster can be restored; {ADVICE}"
         )));
     };
     let (from, until) = (

@@ -131,7 +131,7 @@ fn requests(
     Ok(roles.iter().map(request).collect())
 }
 
-/// Existing certificates may be in use.
+/// Refuses to overwrite existing certificates, which may be in use.
 fn refuse_existing(cert_dir: &CertDir, roles: &[LeafRole]) -> Result<(), CommandError> {
     let existing = |path: &PathBuf| path.exists();
     let mut paths = roles.iter().map(|role| cert_dir.certificate_path(*role));

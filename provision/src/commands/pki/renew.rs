@@ -87,7 +87,8 @@ fn renew_kubeadm(
     Ok(Exit::Done)
 }
 
-/// The server does not start with a certificate and a key of different renewals.
+/// Completes an interrupted renewal. The server cannot start if its certificate and its key come from different
+/// renewals.
 pub(super) fn finish_renewal(spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
     let cert_dir = CertDir::for_host(&spec.tls);
     for role in spec.tls.roles() {

@@ -92,7 +92,7 @@ pub(crate) fn findings_and_fixes(
         };
         match check::save_report(&findings, spec.profile, keep_baseline) {
             Ok(path) => output.line(&format!("Report saved as {}", path.display())),
-            // The findings are on the screen, including a full or read-only disk.
+            // Not fatal: the findings were printed, and they already report a full or read-only disk.
             Err(error) => output.progress(&format!("The report could not be saved: {error}")),
         }
     }

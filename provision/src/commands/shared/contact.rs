@@ -55,7 +55,7 @@ impl ClusterContact {
     }
 }
 
-/// Queries this host's own member; another one if it does not respond, or if `peer` is given.
+/// Queries this host's own member. Queries another member instead if the local one does not respond or `peer` is given.
 ///
 /// # Errors
 /// When no member responds.

@@ -17,9 +17,9 @@ use crate::spec::{AdvertisedUrl, NodeName, Spec};
 
 /// How long the server may take to read its new data.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Only a few pages are read.
+/// Timeout for inspecting the database, which reads only a few pages.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Below the data directory.
+/// The path of the database, relative to the data directory.
 const DATABASE: &str = "member/snap/db";
 
 #[derive(Debug, Args)]
@@ -101,8 +101,8 @@ impl<'a> LocalMember<'a> {
         self.host.is_some()
     }
 
-    /// All peer URLs known on this host: from the configuration, from earlier runs, and from the member's own data,
-    /// which alone has every change.
+    /// All peer URLs known on this host: from the configuration, from earlier runs, and from the member's own data.
+    /// Only the member's data reflects every membership change.
     ///
     /// # Errors
     /// When the member's data cannot be read.
@@ -169,7 +169,7 @@ impl<'a> LocalMember<'a> {
             return Ok(());
         }
         let mut host = RealHost::open(None)?;
-        // The operator disabled it to keep the old data from starting again.
+        // The operator may have disabled the unit to keep the server from starting on the old data.
         if !host.unit(SERVER_UNIT)?.enabled {
             host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;
             host.reload_manager()?;
@@ -186,7 +186,7 @@ impl<'a> LocalMember<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OwnUrls {
     pub(crate) name: String,
-    /// `URL,...`
+    /// The advertised peer URLs, as `URL,...`.
     pub(crate) advertised: String,
 }
 

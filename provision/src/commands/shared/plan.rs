@@ -43,7 +43,7 @@ pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
     )
 }
 
-/// Only for this host itself: a directory tree has no certificates.
+/// The certificates that the host lacks. Applies only to a live host, because a directory tree has no certificates.
 fn certificates(prepared: &PreparedTarget) -> Option<MissingCertificates> {
     if !prepared.facts.is_live() {
         return None;

@@ -246,7 +246,7 @@ mod tests {
         );
         let first = configuration(&global, WhenMissing::Defaults).expect("good");
         assert_eq!(first.spec.quota.to_string(), "3GiB");
-        // As the first run leaves it.
+        // Write the configuration file as the first run would.
         put(root, paths::CONFIG_FILE, &first.text);
         let second = configuration(&global, WhenMissing::Refuse).expect("good");
         assert_eq!(second.spec, first.spec);

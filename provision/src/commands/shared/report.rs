@@ -38,7 +38,7 @@ pub(crate) fn record_run(
     }
 }
 
-/// `1 backup`, `2 backups`.
+/// Formats a count with its noun: `1 backup`, `2 backups`.
 pub(crate) fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -32,16 +32,17 @@ enum PeerState {
     Unknown(String),
 }
 
-/// A cluster that other hosts may have created without this one: restoring the same backup gives the same cluster on
-/// each.
+/// The cluster that a restore is about to create. Other hosts may have created it already, because restoring the same
+/// backup gives the same cluster on every host.
 pub(crate) struct NewCluster<'a> {
     pub(crate) id: u64,
-    /// This host's peer URLs in it: `URL,...`
+    /// This host's peer URLs in the new cluster, as `URL,...`.
     pub(crate) own: &'a str,
 }
 
-/// Queries every member behind `peers`, and the members that these know, and refuses to continue if one has a leader.
-/// The cluster `allowed` is exempt, unless this host has already served in it: it would forget its votes there.
+/// Queries the members at `peers` and all members that they know, and refuses to continue if any member has a leader.
+/// The cluster `allowed` is exempt, unless this host has already served in it, because this host's member would then
+/// forget its votes.
 ///
 /// # Errors
 /// When a member has a leader, or runs and its state cannot be determined.

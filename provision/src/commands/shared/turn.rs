@@ -60,7 +60,7 @@ fn try_take_turn(
         return Ok(Err(blockers));
     }
     Ok(match rolling::acquire_lock(&view, endpoint, operation)? {
-        // Out of space, the leader counts as the lock's holder, so leadership must not move.
+        // When the cluster is out of space, leadership stands in for the lock, so leadership must not move.
         AcquireResult::Acquired(ClusterLock::Leader) | AcquireResult::NotLeader => {
             Err(vec![no_space_message(&view)])
         }

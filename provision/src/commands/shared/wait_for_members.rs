@@ -264,7 +264,7 @@ pub(crate) fn require_own_cluster(
 ) -> Result<(), ClusterError> {
     let cluster = format!("{:x}", status.cluster_id);
     let record = prepared.facts.state.cluster.as_ref();
-    // It was the right cluster before; its members may change.
+    // This cluster was already verified in an earlier run; its members may have changed since.
     if record.is_some_and(|record| record.cluster_id.as_ref() == Some(&cluster)) {
         return Ok(());
     }

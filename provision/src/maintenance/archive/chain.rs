@@ -1,4 +1,4 @@
-//! Unbroken sequences of segments, and the seconds that they cover. Pure.
+//! Unbroken sequences of log segments, and the time spans that they cover. No I/O.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
@@ -7,28 +7,29 @@ use timespec::timeline::{ClockId, ClockReading, Timeline};
 
 use super::Segment;
 
-/// Seconds from the stamp of an entry to its commit, at most, while a quorum confirms reads.
+/// The maximum delay, in seconds, between timestamping an entry and committing it, while a quorum confirms reads.
 const COMMIT_TIME_MAX: u64 = 5;
 
-/// Segments of which each continues the one before it.
+/// A sequence of segments in which each segment continues the previous one.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentChain {
-    /// Never empty.
+    /// The segments in log order; never empty.
     segments: Vec<Segment>,
     timeline: Timeline,
-    /// For each reading of the timeline, its second and the position of its segment.
+    /// For each clock reading in `timeline`: its Unix time, and the index of its segment in `segments`.
     readings: Vec<(u64, usize)>,
-    /// The segments of shorter branches.
+    /// The segments of shorter branches that fork from this chain.
     branches: Vec<Segment>,
-    /// The second after which a branch contradicts this chain.
+    /// The Unix time after which a branch contradicts this chain, if one does.
     diverged_at: Option<u64>,
 }
 
 impl SegmentChain {
-    /// The chains among the segments of one incarnation, the newest last.
+    /// Groups the segments of one incarnation into chains, ordered from oldest to newest.
     ///
-    /// Two hosts that archive at the same time continue the same segment, so the segments form trees. The longest branch
-    /// counts. The others have the same entries, unless a copy of the data directory has run beside the original.
+    /// Two hosts that archive at the same time continue the same segment, so the segments form trees. The longest
+    /// branch of a tree becomes the chain. Shorter branches hold the same entries, unless a copy of the data directory
+    /// has run alongside the original.
     pub(crate) fn all(segments: &[Segment]) -> Vec<SegmentChain> {
         let (mut legacy, mut linked): (Vec<Segment>, Vec<Segment>) =
             segments.iter().partition(|it| it.legacy_term.is_some());
@@ -37,7 +38,7 @@ impl SegmentChain {
         let continued: HashSet<u64> = linked.iter().map(|it| it.previous).collect();
         linked.retain(|it| !continued.contains(&it.checksum));
         linked.sort_by_key(|leaf| std::cmp::Reverse((leaf.last, leaf.end())));
-        // For each visited segment, the number of its chain.
+        // Maps the checksum of each visited segment to the index of its chain in `chains`.
         let mut visited: HashMap<u64, usize> = HashMap::new();
         let mut chains: Vec<SegmentChain> = Vec::new();
         for leaf in linked {
@@ -56,7 +57,7 @@ impl SegmentChain {
             }
         }
 
-        // Version 2 has only the indexes, and its segments may overlap.
+        // Segments in format version 2 are linked only by their entry indexes, and may overlap.
         legacy.sort();
         let mut runs: Vec<(u64, Vec<Segment>)> = Vec::new();
         for segment in legacy {
@@ -83,7 +84,8 @@ impl SegmentChain {
                     continue;
                 }
                 (_, None) => vec![segment.from, segment.to],
-                // Its name lacks the time of the first entry. A backup is needed anyway, and sets the lower bound.
+                // The name of a version 2 segment lacks the time of its first entry. A restore needs a backup anyway,
+                // and the backup's time is the lower bound.
                 _ if position == 0 && segment.last < segment.first => vec![0],
                 _ if position == 0 => vec![0, segment.to],
                 _ if segment.last > last && segment.last >= segment.first => vec![segment.to],
@@ -108,7 +110,8 @@ impl SegmentChain {
     fn add_branch(&mut self, fork: Segment, branch: Vec<Segment>) {
         let start = self.segments.partition_point(|it| it.last < fork.last);
         let own = &self.segments[start..];
-        // One side has a later entry from a time in which the other had none, or both have different last entries.
+        // Two branches contradict each other if one has a further entry from a period in which the other claims that
+        // nothing was committed, or if their entries at the same index have different checksums.
         let contradicts = |claims: &[Segment], other: &[Segment]| {
             claims.iter().any(|claim| {
                 let later = other.partition_point(|it| it.first <= claim.last);
@@ -131,12 +134,13 @@ impl SegmentChain {
         self.branches.extend(branch);
     }
 
-    /// The segments of shorter branches. Only their content shows for certain whether they agree with the chain.
+    /// The segments of shorter branches. Their names alone do not prove that they agree with the chain; their content
+    /// has to be compared.
     pub(crate) fn branches(&self) -> &[Segment] {
         &self.branches
     }
 
-    /// The second after which two different logs were written to this chain.
+    /// The Unix time after which two different logs were written to this chain, if that has happened.
     pub(crate) fn diverged_at(&self) -> Option<u64> {
         self.diverged_at
     }
@@ -155,13 +159,13 @@ impl SegmentChain {
         self.segments[0].legacy_term.is_some()
     }
 
-    /// The seconds whose position in the log is known.
+    /// The time spans in which every timestamp can be mapped to a position in the log.
     pub(crate) fn spans(&self) -> Vec<RangeInclusive<u64>> {
         self.timeline
             .spans(self.segments[self.segments.len() - 1].until)
     }
 
-    /// The position of the segment that determines which entries were committed at the start of `second`.
+    /// The index of the segment that determines which entries were committed at the start of the Unix time `second`.
     pub(crate) fn locate(&self, second: u64) -> Option<usize> {
         let last = self.segments.len() - 1;
         let period = self
@@ -172,12 +176,13 @@ impl SegmentChain {
         Some(next.map_or(last, |next| next.1))
     }
 
-    /// The position of the first segment that is needed after a backup with the entry `index`, which was complete
-    /// before the second `time`. `None` if the chain does not continue that backup.
+    /// The position in the chain of the first segment to replay on top of a backup. `index` is the backup's last log
+    /// index, and the backup was completed before the Unix time `time`. Returns `None` if the chain does not continue
+    /// that backup.
     pub(crate) fn after_backup(&self, index: u64, time: u64) -> Option<usize> {
         let position = self.segments.iter().position(|it| it.last >= index)?;
         let segment = self.segments[position];
-        // After a rollback of the data directory, an older backup has other entries under the same indexes.
+        // After a rollback of the data directory, an older backup has different entries at the same indexes.
         let is_older = !self.is_legacy() && segment.first <= index && time < segment.from;
         let is_before_root = segment.previous == 0 && !self.is_legacy() && time < segment.from;
         (segment.first <= index + 1 && !is_older && !is_before_root).then_some(position)
@@ -188,7 +193,8 @@ impl SegmentChain {
 pub(crate) mod tests {
     use super::*;
 
-    /// The segment after `previous`, with the entries up to `last`, made in these seconds.
+    /// Builds the segment that follows `previous` and holds the entries up to index `last`, with timestamps from `from`
+    /// to `to`.
     pub(crate) fn after(previous: Segment, last: u64, (from, to): (u64, u64)) -> Segment {
         let segment = Segment {
             first: previous.last + 1,
@@ -211,7 +217,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn missing_or_foreign_segment_breaks_chain() {
+    fn missing_or_unrelated_segment_breaks_the_chain() {
         let one = after(Segment::default(), 10, (100, 110));
         let two = after(one, 20, (111, 120));
         let three = after(two, 30, (125, 130));
@@ -222,7 +228,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_branch_that_was_idle_while_the_chain_grew_is_another_log() {
+    fn idle_branch_beside_growing_chain_is_detected_as_divergence() {
         let one = after(Segment::default(), 10, (100, 110));
         let idle = Segment {
             until: 130,

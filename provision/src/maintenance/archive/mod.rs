@@ -1,9 +1,10 @@
-//! The log archive: the committed entries of the log, beside the backups. A backup and the entries after it give the
-//! data of any later second.
+//! The log archive: the committed Raft log entries, stored next to the backups. Replaying the entries onto a backup
+//! restores the data at any later point in time, to the second.
 //!
-//! Each incarnation of a cluster has a directory `log/CLUSTER-INCARNATION` of segments. A segment is written once and never
-//! changed. Its content is what the member sends (`holdfastpb.PastLogResponse`, each message with its length before it),
-//! compressed with gzip. Its name has everything that is needed to tell what can be restored, so a listing suffices.
+//! Each incarnation of a cluster has a directory of segments, `log/CLUSTER-INCARNATION`. Segments are immutable. A
+//! segment holds the messages that the member sends (length-prefixed `holdfastpb.PastLogResponse`), compressed with
+//! gzip. Segment names carry all the metadata needed to determine the restorable times, so listing the directory is
+//! enough for that.
 
 mod chain;
 mod segment;

@@ -18,26 +18,29 @@ use super::super::backup_name::{format_compact, parse_compact};
 const SUFFIX: &str = ".log.gz";
 const NO_CLOCK: &str = "none";
 
-/// A part of the log whose times ascend on one clock. Segments sort by their entries.
+/// A range of log entries whose timestamps come from one clock and do not decrease. Segments sort by their entry
+/// indexes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Segment {
-    /// `last + 1` in a segment without entries, which only shows that nothing was written.
+    /// The index of the first entry. It is `last + 1` in an empty segment, which only records that nothing was written.
     pub(crate) first: u64,
     pub(crate) last: u64,
-    /// `None` if its requests have no time. Without requests, clock and times continue those of the previous segment.
+    /// The clock that timestamped the requests, or `None` if they have no timestamps. A segment without requests
+    /// inherits the clock and the times of the previous segment.
     pub(crate) clock: Option<ClockId>,
-    /// The times of its first and last request, in seconds since 1970.
+    /// `from` and `to` are the timestamps of the first and the last request, in Unix seconds.
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// No further entry was committed before this second; 0 if that is unknown.
+    /// The Unix time before which no entry after `last` was committed; 0 if unknown.
     pub(crate) until: u64,
-    /// Checksum of the entry `last`, for the member to compare with its log; 0 if unknown.
+    /// The checksum of the entry at index `last`, which the member compares with its own log; 0 if unknown.
     pub(crate) entry_checksum: u32,
-    /// The checksum of the segment before it; 0 where the archive begins.
+    /// The checksum of the previous segment; 0 at the start of the archive.
     pub(crate) previous: u64,
-    /// 48 bits of the SHA-256 of the directory's name, the other fields and the content.
+    /// This segment's checksum: 48 bits of the SHA-256 over the directory name, the other fields and the content.
     pub(crate) checksum: u64,
-    /// Only in format version 2, which has no checksums, and only the time at which one member applied the last entry.
+    /// The Raft term in the name of a format version 2 segment; `None` in the current format. Version 2 has no
+    /// checksums, and its only timestamp is the time at which one member applied the last entry.
     pub(crate) legacy_term: Option<u64>,
 }
 
@@ -76,7 +79,7 @@ impl fmt::Display for Segment {
 }
 
 impl Segment {
-    /// Parses a name exactly as [`Segment`] writes it; others are not ours.
+    /// Parses a segment's file name. Returns `None` unless the name has exactly the form that [`Segment`] writes.
     pub(crate) fn parse(name: &str) -> Option<Segment> {
         let number = |text| u64::from_str_radix(text, 16).ok();
         let parts: Vec<&str> = name.strip_suffix(SUFFIX)?.split('-').collect();
@@ -133,7 +136,7 @@ impl Segment {
         }
     }
 
-    /// The last second that it covers.
+    /// The latest Unix time that the segment covers.
     pub(crate) fn end(&self) -> u64 {
         self.to.max(self.until)
     }

@@ -16,11 +16,11 @@ use crate::host::{
 use crate::spec::{Backup, Remote};
 use crate::store::{Object, Store};
 
-/// The directory of all logs, beside the backups.
+/// The directory, next to the backups, that holds the archives of all incarnations.
 const DIRECTORY: &str = "log";
 const ENCRYPTED_SUFFIX: &str = ".age";
 
-/// The segments of one incarnation.
+/// Storage for the segments of one incarnation.
 pub(crate) struct ArchiveStore<'s> {
     cluster: String,
     location: ArchiveLocation<'s>,
@@ -31,7 +31,7 @@ enum ArchiveLocation<'s> {
     Bucket(Box<Bucket<'s>>),
 }
 
-/// Segments in a bucket, encrypted like the backups there.
+/// Segment storage in a bucket. Segments are encrypted in the same way as the bucket's backups.
 struct Bucket<'s> {
     store: Store,
     remote: &'s Remote,
@@ -78,7 +78,7 @@ impl ArchiveStore<'_> {
         }
     }
 
-    /// All segments, ordered by their entries.
+    /// Lists all segments, ordered by their entry indexes.
     pub(crate) fn list(&self) -> Result<Vec<Segment>, MaintenanceError> {
         match &self.location {
             ArchiveLocation::Directory(path) => match fs::read_dir(path) {
@@ -95,7 +95,8 @@ impl ArchiveStore<'_> {
         }
     }
 
-    /// The segments whose names sort after that of `segment`. In a bucket this is one request, not one per thousand.
+    /// Lists the segments whose names sort after the name of `segment`. In a bucket this takes one request, whereas a
+    /// full listing takes one per thousand segments.
     pub(crate) fn list_after(&self, segment: Segment) -> Result<Vec<Segment>, MaintenanceError> {
         let mut segments = match &self.location {
             ArchiveLocation::Directory(_) => self.list()?,
@@ -109,7 +110,7 @@ impl ArchiveStore<'_> {
         Ok(segments)
     }
 
-    /// Stores a segment, durably and completely or not at all. Returns it with its checksum.
+    /// Stores a segment atomically and durably. Returns the segment with its checksum filled in.
     pub(super) fn put(
         &self,
         segment: Segment,
@@ -120,7 +121,8 @@ impl ArchiveStore<'_> {
             ArchiveLocation::Directory(path) => {
                 if !path.exists() {
                     fs::create_dir_all(path).map_err(file_error("create", path.display()))?;
-                    // Root may run the archiver by hand; the unit must be able to continue.
+                    // If root runs the archiver by hand, the service's user must still be able to write here
+                    // afterwards.
                     let logs = parent_dir(path);
                     chown_like(logs, parent_dir(logs))?;
                     sync_parent(path)?;
@@ -134,7 +136,7 @@ impl ArchiveStore<'_> {
         Ok(segment)
     }
 
-    /// The compressed content of a segment, verified.
+    /// Reads the compressed content of a segment and verifies its checksum.
     pub(crate) fn read(&self, segment: Segment) -> Result<Vec<u8>, MaintenanceError> {
         let content = match &self.location {
             ArchiveLocation::Directory(path) => {
@@ -201,7 +203,8 @@ impl Bucket<'_> {
         parse(names.map(|name| name.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(name)))
     }
 
-    /// The key of a segment, and whether it is encrypted: the recipients may have been set or removed since.
+    /// Finds the object key of a segment, and whether the object is encrypted. Encryption may have been turned on or
+    /// off since the segment was stored.
     fn find(&self, segment: Segment) -> Result<Option<(String, bool)>, MaintenanceError> {
         for is_encrypted in [self.encrypts(), !self.encrypts()] {
             let key = self.key(segment, is_encrypted);

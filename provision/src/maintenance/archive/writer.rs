@@ -16,10 +16,10 @@ pub(crate) struct SegmentWriter<'s> {
     storage: &'s ArchiveStore<'s>,
     /// The last segment that was stored.
     head: Segment,
-    /// The next one, without its checksum.
+    /// The segment being built. Its checksum is not computed yet.
     open: Segment,
     content: Vec<u8>,
-    /// Whether `open` has requests, and so times of its own.
+    /// Whether `open` contains requests. Until it does, it carries over the clock and end time of `head`.
     has_requests: bool,
     /// The checksums of the segments that were stored since [`SegmentWriter::take_stored`].
     stored: Vec<u64>,
@@ -42,10 +42,10 @@ impl<'s> SegmentWriter<'s> {
         }
     }
 
-    /// Begins a chain after an entry that was made before the second `time`.
+    /// Starts a new chain after the log entry `index`, which was written before the Unix time `time`.
     ///
     /// # Errors
-    /// When its first segment cannot be stored.
+    /// When the chain's first segment cannot be stored.
     pub(crate) fn start_chain(
         storage: &'s ArchiveStore<'s>,
         index: u64,
@@ -122,7 +122,7 @@ impl<'s> SegmentWriter<'s> {
         self.content.len()
     }
 
-    /// Stores the buffered data, if there is anything new.
+    /// Stores the open segment if it has entries, or if the time up to which the archive is complete has changed.
     ///
     /// # Errors
     /// When the segment cannot be stored. The writer must then be discarded.
@@ -134,7 +134,8 @@ impl<'s> SegmentWriter<'s> {
     }
 
     fn seal(&mut self) -> Result<(), MaintenanceError> {
-        // A busy cluster pays for a higher level with CPU time on the leader's host.
+        // Use the fastest compression level: in a busy cluster, a higher one would take CPU time from the leader's
+        // host.
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         let compressed = encoder
             .write_all(&self.content)
@@ -158,7 +159,7 @@ fn reading(moment: &PastMoment) -> Option<ClockReading> {
     })
 }
 
-/// Moves the entries up to `index`, and all moments, into a message of their own.
+/// Moves the entries up to `index` and all timestamps (`moments`) out of `message`, and returns them as a new message.
 fn split_off_up_to(message: &mut PastLogResponse, index: u64) -> PastLogResponse {
     let count = message
         .entries
@@ -179,7 +180,8 @@ mod tests {
     use super::super::SegmentChain;
     use super::*;
 
-    /// Entries from `first` on, with the steps of their clock and their second; second 0 for none.
+    /// A message with consecutive entries from index `first`. `times` has one pair per entry: the number of clock steps
+    /// so far, and the Unix time (0 for an entry without a timestamp).
     fn message(first: u64, times: &[(u32, i64)], complete_until: u64) -> PastLogResponse {
         let mut message = PastLogResponse {
             complete_until,

@@ -25,7 +25,8 @@ use crate::state::Sha256Hex;
 
 /// The hash at the end of a snapshot.
 const TRAILER_BYTES: usize = 32;
-/// A database consists of whole pages of at least this size, so the size of a snapshot is a multiple of it plus 32.
+/// A database's size is a multiple of this alignment, so a snapshot's size is a multiple of it plus the 32-byte
+/// trailer.
 const PAGE_ALIGNMENT: u64 = 512;
 
 /// The options for a new backup.
@@ -35,7 +36,7 @@ pub(crate) struct BackupOptions<'a> {
     pub(crate) tool: &'a ServerTool,
     /// The host's configuration.
     pub(crate) config: &'a str,
-    /// The incarnations that the host has been part of, besides those of its backups.
+    /// The incarnations that the host has been part of, in addition to the ones recorded in its backups.
     pub(crate) incarnations: &'a [String],
     pub(crate) deadline: Deadline,
     pub(crate) bar: &'a ProgressLine,
@@ -86,7 +87,7 @@ pub(crate) fn create(
         let (size, sha256) = download_snapshot(client, &snapshot, options)?;
         let after = client.position()?;
         if after.storage_key() != before.storage_key() {
-            let why = "the cluster was replaced while it was saved".to_owned();
+            let why = "the cluster was replaced while the snapshot was being saved".to_owned();
             return Err(MaintenanceError::InvalidSnapshot(why));
         }
         options.bar.message("verifying the snapshot");
@@ -190,7 +191,7 @@ fn download_snapshot(
     })?;
     if let Some(left @ 1..) = remaining {
         return Err(MaintenanceError::InvalidSnapshot(format!(
-            "{left} bytes are missing at its end"
+            "{left} bytes are missing at the end of the stream"
         )));
     }
     let whole = check.finish().map_err(MaintenanceError::InvalidSnapshot)?;
@@ -199,11 +200,11 @@ fn download_snapshot(
     Ok(whole)
 }
 
-/// Hashes a stream except for its last 32 bytes, and compares these with the hash.
+/// Hashes a stream except for its last 32 bytes (the trailer), and compares the trailer with that hash.
 #[derive(Default)]
 struct TrailerCheck {
     hasher: Sha256,
-    /// The last bytes so far, which may be the trailer; at most its length.
+    /// The last bytes received, at most `TRAILER_BYTES`. They are the trailer if the stream ends here.
     tail: Vec<u8>,
     size: u64,
 }

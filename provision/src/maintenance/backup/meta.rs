@@ -19,13 +19,13 @@ pub(crate) struct BackupMeta {
     /// RFC 3339, UTC.
     pub(crate) time: String,
     pub(crate) cluster_id: String,
-    /// 16 hexadecimal digits; absent if the member had none.
+    /// The member's incarnation as 16 hexadecimal digits; absent if the member had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) incarnation: Option<String>,
     /// The storage keys of this host's earlier incarnations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) predecessors: Vec<String>,
-    /// The snapshot has no entry from after this second, on the clock of the cluster.
+    /// Completion time, in Unix seconds on the cluster's clock. The snapshot contains no entry with a later timestamp.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) completed: Option<u64>,
     pub(crate) member_id: String,
@@ -38,7 +38,7 @@ pub(crate) struct BackupMeta {
     /// A log index that the snapshot includes; it may include later entries too. Not all backups record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) log_index: Option<u64>,
-    /// Number of pairs in all buckets and the hash over them, as reported by `holdfast snapshot status`.
+    /// Number of key-value pairs in all database buckets, and their hash, as reported by `holdfast snapshot status`.
     pub(crate) pairs: u64,
     pub(crate) content_hash: u32,
     /// The hash reported by `etcdctl endpoint hashkv`.
@@ -51,7 +51,7 @@ pub(crate) struct BackupMeta {
 }
 
 impl BackupMeta {
-    /// The name of its directory in a bucket, and of its log archive's directory.
+    /// The storage key, which names the backup's parent directory in a bucket and the directory of its log archive.
     pub(crate) fn storage_key(&self) -> String {
         match &self.incarnation {
             Some(incarnation) => format!("{}-{incarnation}", self.cluster_id),
@@ -59,7 +59,7 @@ impl BackupMeta {
         }
     }
 
-    /// The first second that it can restore together with the log.
+    /// The earliest Unix time that can be restored from this backup plus the log archive.
     pub(crate) fn usable_from(&self) -> u64 {
         self.completed
             .map_or(self.unix_seconds() + ASSUMED_SAVE_SECONDS, |second| {
@@ -92,13 +92,13 @@ pub(crate) struct BackupInfo {
     pub(crate) size: u64,
     /// At least the member's revision when the snapshot was taken.
     pub(crate) revision: u64,
-    /// It was verified, still has the same size, and no later check failed.
+    /// Whether the backup was verified, still has the same size, and has not failed a later check.
     pub(crate) verified: bool,
     pub(crate) meta: Option<BackupMeta>,
 }
 
 impl BackupInfo {
-    /// When it was started, in seconds since 1970, according to its name.
+    /// When the backup was started, in Unix seconds, according to its name.
     pub(crate) fn unix_seconds(&self) -> u64 {
         BackupName::parse(&self.name).map_or(0, |name| name.unix_seconds)
     }

@@ -40,7 +40,7 @@ pub(super) const SNAPSHOT: &str = "snapshot.db";
 pub(super) const META: &str = "meta.json";
 pub(super) const CONFIG: &str = "provision.toml";
 pub(super) const SUMS: &str = "SHA256SUMS";
-/// Contains the reason why the backup no longer counts.
+/// Name of the marker file in a damaged backup. It contains the reason why verification failed.
 pub(super) const DAMAGED: &str = "DAMAGED";
 /// Suffix of a backup that is being created or removed.
 const PART: &str = ".part";

@@ -12,11 +12,11 @@ use crate::clock;
 use crate::host::{file_error, sync_parent};
 use crate::spec::Retention;
 
-/// How long the last backup of a cluster is kept in any case, in seconds.
+/// Minimum retention of each cluster's last backup, in seconds.
 const LAST_BACKUP_MIN_RETENTION: u64 = 30 * 24 * 3600;
 
-/// Removes the backups that `retention` does not keep, oldest first; never the last verified one, nor those in
-/// `needed`, which the log archive depends on. With `dry_run`, removes nothing and only returns the names.
+/// Removes the backups that `retention` does not keep, oldest first. Always keeps the last verified backup, and the
+/// backups in `needed`, which the log archive depends on. With `dry_run`, removes nothing and only returns the names.
 pub(crate) fn prune(
     dir: &Path,
     retention: Retention,
@@ -51,7 +51,7 @@ pub(crate) fn prune(
     Ok(removed)
 }
 
-/// Renamed first, so that a partly removed backup does not count.
+/// Removes a backup. Renames it first, so that a partly removed backup is not taken for a complete one.
 fn remove(dir: &Path, name: &str) -> Result<(), MaintenanceError> {
     let (path, part) = (dir.join(name), dir.join(format!("{name}{PART}")));
     std::fs::rename(&path, &part).map_err(file_error("remove", path.display()))?;

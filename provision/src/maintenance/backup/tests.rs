@@ -211,7 +211,7 @@ pub(in super::super) fn meta(cluster: &str, name: &str) -> BackupMeta {
 }
 
 #[test]
-fn invalid_snapshot_leaves_only_old_backups() {
+fn invalid_snapshot_creates_no_backup_and_keeps_old_backups() {
     let mut flipped = valid_chunks().concat();
     flipped[100] ^= 1;
     let cut = valid_chunks().concat()[..4096 - 512].to_vec();
@@ -285,7 +285,7 @@ fn pruning_keeps_last_backup_of_previous_cluster() {
 }
 
 #[test]
-fn pruning_keeps_newest_valid_and_foreign_dirs() {
+fn pruning_keeps_newest_valid_backup_and_unrelated_dirs() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let dir = dir.path();
     for day in 1..=3 {
@@ -314,7 +314,7 @@ fn pruning_keeps_newest_valid_and_foreign_dirs() {
             "other-20260101T000000Z-r1"
         ]
     );
-    // Once the third is damaged, no backup counts, and none is removed.
+    // Once the third backup is marked as damaged, no verified backup is left, so nothing is pruned.
     let damaged = dir.join("holdfast-20260103T000000Z-r3").join(DAMAGED);
     std::fs::write(damaged, "").expect("mark");
     assert!(

@@ -13,14 +13,14 @@ use crate::clock::Deadline;
 use crate::host::{KeyHash, ServerTool, ToolError, file_error};
 use crate::state::Sha256Hex;
 
-/// Size of a read.
+/// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 
-/// Reads a backup completely, compares every hash, and opens it as a restore would. A damaged one is marked and no
-/// longer counts.
+/// Reads a backup completely, compares every hash, and opens it as a restore would. A damaged backup is marked and no
+/// longer counts as verified.
 ///
 /// # Errors
-/// When it is damaged, or could not be examined.
+/// When the backup is damaged, or could not be examined.
 pub(crate) fn verify(
     dir: &Path,
     name: &str,
@@ -141,7 +141,8 @@ pub(super) fn summarize_snapshot(
         .key_hash(snapshot, None, deadline.remaining())
         .map_err(classify_tool_error)?;
     Ok(SnapshotSummary {
-        // The revision of the newest record may be lower, if the last change was a deletion that has been compacted.
+        // Use the revision from the key hash. The newest record's revision may be lower, if the last change was a
+        // deletion that has been compacted.
         revision: key_hash.revision,
         pairs: status.pairs,
         content_hash: status.hash,

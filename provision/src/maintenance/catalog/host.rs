@@ -7,9 +7,9 @@ use super::super::runs::read_history;
 use crate::host::{Ownership, replace_file};
 use crate::member::LogPosition;
 
-/// In the directory of the maintenance state.
+/// The file that lists this host's incarnations, in the maintenance state directory.
 const INCARNATIONS_FILE: &str = "incarnations.json";
-/// Older ones are still found through the backups of their successors.
+/// Maximum number of recorded incarnations. Older incarnations are still found through the backups of their successors.
 const RECORDED_MAX: usize = 16;
 
 /// What a host knows about its cluster.
@@ -19,14 +19,14 @@ pub(crate) struct HostIdentity {
     pub(crate) running: Option<String>,
     /// The incarnation of the member, running or not.
     pub(crate) incarnation: Option<u64>,
-    /// Earlier ones.
+    /// The storage keys of the incarnations that this host has been part of earlier.
     pub(super) recorded: Vec<String>,
 }
 
 impl HostIdentity {
-    /// `position` is that of the member, if it responds.
+    /// `position` is the member's log position, or `None` if the member does not respond.
     pub(crate) fn new(position: Option<&LogPosition>, data: &Path, state: &Path) -> HostIdentity {
-        // The server's file begins with the number.
+        // The server's file starts with the incarnation in hexadecimal.
         let stored = std::fs::read_to_string(data.join("member/incarnation")).unwrap_or_default();
         let stored = u64::from_str_radix(stored.split(' ').next().unwrap_or_default(), 16);
         HostIdentity {
@@ -40,7 +40,8 @@ impl HostIdentity {
     }
 }
 
-/// The incarnations that this host has been part of. Without the record, fewer backups are chosen unasked.
+/// The incarnations that this host has been part of. A missing or unreadable file yields an empty list, which only
+/// means that fewer backups are selected automatically.
 pub(crate) fn recorded_incarnations(state: &Path) -> Vec<String> {
     read_history(&state.join(INCARNATIONS_FILE))
         .ok()
@@ -48,7 +49,7 @@ pub(crate) fn recorded_incarnations(state: &Path) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Adds to [`recorded_incarnations`].
+/// Adds the storage key `id` to [`recorded_incarnations`].
 pub(crate) fn record_incarnation(state: &Path, id: &str) -> Result<(), MaintenanceError> {
     let mut ids = recorded_incarnations(state);
     if ids.iter().any(|known| known == id) {

@@ -1,4 +1,5 @@
-//! The backups and the log of one incarnation: which seconds they restore, how, and what is no longer needed. Pure.
+//! The backups and the log archive of one incarnation: which points in time they can restore, the plan for each
+//! restore, and which files are no longer needed. Does no I/O.
 
 use std::collections::{BTreeSet, HashSet};
 use std::ops::RangeInclusive;
@@ -7,31 +8,34 @@ use super::super::archive::{Segment, SegmentChain};
 use super::super::{BackupMeta, RemoteBackupInfo};
 use super::OVERLAP_MAX;
 
-/// By how many seconds a member may have been behind when an earlier release saved its snapshot.
+/// How many seconds a member may have lagged behind the cluster when an earlier release saved its snapshot.
 const LEGACY_LAG: u64 = 5;
-/// Times that are more than this many seconds ahead of this host's clock are from a wrong clock.
+/// A timestamp more than this many seconds ahead of this host's clock is assumed to come from a wrong clock.
 const AHEAD_MAX: u64 = 5;
 
 /// A verified backup.
 #[derive(Clone, Debug)]
 pub(crate) struct BaseBackup {
     pub(crate) meta: BackupMeta,
-    /// `None` if it is on this host.
+    /// The backup's location in the bucket; `None` for a local backup.
     pub(crate) remote: Option<RemoteBackupInfo>,
 }
 
-/// A cluster from one bootstrap, restore or forced new cluster to the next.
+/// One lifetime of a cluster. It starts with a bootstrap, a restore or a forced new cluster, and ends with the next
+/// such event.
 #[derive(Debug)]
 pub(crate) struct Incarnation {
-    /// Its storage key.
+    /// The incarnation's storage key.
     pub(crate) id: String,
-    /// The oldest first, after those from the future; of two copies, the local one last.
+    /// The verified backups, oldest first. Future-dated backups sort before all others. If a backup has a remote and a
+    /// local copy, the local copy comes last.
     pub(crate) bases: Vec<BaseBackup>,
-    /// The newest last.
+    /// The segment chains of the log archive, newest last.
     pub(crate) chains: Vec<SegmentChain>,
-    /// When the next one of its lineage began. Later times belong to that one.
+    /// The Unix time at which the next incarnation in the lineage started. Later times are restored from that
+    /// successor.
     pub(crate) replaced_at: Option<u64>,
-    /// The last second that is not in the future.
+    /// The latest plausible Unix time: now plus [`AHEAD_MAX`]. Later timestamps count as future-dated.
     horizon: u64,
 }
 
@@ -40,13 +44,14 @@ pub(crate) struct Incarnation {
 pub(crate) struct RestorePlan<'a> {
     pub(crate) id: &'a str,
     pub(crate) base: &'a BaseBackup,
-    /// Ordered by their entries.
+    /// The segments to replay, in log index order.
     pub(crate) segments: Vec<Segment>,
-    /// Other segments with some of the same entries. The replay refuses if they differ.
+    /// Segments of other chains or branches that cover some of the same log indexes. The replay fails if their entries
+    /// differ from the entries in `segments`.
     pub(crate) duplicates: Vec<Segment>,
 }
 
-/// The second in which an incarnation began.
+/// The Unix time at which an incarnation started, which is stored in the upper 32 bits of its ID.
 pub(super) fn start_of(incarnation: u64) -> u64 {
     incarnation >> 32
 }
@@ -72,7 +77,7 @@ impl Incarnation {
         }
     }
 
-    /// When it began; `u64::MAX` if nothing shows that.
+    /// The Unix time at which the incarnation started; `u64::MAX` if neither its ID nor a backup provides a time.
     pub(crate) fn start(&self) -> u64 {
         let own = self.id.split_once('-');
         let own = own.and_then(|(_, number)| u64::from_str_radix(number, 16).ok());
@@ -84,7 +89,8 @@ impl Incarnation {
         self.bases.iter().flat_map(|base| &base.meta.predecessors)
     }
 
-    /// Whether nothing was stored for it after a time.
+    /// Whether no backup or segment is dated more than [`OVERLAP_MAX`] after the Unix time `second`. Future-dated files
+    /// are ignored.
     pub(crate) fn has_ended_by(&self, second: u64) -> bool {
         let backups = self.bases.iter().map(|base| base.meta.unix_seconds());
         let mut times = backups.chain(self.chains.iter().map(|chain| chain.head().end()));
@@ -98,7 +104,8 @@ impl Incarnation {
         self.bases.iter().rfind(is_own)
     }
 
-    /// The backups that a chain continues, each with the position of the first segment that it needs.
+    /// The backups onto which `chain` can be replayed, each with the position in the chain of the first segment to
+    /// replay.
     pub(crate) fn bases_of(&self, chain: &SegmentChain) -> Vec<(&BaseBackup, usize)> {
         let position = |meta: &BackupMeta| chain.after_backup(meta.log_index?, meta.usable_from());
         let bases = self.bases.iter().filter(|base| !contradicts(base, chain));
@@ -126,7 +133,7 @@ impl Incarnation {
         spans.filter(|span| !span.is_empty()).collect()
     }
 
-    /// The seconds that can be restored, ascending.
+    /// The restorable ranges of Unix time, in ascending order.
     pub(crate) fn spans(&self) -> Vec<RangeInclusive<u64>> {
         timespec::timeline::merge(self.chains.iter().flat_map(|chain| self.spans_of(chain)))
     }
@@ -142,12 +149,13 @@ impl Incarnation {
         Some(self.plan_from(base, chain, first..=last))
     }
 
-    /// `None` without a backup; an error if the newest archived changes cannot be reached.
+    /// The plan that restores the newest data. Returns `None` if there is no backup, and an error if the newest
+    /// archived changes cannot be restored safely.
     pub(super) fn plan_to_end(&self) -> Option<Result<RestorePlan<'_>, &'static str>> {
         let backup = self.newest_backup()?;
         if self.replaced_at.is_some_and(|at| !self.has_ended_by(at)) {
             return Some(Err(
-                "the cluster that this one was copied from has run on since",
+                "the source cluster kept running after it was copied to this cluster",
             ));
         }
         let backup_alone = RestorePlan {
@@ -175,13 +183,14 @@ impl Incarnation {
         })
     }
 
-    /// Whether the log archive has anything from this second or a later one.
+    /// Whether the log archive extends to the Unix time `second` or beyond. Future-dated chains are ignored.
     pub(crate) fn has_log_from(&self, second: u64) -> bool {
         let is_later = |chain: &SegmentChain| (second..=self.horizon).contains(&chain.head().end());
         self.chains.iter().any(is_later)
     }
 
-    /// The plan that covers as many changes between two times as a single chain has, using the newest such chain.
+    /// A plan that replays the changes between the Unix times `since` and `until`, as far as a single chain covers
+    /// them. Uses the newest chain that has a suitable base backup.
     pub(crate) fn plan_between(&self, since: u64, until: u64) -> Option<RestorePlan<'_>> {
         self.chains.iter().rev().find_map(|chain| {
             let bases = self.bases_of(chain);
@@ -205,7 +214,8 @@ impl Incarnation {
     ) -> RestorePlan<'a> {
         let segments = &chain.segments()[positions];
         let last = segments[segments.len() - 1];
-        // After a rollback, chains have the same indexes at different times. Only copies have them at the same time.
+        // After a rollback, two chains contain the same log indexes but cover different times. Chains overlap in time
+        // only if copies of a data directory ran concurrently.
         let is_concurrent = |other: &&SegmentChain| {
             !std::ptr::eq(*other, chain)
                 && other.segments()[0].end() < last.end()
@@ -230,7 +240,9 @@ impl Incarnation {
         }
     }
 
-    /// The backup with which a chain restores everything from the second `since` on, as far as it can.
+    /// The base backup that `chain` needs to restore all times from `since` on, with the position of the first segment
+    /// to replay. If no backup is old enough, returns the oldest. `None` if the chain ends before `since` or has no
+    /// base backup.
     fn first_needed(&self, chain: &SegmentChain, since: u64) -> Option<(&BaseBackup, usize)> {
         let bases = self.bases_of(chain);
         let before = bases
@@ -242,7 +254,7 @@ impl Incarnation {
         needed.filter(|_| chain.head().end() >= since)
     }
 
-    /// The names of the backups that retention must keep, so that the seconds from `since` on stay restorable.
+    /// The names of the backups that retention must keep, so that every point in time from `since` on stays restorable.
     pub(crate) fn needed_backups(&self, since: u64) -> BTreeSet<String> {
         let bases = self
             .chains
@@ -251,14 +263,15 @@ impl Incarnation {
         bases.map(|(base, _)| base.meta.name.clone()).collect()
     }
 
-    /// The segments in `all` that are not needed to restore any second from `since` on, oldest first.
+    /// The segments in `all` that are not needed to restore any point in time from `since` on, oldest first.
     pub(crate) fn obsolete_segments(&self, all: &[Segment], since: u64) -> Vec<Segment> {
         let mut needed = HashSet::new();
         for chain in &self.chains {
             let Some((base, first)) = self.first_needed(chain, since) else {
                 continue;
             };
-            // In an idle cluster, many segments without entries follow that of the backup.
+            // In an idle cluster, many empty segments follow the backup's last entry. Skip the leading segments that
+            // end before `since`.
             let mut segments = &chain.segments()[first..];
             while let [first, next, ..] = segments
                 && first.end() < since
@@ -274,8 +287,9 @@ impl Incarnation {
     }
 }
 
-/// Whether a chain has entries after a backup that were made before it. Format version 2 filed two restores of one backup
-/// under one name, and continued the log of the first with that of the second.
+/// Whether the chain's first entries after the backup's log index are dated before the backup was made, so that they
+/// belong to a different history. This occurs in format version 2, which stored two restores of one backup under the
+/// same name and appended the second restore's log to the first restore's.
 fn contradicts(base: &BaseBackup, chain: &SegmentChain) -> bool {
     let Some(index) = base.meta.log_index.filter(|_| chain.is_legacy()) else {
         return false;

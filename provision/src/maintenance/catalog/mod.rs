@@ -21,7 +21,7 @@ use super::{BackupInfo, MaintenanceError, RemoteBackups};
 use crate::progress::ProgressLine;
 use crate::spec::Backup;
 
-/// How long an incarnation may seem to outlive the start of its successor, in seconds: clocks differ.
+/// How many seconds an incarnation's files may be dated after the start of its successor, to allow for clock skew.
 const OVERLAP_MAX: u64 = 60;
 
 /// Where backups and log are stored: a directory, and optionally a bucket.
@@ -32,10 +32,10 @@ pub(crate) struct BackupRepository<'a> {
     local: Vec<BackupInfo>,
 }
 
-/// Incarnations of which each has replaced the one before it.
+/// A sequence of incarnations in which each replaced the previous one.
 #[derive(Debug, Default)]
 pub(crate) struct Lineage {
-    /// The oldest first.
+    /// The incarnations, oldest first.
     pub(crate) incarnations: Vec<Incarnation>,
 }
 
@@ -68,7 +68,7 @@ impl<'a> BackupRepository<'a> {
         backups.map(super::BackupMeta::storage_key)
     }
 
-    /// The incarnations that have backups here.
+    /// The storage keys of the incarnations that have backups in this repository.
     pub(crate) fn ids(&self) -> Result<BTreeSet<String>, MaintenanceError> {
         let remote = self.remote.as_ref().map(RemoteBackups::clusters);
         let remote = remote.transpose()?.unwrap_or_default();
@@ -120,7 +120,7 @@ impl<'a> BackupRepository<'a> {
         Ok(Lineage::new(incarnations, current.as_deref(), started_at))
     }
 
-    /// An incarnation that the operator has named, and those that it has replaced.
+    /// The lineage of the incarnation `id`, which the operator has named: that incarnation and its predecessors.
     pub(crate) fn lineage_of(&self, id: &str) -> Result<Lineage, MaintenanceError> {
         let incarnations = self.with_predecessors(vec![id.to_owned()])?;
         Ok(Lineage::new(incarnations, Some(id), None))
@@ -151,7 +151,8 @@ impl<'a> BackupRepository<'a> {
     }
 }
 
-/// A cluster that was copied to another one and still runs was not replaced.
+/// Keeps the incarnations that have backups and were not replaced by a successor. A cluster that kept running after it
+/// was copied to another cluster does not count as replaced.
 fn not_replaced(mut all: Vec<Incarnation>) -> Vec<Incarnation> {
     let is_replaced = |old: &Incarnation| {
         let replaces = |new: &Incarnation| {
@@ -198,18 +199,18 @@ impl Lineage {
         }
     }
 
-    /// Whether a backup has more than an empty store.
+    /// Whether any backup contains data, as opposed to an empty store.
     pub(crate) fn has_data(&self) -> bool {
         let mut bases = self.incarnations.iter().flat_map(|it| &it.bases);
         bases.any(|base| base.meta.revision > 1)
     }
 
-    /// The seconds that can be restored, ascending.
+    /// The restorable ranges of Unix time, in ascending order.
     pub(crate) fn spans(&self) -> Vec<RangeInclusive<u64>> {
         timespec::timeline::merge(self.incarnations.iter().flat_map(Incarnation::spans))
     }
 
-    /// How to restore a second. There is a plan for each second of [`Lineage::spans`].
+    /// The plan that restores the state at the Unix time `second`. Every time within [`Lineage::spans`] has a plan.
     pub(crate) fn restore_plan(&self, second: u64) -> Option<RestorePlan<'_>> {
         self.incarnations
             .iter()
@@ -217,7 +218,7 @@ impl Lineage {
             .find_map(|it| it.restore_plan(second))
     }
 
-    /// How to restore the newest data.
+    /// The plan that restores the newest data.
     pub(crate) fn plan_to_end(&self) -> Result<RestorePlan<'_>, &'static str> {
         self.incarnations
             .iter()

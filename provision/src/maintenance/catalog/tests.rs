@@ -5,7 +5,7 @@ use super::super::backup::tests::meta;
 use super::super::backup_name::BackupName;
 use super::*;
 
-/// A backup with the entry `index`, from which the seconds after `second` can be restored.
+/// A backup at log index `index` that is a valid base for restoring times after the Unix time `second`.
 fn base(index: u64, second: u64, predecessors: &[&str]) -> BaseBackup {
     let name = BackupName {
         unix_seconds: second,
@@ -18,7 +18,8 @@ fn base(index: u64, second: u64, predecessors: &[&str]) -> BaseBackup {
     BaseBackup { meta, remote: None }
 }
 
-/// Segments of ten entries and ten seconds: entry 1000 is made in second 1000.
+/// Segments of ten entries and ten seconds each. An entry's index equals its timestamp: entry 1000 is written at time
+/// 1000.
 fn segments(seconds: RangeInclusive<u64>) -> Vec<Segment> {
     let mut previous = 0;
     let next = |last: u64| {
@@ -47,7 +48,7 @@ fn incarnation(start: u64, bases: Vec<BaseBackup>, segments: &[Segment]) -> Inca
 }
 
 #[test]
-fn exactly_the_listed_seconds_are_restorable() {
+fn restore_plan_exists_only_for_times_within_listed_spans() {
     let mut log = segments(1010..=1200);
     log.retain(|segment| segment.last != 1100);
     let bases = [900, 1005, 1045, 1150].map(|at| base(at, at, &[]));
@@ -98,7 +99,7 @@ fn pre_rollback_backup_is_not_a_base_for_later_log() {
 }
 
 #[test]
-fn running_original_is_not_replaced_by_its_copy() {
+fn cluster_that_keeps_running_is_not_replaced_by_its_copy() {
     let both = |original_ends| {
         let original = [1005, original_ends].map(|at| base(at, at, &[])).to_vec();
         let copy = vec![base(5, 1105, &[&id(800)])];
@@ -118,7 +119,7 @@ fn running_original_is_not_replaced_by_its_copy() {
 }
 
 #[test]
-fn v2_archive_ends_at_second_restore() {
+fn v2_archive_is_not_restorable_past_a_repeated_restore() {
     let legacy = |segment: Segment| Segment {
         legacy_term: Some(2),
         clock: Some(ClockId::LOCAL),
@@ -136,7 +137,7 @@ fn v2_archive_ends_at_second_restore() {
 }
 
 #[test]
-fn the_end_of_the_archive_is_refused_behind_a_gap() {
+fn restore_to_latest_fails_if_segments_are_missing() {
     let mut log = segments(1010..=1100);
     log.remove(3);
     let own = incarnation(800, vec![base(1005, 1005, &[])], &log);
@@ -144,7 +145,7 @@ fn the_end_of_the_archive_is_refused_behind_a_gap() {
 }
 
 #[test]
-fn a_backup_from_the_future_is_not_the_newest() {
+fn future_dated_backup_is_not_selected_as_newest() {
     let bases = vec![base(1005, 1005, &[]), base(1020, 9000, &[])];
     let own = incarnation(800, bases, &segments(1010..=1100));
     let route = own.plan_to_end().expect("a backup").expect("no gap");

@@ -1,4 +1,4 @@
-//! The log of a member, for archives.
+//! Streams a member's Raft log to the archiver.
 
 use std::time::Duration;
 
@@ -10,26 +10,26 @@ use super::{MemberClient, MemberError, status_error};
 
 const CALL: &str = "Past.Log";
 
-/// The entries of a log, as they are committed.
+/// A stream of log entries, delivered as they are committed.
 pub(crate) struct LogStream<'c> {
     client: &'c MemberClient,
     messages: Streaming<PastLogResponse>,
 }
 
-/// Which log a member has, and how far it has applied it.
+/// Identifies a member's log, and how far the member has applied it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogPosition {
     pub(crate) cluster_id: u64,
-    /// `None` with etcd and earlier releases, as the member or as the leader.
+    /// The cluster's incarnation; `None` if the member or the leader runs etcd or an earlier release.
     pub(crate) incarnation: Option<u64>,
     pub(crate) applied_index: u64,
     pub(crate) revision: i64,
-    /// On the clock that stamps the entries, in seconds since 1970.
+    /// The current Unix time on the clock that timestamps the entries.
     pub(crate) now: u64,
 }
 
 impl LogPosition {
-    /// The name of the directory for this log's backups, and of its archive directory.
+    /// The storage key, which names the directories of this log's backups and archive.
     pub(crate) fn storage_key(&self) -> String {
         match self.incarnation {
             Some(incarnation) => format!("{:x}-{incarnation:016x}", self.cluster_id),
@@ -54,7 +54,7 @@ impl MemberClient {
                     now: position.now,
                 })
             }
-            // A learner that runs etcd refuses all calls that it does not serve as unavailable.
+            // An etcd learner returns `Unavailable` for every call that it does not serve.
             Err(MemberError::Refused { code, message, .. })
                 if code == Code::Unimplemented || message.contains("for learner") =>
             {
@@ -71,7 +71,7 @@ impl MemberClient {
         }
     }
 
-    /// Follows the log after an entry with this index and checksum; 0 if that is unknown.
+    /// Streams the log entries after `index`. `checksum` is the checksum of the entry at `index`, or 0 if unknown.
     ///
     /// # Errors
     /// When the member no longer has the next entry, or is not a Holdfast server.
@@ -106,7 +106,7 @@ impl LogStream<'_> {
             Ok(Ok(Some(message))) => Ok(message),
             Ok(Ok(None)) => Err(MemberError::Implausible {
                 url: url.clone(),
-                what: "an end of its log".to_owned(),
+                what: "the end of its log stream".to_owned(),
             }),
             Ok(Err(status)) => Err(status_error(CALL, url, &status)),
             Err(_) => Err(MemberError::TimedOut {
@@ -119,12 +119,13 @@ impl LogStream<'_> {
 }
 
 impl MemberError {
-    /// Whether the member no longer has the entries after the caller's, or never had them.
+    /// Whether the error means that the member does not have the entries after the requested index, either no longer or
+    /// never.
     pub(crate) fn lacks_entries(&self) -> bool {
         matches!(self, MemberError::Refused { code, .. } if *code == Code::OutOfRange)
     }
 
-    /// Whether the log has no entry that continues the caller's.
+    /// Whether the error means that the member's log is not a continuation of the caller's last entry.
     pub(crate) fn is_other_log(&self) -> bool {
         matches!(
             self,

@@ -17,7 +17,7 @@ use super::{
 use crate::host::{Ownership, file_error, replace_file};
 use crate::spec::{API_SERVER_CLIENT, LeafRole, Tls};
 
-/// The certificates that the member has copies of, below kubeadm's directory and without the extension.
+/// The certificates that are copied for the member, as paths relative to kubeadm's directory, without the extension.
 const MEMBER_CERTIFICATES: [(&str, LeafRole); 3] = [
     ("etcd/server", LeafRole::Server),
     ("etcd/peer", LeafRole::Peer),

@@ -98,7 +98,7 @@ fn renewal_preserves_key_names_and_mode() {
     std::fs::set_permissions(&before[3].path, PermissionsExt::from_mode(0o604)).expect("mode");
     assert_eq!(host.renew_after(200).changed, []);
 
-    // Also after they have expired.
+    // Renewal also works after the certificates have expired.
     for days in [250, 700] {
         let renewal = host.renew_after(days);
         assert!(renewal.errors.is_empty(), "{renewal:?}");

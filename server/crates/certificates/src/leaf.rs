@@ -25,7 +25,7 @@ pub struct LeafCertificate {
     certificate: CertificateDer<'static>,
     /// The part that the issuer signed.
     signed: Vec<u8>,
-    /// The part that replaces it.
+    /// The rewritten version of `signed`, which webpki parses instead.
     rewritten: Vec<u8>,
 }
 
@@ -50,7 +50,7 @@ impl LeafCertificate {
         })
     }
 
-    /// The certificate for webpki. Its signature only matches [`LeafCertificate::as_signed`].
+    /// The certificate for webpki. Its signature only matches `as_signed`.
     #[must_use]
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate

@@ -1,5 +1,6 @@
 //! TLS certificates with etcd's rules: reads them from files with clear errors, presents them to peers, and verifies
-//! those of peers. The server uses this crate for clients and members, the provisioner for its connections to both.
+//! peers' certificates. The server uses this crate for client and peer connections, and the provisioner for its
+//! connections to client and peer URLs.
 
 mod connector;
 mod error_text;

@@ -526,7 +526,7 @@ mod tests {
         node.step(Envelope(response)).unwrap();
     }
 
-    /// A leader in term 3. Member 2 has all its entries, the last of which is the sixth.
+    /// A leader in term 3 whose log ends at index 6. Member 2 has all its entries.
     fn leader() -> Node {
         let mut node = node();
         node.campaign();
@@ -553,8 +553,8 @@ mod tests {
         sent
     }
 
-    /// An append with only the new commit index is still queued when a lost connection shows that the member lacks
-    /// entries.
+    /// An empty append that carries only the new commit index is still queued when a lost connection reveals that the
+    /// member lacks entries.
     #[test]
     fn resent_append_has_correct_previous_index() {
         let mut node = leader();

@@ -115,13 +115,13 @@ pub enum ProposeError {
     /// More than [`UNAPPLIED_ENTRIES_MAX`](crate::UNAPPLIED_ENTRIES_MAX) committed entries are not applied yet.
     #[error("{entries} committed entries are not applied yet; try again later")]
     TooManyUnapplied {
-        /// How many.
+        /// The number of unapplied entries.
         entries: u64,
     },
     /// The unapplied entries take more than [`UNAPPLIED_BYTES_MAX`](crate::UNAPPLIED_BYTES_MAX).
     #[error("{bytes} bytes are not committed and applied yet; try again later")]
     TooManyUnappliedBytes {
-        /// How many.
+        /// The size of the unapplied entries.
         bytes: usize,
     },
     /// Another configuration change may still be in progress.

@@ -39,7 +39,7 @@ pub const INDEX_MAX: u64 = 1 << 62;
 /// needs a snapshot. A single-member cluster keeps none.
 pub const LOG_BYTES_KEPT: usize = 64 * 1024 * 1024;
 
-/// The type of an entry, with raft's numbers.
+/// The type of an entry, with raft's enum values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EntryKind {
     /// A command, or empty: the first entry of a leader's term.
@@ -146,12 +146,12 @@ impl HardState {
     }
 }
 
-/// Entries that a lagging follower needs are kept beyond [`LOG_BYTES_KEPT`], up to this many bytes: those after a
-/// snapshot in transit must still exist when it has arrived.
+/// Entries that a lagging follower needs are kept beyond [`LOG_BYTES_KEPT`], up to this many bytes. The entries that
+/// follow a snapshot in transit must still exist when the snapshot arrives.
 pub const LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS: usize = 512 * 1024 * 1024;
 
 /// Invariants: `entries` are contiguous and start one above `compacted`; `applied` is in `compacted ..= last`; `bytes`
-/// and `unapplied_bytes` are the sizes of all and of the unapplied entries.
+/// is the size of all entries, and `unapplied_bytes` the size of the unapplied entries.
 pub(crate) struct Log {
     compacted: Index,
     compacted_term: Term,

@@ -102,7 +102,7 @@ impl ConfState {
     }
 }
 
-/// The type of a configuration change, with etcd's numbers.
+/// The type of a configuration change, with etcd's enum values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ConfigurationChangeKind {
     /// Adds a voter, or promotes a learner.
@@ -182,7 +182,7 @@ impl ConfigurationChange {
         Ok(change)
     }
 
-    /// The change with the raft crate's numbers; `None` if it does not affect the configuration.
+    /// The change with the raft crate's enum values; `None` if it does not affect the configuration.
     pub(crate) fn to_raft(&self) -> Option<eraftpb::ConfChange> {
         let kind = match self.kind {
             ConfigurationChangeKind::AddNode => eraftpb::ConfChangeType::AddNode,
@@ -200,7 +200,7 @@ impl ConfigurationChange {
 /// Why the data of a configuration entry cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MalformedChange {
-    /// The bytes end inside a field, or a number is longer than 64 bits.
+    /// The bytes end inside a field, or a varint is longer than 64 bits.
     #[error("configuration change is truncated or malformed at byte {at}")]
     Truncated {
         /// Offset in the data.
@@ -213,7 +213,7 @@ pub enum MalformedChange {
         field: u64,
     },
     /// The type of the change is unknown in all etcd versions.
-    #[error("configuration change of unknown type {0}; known are 0 to 3")]
+    #[error("configuration change of unknown type {0}; the known types are 0 to 3")]
     UnknownType(u64),
 }
 

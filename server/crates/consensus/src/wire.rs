@@ -115,7 +115,7 @@ pub enum MalformedMessage {
     /// The message exceeds [`MESSAGE_BYTES_MAX`].
     #[error("a raft message of {0} bytes is larger than the limit of {MESSAGE_BYTES_MAX}")]
     TooLarge(u64),
-    /// The message has more than [`ENTRIES_MAX`] entries.
+    /// The message has more than `ENTRIES_MAX` entries.
     #[error("a raft message of {0} entries; the limit is {ENTRIES_MAX}")]
     TooManyEntries(u64),
     /// The frame type does not exist.
@@ -275,7 +275,8 @@ fn snapshot_from_wire(snapshot: Snapshot) -> eraftpb::Snapshot {
     read
 }
 
-/// Both sides use the same numbers. etcd has further types, which are never sent to other members.
+/// etcd and the raft crate use the same enum values. etcd has further message types, which are never sent to other
+/// members.
 pub(crate) fn kind_from_wire(number: i32) -> Result<MessageType, MalformedMessage> {
     const KINDS: [MessageType; 19] = [
         MessageType::MsgHup,

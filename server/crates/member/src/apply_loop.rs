@@ -46,7 +46,7 @@ pub struct ApplyStartState {
     pub configuration: ConfState,
     /// The index of the last raft snapshot.
     pub snapshot_index: u64,
-    /// Whether the log after it holds requests of etcd's v2 API.
+    /// Whether the log after the last raft snapshot contains etcd v2 API requests.
     pub has_v2_requests: bool,
 }
 
@@ -56,9 +56,10 @@ pub struct ApplyStartState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum LogTruncation {
     Unneeded,
-    /// When the member stops, before another program opens the log: such requests can be frequent.
+    /// Truncate when the member stops, before another binary opens the log. v2 requests can be too frequent to truncate
+    /// after each.
     AtStop,
-    /// With the next commit.
+    /// Truncate with the next commit.
     Now,
 }
 
@@ -115,7 +116,7 @@ pub struct AppliedChanges {
     pub leases: Vec<LeaseChange>,
     /// Tokens that were issued or invalidated.
     pub auth: Vec<AuthChange>,
-    /// Keys, by revision.
+    /// Key changes, by revision.
     pub keys: Vec<RevisionEvents>,
     /// The users that made the changes.
     pub authors: Vec<AuthoredRevisions>,
@@ -393,7 +394,8 @@ impl<W> ApplyLoop<W> {
     }
 
     fn is_commit_due(&mut self, now: Duration) -> bool {
-        // At once, so that a raft snapshot has the members as of the entry at which etcd would create it.
+        // Commit immediately, so that the raft snapshot records the membership at the same entry at which etcd would
+        // create the snapshot.
         let is_truncation_due =
             self.is_truncation_due() || self.is_log_long(self.machine.applied());
         let store = self.machine.store();
@@ -469,7 +471,7 @@ impl<W> ApplyLoop<W> {
         waiting.into_iter().map(with).collect()
     }
 
-    /// The changes of a commit are durable, and readers may see them there.
+    /// Reports that a commit is durable, so that readers may now read its changes from the database.
     ///
     /// # Errors
     /// When the disk fails. The member must stop.

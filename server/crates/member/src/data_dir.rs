@@ -36,7 +36,7 @@ pub enum DataDirError {
     /// An I/O error or corrupt data.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The content of the database.
+    /// The database's content is invalid.
     #[error("cannot use {}: {source}", path.display())]
     Database {
         /// The database file.
@@ -44,7 +44,7 @@ pub enum DataDirError {
         /// What is wrong.
         source: state_machine::StateMachineError,
     },
-    /// The directory as a whole.
+    /// The data directory as a whole is unusable.
     #[error("cannot use the data directory {}: {what}", path.display())]
     Unusable {
         /// The directory or file.
@@ -182,8 +182,8 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), StorageErro
     }
     let parent = parent_dir(dir);
     match disk.sync_dir(parent) {
-        // If this user may not read the directory above, or it cannot be synced at all, no earlier start has created
-        // this one.
+        // If this user cannot read the parent directory, or the parent cannot be synced at all, then no earlier start
+        // of this member created the directory, so no sync is outstanding.
         Err(error) if existed && IGNORED_SYNC_ERRORS.contains(&error.kind()) => Ok(()),
         synced => synced.map_err(StorageError::io("sync", parent)),
     }
@@ -213,7 +213,7 @@ pub struct RecoveredDataDir {
     pub machine: StateMachine,
     /// The last raft snapshot, and the configuration there.
     pub snapshot: SnapshotMark,
-    /// The log after it, not changed yet.
+    /// The log after the snapshot, not modified yet.
     pub log: wal::LockedLog,
 }
 
@@ -257,7 +257,8 @@ pub fn reopen(
     let log = wal::Log::read(disk.clone(), &paths.wal, start)?;
     let recovered = log.recovered();
 
-    // 3. The database; the one of the snapshot, if it was received and the member stopped before using it.
+    // 3. Open the database. If a leader's database was received with that snapshot and the member stopped before using
+    // it, adopt it first.
     let adopted = snapshot_db::adopt(&**disk, paths, start.index)?;
     if adopted {
         notify(&StartupNotice::AdoptedSnapshotDb(start.index));

@@ -1,16 +1,16 @@
 //! Proposals that may have been lost in a change of leaders.
 //!
-//! Everything that a leader received and replicated is in the log before the first entry of the next leader. A
-//! proposal that is not applied here by that entry was most probably lost, and fails at once; etcd lets it wait
-//! for its timeout. It may still succeed, if its message was in transit to the old leader, which forwards it: the
-//! error leaves the outcome open.
+//! Every proposal that a leader received and replicated is in the log before the next leader's first entry. A proposal
+//! that is still not applied when that entry is applied was most probably lost, so it fails immediately; etcd lets it
+//! wait for its timeout. The proposal may still succeed if it was in transit to the old leader, which forwards it. The
+//! error therefore reports an unknown outcome.
 
 use std::collections::VecDeque;
 
 use consensus::{Entry, Index, Term};
 use state_machine::RequestId;
 
-/// Number of proposals at which those without a waiting caller are dropped.
+/// When this many proposals are tracked, the proposals without a waiting caller are dropped.
 const TRACKED_MAX: usize = 16_384;
 
 /// The proposals of this member that may still be in flight.
@@ -34,7 +34,8 @@ impl InFlightProposals {
         self.current.push_back(id);
     }
 
-    /// Records that there is a leader again, in `term`. It is the same as before if the term has not risen.
+    /// Records that a leader is known again, in `term`. If the term has not increased, the leader is the same as
+    /// before.
     pub(crate) fn leader_changed(&mut self, term: Term) {
         if term == self.term {
             return;

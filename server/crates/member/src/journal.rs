@@ -100,8 +100,8 @@ impl Journal {
         }
     }
 
-    /// Saves the raft snapshot of a leader's state, whose database was stored before its message arrived here. A crash
-    /// before the commit index follows leaves the snapshot without effect.
+    /// Saves the raft snapshot for a state received from the leader. Its database was stored before the snapshot
+    /// message arrived here. If the member crashes before the commit index is written, the snapshot has no effect.
     fn save_received(
         &mut self,
         received: &SnapshotReceived,
@@ -115,8 +115,8 @@ impl Journal {
             data: received.data.clone(),
         };
         self.save(&snapshot, on_step)?;
-        // The mark takes effect once the commit index has reached it. That index must be in the log before any entry
-        // after the mark, but must not commit those entries.
+        // The WAL's snapshot record takes effect once the commit index has reached it. So write that commit index
+        // before any entry after the snapshot, capped at the snapshot's index so that it does not commit those entries.
         if let Some(state) = self.unwritten {
             let commit = state.commit.min(mark.index);
             let state = HardState { commit, ..state };
@@ -146,7 +146,7 @@ impl Journal {
         Ok(Index(needed_from))
     }
 
-    /// Writes the file, and its mark in the log.
+    /// Writes the snapshot file, and the matching snapshot record in the WAL.
     fn save(
         &mut self,
         snapshot: &RaftSnapshot,

@@ -47,7 +47,8 @@ pub enum ProposalFailure {
     TooManyUnapplied,
     /// Another change of the members is in progress.
     ConfChangePending,
-    /// The leader that had it is gone, and the new one started without it; it may still be applied.
+    /// The leader that received the proposal is gone, and the new leader's term began without it. The proposal may
+    /// still be applied.
     LeaderFailed,
 }
 
@@ -63,8 +64,8 @@ pub enum Effect<R, T> {
     Install(SnapshotReceived),
     /// Notify these readers of their read index.
     ReadIndexReady(Vec<R>, Index),
-    /// From now on, a state that has applied this index serves linearizable reads without ReadIndex; with `None`, no state
-    /// does. It precedes the messages that carry a membership change.
+    /// From now on, a state that has applied this index serves linearizable reads without ReadIndex. `None` disables
+    /// such local reads. This effect precedes the messages that carry a membership change.
     LocalReads(Option<Index>),
     /// A traced request was given to consensus.
     Proposed(T),
@@ -96,7 +97,7 @@ pub struct RaftLoop<R, T> {
     held_max: usize,
     /// The leader in the last published status.
     leader: Option<NodeId>,
-    /// Whether the last [`Effect::LocalReads`] allowed them.
+    /// Whether the last [`Effect::LocalReads`] enabled local reads.
     has_local_reads: bool,
 }
 
@@ -171,7 +172,8 @@ impl<R, T> RaftLoop<R, T> {
         status.role == Role::Leader && status.term == term
     }
 
-    /// Elections are short, and a request that waits too long times out by itself.
+    /// Queues a proposal until there is a leader. Elections are short, and a request that waits too long times out
+    /// anyway.
     fn hold(&mut self, proposal: Proposal<T>, reason: &ProposeError, effects: &mut Effects<R, T>) {
         if self.held.len() < self.held_max {
             self.held.push_back(proposal);
@@ -205,22 +207,22 @@ impl<R, T> RaftLoop<R, T> {
         self.node.step(envelope)
     }
 
-    /// A message to this member could not be delivered.
+    /// Reports that a message to member `id` could not be delivered.
     pub fn report_unreachable(&mut self, id: NodeId) {
         self.node.report_unreachable(id);
     }
 
-    /// This member's host reports that no server listens there any more.
+    /// Reports that the host of member `id` refuses connections, so its server is no longer running.
     pub fn report_dead(&mut self, id: NodeId) {
         self.node.report_dead(id);
     }
 
-    /// A snapshot for this member was delivered, or failed.
+    /// Reports whether a snapshot was delivered to member `id`.
     pub fn snapshot_sent(&mut self, id: NodeId, success: bool) {
         self.node.report_snapshot(id, success);
     }
 
-    /// Transfers leadership to this member.
+    /// Transfers leadership to member `to`.
     pub fn transfer_leader(&mut self, to: NodeId) {
         self.node.transfer_leader(to);
     }

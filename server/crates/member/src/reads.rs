@@ -12,7 +12,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The waiting reads. `R` is the handle that notifies a reader of its index.
 pub struct ReadBatcher<R> {
-    /// Returns a new number at each call. No two requests in a cluster have the same.
+    /// Generates the context that identifies a ReadIndex request. Contexts are unique within the cluster.
     next_context: Box<dyn FnMut() -> u64 + Send>,
     /// Reads for the next request.
     waiting: Vec<R>,
@@ -46,7 +46,7 @@ impl<R> ReadBatcher<R> {
             return;
         }
         let context = ReadContext((self.next_context)());
-        // Without a leader, or before it has committed an entry, they keep waiting.
+        // If there is no leader, or the leader has not committed an entry yet, the reads keep waiting.
         if node.read_index(context).is_ok() {
             self.in_flight = Some(InFlightRequest {
                 context,
@@ -56,7 +56,8 @@ impl<R> ReadBatcher<R> {
         }
     }
 
-    /// The readers whose request has its response, and the index that they must see.
+    /// Returns the readers whose ReadIndex request was answered, and the log index that must be applied before they
+    /// read.
     pub fn take_confirmed(&mut self, ready: &[ReadReady]) -> Option<(Vec<R>, Index)> {
         // At most one request is in flight; other responses are for abandoned ones.
         ready.iter().find_map(|ready| {

@@ -72,7 +72,7 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Makes it durable.
+    /// Syncs the received data to disk.
     ///
     /// # Errors
     /// If the disk fails.
@@ -82,8 +82,8 @@ impl IncomingSnapshot {
             .map_err(StorageError::io("sync", &self.temp_path))
     }
 
-    /// Renames the synced file to the name under which the snapshot at `index` finds it. Returns its size. Only then
-    /// may consensus learn of the snapshot.
+    /// Renames the synced file to the database name for the snapshot at `index`, and returns the file's size. Consensus
+    /// must not learn of the snapshot before this call.
     ///
     /// # Errors
     /// If the disk fails.
@@ -114,8 +114,8 @@ fn index_of(name: &str) -> Option<Index> {
     (snapshot_db_name(Index(index)) == name).then_some(Index(index))
 }
 
-/// Replaces the member's database with the one received with the snapshot at `index`, if the member's own lacks entries
-/// before it. Returns whether it did.
+/// Replaces the member's database with the database received with the snapshot at `index`, if the member's database has
+/// not applied the entries up to that snapshot. Returns whether it was replaced.
 pub(crate) fn adopt(
     disk: &dyn Disk,
     paths: &DataDirPaths,
@@ -155,7 +155,7 @@ pub(crate) fn adopt(
     Ok(true)
 }
 
-/// The last entry that the database at `path` has applied.
+/// The index of the last entry applied to the database at `path`.
 fn read_applied_index(disk: &dyn Disk, path: &Path) -> Result<u64, DataDirError> {
     let (committed, _lock) = open_read_only(disk, path)?;
     let position = read_position(&committed).map_err(|source| DataDirError::Database {

@@ -5,8 +5,8 @@ use state_machine::StateMachine;
 
 use crate::wal_conversion::to_conf_state;
 
-/// Starts consensus after the last entry in the database, whatever `options.applied` is. Also returns the members at
-/// that point.
+/// Starts consensus after the last entry applied to the database, ignoring `options.applied`. Also returns the cluster
+/// membership as of that entry.
 ///
 /// # Errors
 /// When the log is inconsistent.

@@ -1,4 +1,4 @@
-//! Conversions between consensus, the state machine and the files of the log.
+//! Conversions between the types of consensus, the state machine and the WAL.
 
 use consensus::{
     ConfState, ConfigurationChange, Entry, EntryKind, HardState, NodeId, SnapshotMark,
@@ -22,7 +22,7 @@ pub fn to_wal_entry(entry: &Entry) -> wal::Entry {
     }
 }
 
-/// Converts an entry of the log.
+/// Converts a WAL entry to a consensus entry.
 #[must_use]
 pub fn from_wal_entry(entry: &wal::Entry) -> Entry {
     Entry {
@@ -47,7 +47,7 @@ pub fn to_wal_state(state: HardState) -> wal::HardState {
     }
 }
 
-/// Converts a hard state of the log.
+/// Converts a WAL hard state to a consensus hard state.
 #[must_use]
 pub fn from_wal_state(state: wal::HardState) -> HardState {
     HardState {
@@ -98,8 +98,8 @@ pub fn to_conf_state(members: &Members) -> ConfState {
     }
 }
 
-/// Corrects the machine's members from a raft snapshot and the entries after it; see [`StateMachine::rebuild_members`].
-/// Returns whether they were different.
+/// Rebuilds the state machine's member list from a raft snapshot and the entries after it; see
+/// [`StateMachine::rebuild_members`]. Returns whether the list changed.
 pub fn rebuild_members<'e>(
     machine: &mut StateMachine,
     snapshot: &ConfState,

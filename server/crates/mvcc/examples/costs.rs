@@ -12,8 +12,8 @@ use mvcc::{CompactionState, KeyRange, RangeQuery, Revision, Store, View};
 use nix::time::{ClockId, clock_gettime};
 use storage::disk::real::RealDisk;
 
-/// The allocator of the server. With that of the C library, a single allocation after a large deallocation takes
-/// seconds.
+/// The same allocator as in the server. With the C library's allocator, a single allocation after a large deallocation
+/// takes seconds.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -134,7 +134,7 @@ impl Bench {
             .schedule_compaction(at)
             .expect("the newest revision");
         let mut steps = 0;
-        // Time during which the writer is blocked, and time that another thread can spend.
+        // The longest time that a step blocks the writer, and the longest read phase, which can run on another thread.
         let (mut longest_own, mut longest_read) = (Duration::ZERO, Duration::ZERO);
         loop {
             let start = cpu_time();
@@ -157,7 +157,7 @@ impl Bench {
             }
         }
         println!(
-            "{:>10} us for the longest of {steps} compaction steps, {} us to read for one",
+            "{:>10} us for the longest of {steps} compaction steps, {} us for the longest read phase",
             longest_own.as_micros(),
             longest_read.as_micros()
         );

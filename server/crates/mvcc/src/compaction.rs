@@ -39,8 +39,8 @@ const STEP_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Compaction {
     running: Option<CompactionJob>,
-    /// Starts when the running one ends. A later request replaces a waiting one, because it deletes everything that the
-    /// earlier one would.
+    /// The queued compaction, which starts when the running one ends. A later request replaces the queued one, because
+    /// it deletes everything that the earlier request would.
     waiting: Option<CompactionJob>,
     /// Revision and batch of the last compaction, if its finished mark is not durable yet.
     finishing: Option<(Revision, u64)>,
@@ -50,10 +50,10 @@ pub(crate) struct Compaction {
 #[derive(Debug, Clone)]
 struct CompactionJob {
     at: Revision,
-    /// The batch with the scheduled mark.
+    /// Number of the batch that contains the `scheduledCompactRev` mark.
     batch: u64,
-    /// The previous compaction, which the hash refers to. `None` if no hash is stored, because the previous one had not
-    /// finished when this one was scheduled.
+    /// The revision of the previous compaction, which the hash refers to. `None` if this compaction stores no hash,
+    /// because it was scheduled before the previous compaction had finished.
     hash_after: Option<Option<Revision>>,
     progress: CompactionPhase,
 }
@@ -308,8 +308,8 @@ impl Compaction {
     }
 }
 
-/// Whether any record remains after a compaction at `at`: that of a key that exists at this revision, or a tombstone of
-/// exactly this revision.
+/// Whether any record survives a compaction at `at`. A record survives if it holds the value of a key that exists at
+/// `at`, or is a tombstone written at exactly `at`.
 fn any_record_survives(state: &StoreState, at: Revision) -> Result<bool, MvccError> {
     if state.index.has_any_key(at) {
         return Ok(true);

@@ -7,7 +7,7 @@ use crate::record::KeyValue;
 use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::{KEY_BUCKET, StoreState};
 
-/// Number of compaction hashes that are kept: those of the highest revisions. etcd keeps as many, and members compare
+/// Number of compaction hashes to keep, highest revisions first. etcd keeps the same number, and two members compare
 /// the hashes that both have.
 pub(crate) const HASHES_MAX: usize = 10;
 
@@ -76,9 +76,11 @@ impl Digest {
         }
     }
 
-    /// Adds the next record, unless it is excluded. `is_included` decides this for records up to the last compaction.
-    /// Its argument is `any_survives`: if true, it returns whether this record survives a compaction at the hash's
-    /// revision; otherwise whether it survives the last compaction.
+    /// Adds the next record to the hash, unless it is excluded.
+    ///
+    /// For records up to the last compaction, `is_included(any_survives)` decides. Given true, it must return whether
+    /// the record survives a compaction at the hash's revision; given false, whether the record survives the last
+    /// compaction.
     pub(crate) fn add(
         &mut self,
         key: RecordKey,

@@ -22,7 +22,7 @@ const SEGMENT_LENGTH: usize = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyChange {
     revision: Revision,
-    /// The number within the revision, and the tombstone flag in the top bit.
+    /// The sub-revision, with the tombstone flag in the top bit.
     sub_and_flag: u32,
 }
 
@@ -208,8 +208,8 @@ impl KeyHistory {
         self.newest().tombstone() && self.newest_revision < at
     }
 
-    /// Number of the latest changes in `older` that remain after a compaction at `at`: those above it and the last one
-    /// before them, unless that is a tombstone below `at`.
+    /// How many of the newest changes in `older` survive a compaction at `at`. All changes above `at` survive. So does
+    /// the last change at or below `at`, unless it is a tombstone below `at`.
     fn older_survivors(&self, at: Revision) -> u32 {
         let mut survivors = 0;
         let mut segment = self.older.as_ref().filter(|_| self.newest_revision > at);
@@ -256,10 +256,11 @@ impl KeyHistory {
     }
 }
 
-/// Whether the record of `change` remains on disk after a compaction at `at`. `last` is the key's last change up to
-/// `at` according to the index; readers at `at` see it. A tombstone of exactly `at` is an event that a watcher starting
-/// there must receive, even if the same transaction created the key again, in which case the index does not need the
-/// tombstone.
+/// Whether the record of `change` remains on disk after a compaction at `at`.
+///
+/// `last` is the key's last change up to `at` according to the index, which is the change that readers at `at` see. A
+/// tombstone at exactly `at` also remains, because a watcher that starts at `at` must receive the delete event. That
+/// holds even if the same transaction recreated the key, so that the index does not need the tombstone.
 pub(crate) fn record_survives(change: KeyChange, last: Option<KeyChange>, at: Revision) -> bool {
     change.revision > at
         || if change.tombstone() {

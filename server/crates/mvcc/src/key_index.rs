@@ -189,8 +189,9 @@ impl KeyIndex {
         outcome
     }
 
-    /// Deletes the first `keys_max` existing keys of a range, at consecutive positions from `first` on. Returns them with
-    /// the positions of their last values. It passes through the tree once, not once for each key.
+    /// Deletes the first `keys_max` existing keys of a range, placing the tombstones at consecutive positions from
+    /// `first` on. Returns the deleted keys with the positions of their last values. Traverses the tree once for all
+    /// keys.
     pub(crate) fn tombstone_range(
         &mut self,
         range: &KeyRange,
@@ -501,7 +502,7 @@ impl Node {
         splittable && (self.len() > self.len_max() || self.keys().bytes() > NODE_KEY_BYTES_MAX)
     }
 
-    /// Moves the upper entries to a new node. Returns it with the key that separates both.
+    /// Moves the entries from `at` on to a new node. Returns the separator key and the new node.
     fn split(&mut self, at: usize) -> (Vec<u8>, Node) {
         match self {
             Node::Leaf(leaf) => {

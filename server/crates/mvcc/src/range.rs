@@ -48,7 +48,7 @@ pub struct RangeQuery {
     pub limit: Option<NonZeroUsize>,
     /// What to return.
     pub content: RangeContent,
-    /// Which pairs to leave out.
+    /// Revision bounds that the returned pairs must satisfy.
     pub filters: RevisionFilters,
     /// The field to sort by.
     pub sort_by: SortBy,
@@ -70,7 +70,7 @@ impl RangeQuery {
         }
     }
 
-    /// Whether it requests the pairs of a multi-key range, unfiltered and in key order.
+    /// Whether the query requests the pairs of a multi-key range, unfiltered and in key order.
     pub fn is_list(&self) -> bool {
         !matches!(self.keys, KeyRange::Single(_))
             && self.content == RangeContent::Pairs

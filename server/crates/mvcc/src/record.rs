@@ -59,8 +59,8 @@ impl KeyValue {
         self.record.slice(self.value.range())
     }
 
-    /// The encoded `mvccpb.KeyValue` that this pair was read from. It can be sent to clients unchanged. That of a
-    /// tombstone has only the key, without `mod_revision`.
+    /// The encoded `mvccpb.KeyValue` that this pair was read from. It can be sent to clients unchanged. A tombstone's
+    /// record has only the key and lacks `mod_revision`.
     pub fn record(&self) -> &Bytes {
         &self.record
     }
@@ -370,7 +370,7 @@ impl Span {
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
-    /// Skips a whole record with a key, three numbers, a value and an optional lease; `None` if it has another layout.
+    /// Skips a whole record that has a key, three varints, a value and an optional lease; `None` for any other layout.
     #[inline]
     fn skip_common_layout(&mut self) -> Option<()> {
         self.expect_tag(KEY)?.length_delimited().ok()?;
@@ -436,7 +436,7 @@ impl<'a> Cursor<'a> {
             }
             shift += 7;
             if shift >= u64::BITS {
-                return Err(MalformedRecord("a number has more than ten bytes"));
+                return Err(MalformedRecord("a varint has more than ten bytes"));
             }
         }
         Err(TRUNCATED_VARINT)
@@ -467,7 +467,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-const TRUNCATED_VARINT: MalformedRecord = MalformedRecord("the record ends inside a number");
+const TRUNCATED_VARINT: MalformedRecord = MalformedRecord("the record ends inside a varint");
 const FIELD_TOO_LONG: MalformedRecord = MalformedRecord("a field is longer than the record");
 
 #[cfg(test)]

@@ -113,7 +113,8 @@ fn attach(attached: &mut LeaseByKey, at: RecordKey, record: &RecordFields<'_>) {
     }
 }
 
-/// A live record and a tombstone must not have the same position, although both keys could be stored.
+/// Checks that positions strictly ascend. A live record and a tombstone at the same position have different keys, so
+/// the file could hold both, but that is invalid.
 fn check_order(last: Option<ChangePosition>, position: ChangePosition) -> Result<(), MvccError> {
     if last < Some(position) {
         return Ok(());
@@ -151,9 +152,9 @@ struct ChunkRecord {
 }
 
 impl Chunk {
-    /// An empty chunk, to be merged after `before` records, with an expected key size of `key_bytes`. Memory is
-    /// allocated up front, because growing would copy everything several times. The first chunk is an exception, as
-    /// most files do not fill it.
+    /// An empty chunk that will be merged after `before` records, with an expected key size of `key_bytes`. Memory is
+    /// allocated up front, because growing would copy everything several times. The first chunk is not preallocated,
+    /// because most files do not fill it.
     fn after(before: u64, key_bytes: usize) -> Chunk {
         let records_max = (before / 2).clamp(CHUNK_RECORDS_MIN, CHUNK_RECORDS_MAX) as usize;
         Chunk {
@@ -197,8 +198,8 @@ impl Chunk {
             .zip(&self.records)
             .map(|(slot, entry)| (key_prefix(&self.key(entry)[shared..]), slot))
             .collect();
-        // Keys with equal numbers may still differ after the eight bytes, or in trailing zeros. Compare them in full.
-        // Records of one key are already in order of position.
+        // Keys with equal 8-byte prefixes may still differ in later bytes or in trailing zeros, so compare them in
+        // full. The records of one key are already sorted by position.
         order.sort_unstable_by(|left, right| {
             left.0.cmp(&right.0).then_with(|| {
                 let key = |slot: u32| self.key(&self.records[slot as usize]);

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// A revision of the store. Every write transaction with changes creates one. A revision in a request may be any
-/// number; that of an actual change is never negative.
+/// A revision of the store. Every write transaction that changes something creates a new revision. A request may
+/// contain any value, but the revision of a stored change is never negative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Revision(pub i64);
 
@@ -23,12 +23,12 @@ impl fmt::Display for Revision {
     }
 }
 
-/// The position of a change in the history: its revision, and its number within the revision.
+/// The position of a change in the history: its revision and sub-revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChangePosition {
     /// The revision of the change.
     pub revision: Revision,
-    /// The number within the revision, in order of execution, starting at 0.
+    /// The sub-revision: the index of the change within its revision, in order of execution, starting at 0.
     pub sub: u32,
 }
 
@@ -108,7 +108,7 @@ impl RecordKey {
         )
     }
 
-    /// Decodes a stored key; `None` if the bytes are invalid or the number exceeds [`SUB_MAX`].
+    /// Decodes a stored key; `None` if the bytes are invalid or the sub-revision exceeds [`SUB_MAX`].
     pub fn decode(bytes: &[u8]) -> Option<RecordKey> {
         let tombstone = match bytes.len() {
             RECORD_KEY_BYTES => false,
@@ -131,12 +131,12 @@ impl RecordKey {
     }
 }
 
-/// Encodes a compaction mark of bucket `meta`, which has the form of the key of a revision's first live record.
+/// Encodes a compaction mark for bucket `meta`. The encoding is that of a live record key with sub-revision 0.
 pub(crate) fn encode_mark(revision: Revision) -> [u8; RECORD_KEY_BYTES] {
     encode_live(ChangePosition::first(revision))
 }
 
-/// The key of the record of a value.
+/// Encodes the key of a live (non-tombstone) record.
 pub(crate) fn encode_live(position: ChangePosition) -> [u8; RECORD_KEY_BYTES] {
     let (bytes, _) = RecordKey::live(position).encode();
     let mut key = [0; RECORD_KEY_BYTES];

@@ -20,18 +20,18 @@ use crate::key_index::{Direction, KeyIndex, PutOutcome};
 use crate::range::KeyRange;
 use crate::revision::{ChangePosition, Revision};
 
-/// Reads of a view under the lock, before it gets a snapshot. The resulting copy-on-write costs as much as a few
-/// hundred reads.
+/// Number of reads that a view may make under the lock before it gets its own snapshot. The copy-on-write caused by a
+/// snapshot costs as much as a few hundred reads.
 const LOCKED_READS_MAX: u32 = 1000;
-/// How many revisions back a read may go under the lock. If all of them changed the same key, that takes a few
-/// microseconds.
+/// How many revisions back a read may go under the lock. In the worst case, when all these revisions changed the same
+/// key, the read takes a few microseconds.
 const LOCKED_REVISIONS_MAX: i64 = 10_000;
 
 /// The index, of the writer or of a view.
 #[derive(Debug)]
 pub(crate) struct SharedIndex {
     shared: Arc<RwLock<KeyIndex>>,
-    /// `None` for the writer.
+    /// The state that belongs to one view; `None` in the writer's handle.
     view_state: Option<IndexView>,
 }
 
@@ -67,7 +67,8 @@ impl SharedIndex {
         }
     }
 
-    /// Leaves existing views with the current index, because a compaction is about to remove entries.
+    /// Detaches the writer from existing views, which keep the current index. Called before a compaction removes
+    /// entries.
     pub(crate) fn detach_from_views(&mut self) {
         let index = self.read().clone();
         self.shared = Arc::new(RwLock::new(index));

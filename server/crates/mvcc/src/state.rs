@@ -22,7 +22,7 @@ use crate::shared_index::SharedIndex;
 /// The bucket of the records.
 pub(crate) const KEY_BUCKET: &str = "key";
 
-/// A state of the store: the writer's or a view's. They share all their parts.
+/// A state of the store, held by the writer or by a view. The writer and the views share the underlying data.
 pub(crate) struct StoreState {
     pub(crate) index: SharedIndex,
     pub(crate) recent: RecentRecords,
@@ -143,7 +143,7 @@ impl StoreState {
         Ok(result)
     }
 
-    /// For a result in key order. Reads only the records that are returned.
+    /// Executes a query whose result is in key order. Reads only the records that are returned.
     fn first_by_key(
         &self,
         query: &RangeQuery,
@@ -172,8 +172,8 @@ impl StoreState {
         Ok((pairs, false))
     }
 
-    /// For a request without a sort order. As etcd does, takes the first `limit + 1` pairs by key, sorts them and drops
-    /// the last.
+    /// Executes a query that has a sort target but no sort order. As etcd does, it takes the first `limit + 1` pairs by
+    /// key, sorts them and drops the last.
     fn sort_first_by_key(
         &self,
         query: &RangeQuery,
@@ -378,7 +378,7 @@ impl QueryPlan {
     }
 }
 
-/// Whether a pair passes the filters on the last change. This is known without reading its record.
+/// Whether a pair passes the `mod_revision` filters. Its position is enough to decide, so its record is not read.
 fn matches_mod_revision(filters: &RevisionFilters, position: ChangePosition) -> bool {
     filters
         .mod_revision_min

@@ -31,8 +31,8 @@ pub const BATCH_OPERATIONS: usize = 10_000;
 /// A batch of this size in bytes is committed at once. Writing it takes some tens of milliseconds on a slow disk.
 pub const BATCH_BYTES: usize = 16 << 20;
 
-/// At this size of uncommitted records the owner must wait for the commit in progress before it makes further changes.
-/// It is many times the size of the two batches that normally exist.
+/// When the uncommitted records reach this size, the owner must wait for the commit in progress before it makes further
+/// changes. The limit is many times the size of the two batches that normally exist.
 pub const RECENT_BYTES_MAX: usize = 256 << 20;
 
 /// A multi-version key-value store, open for writing. See the module documentation.
@@ -214,8 +214,8 @@ impl Store {
         Ok(())
     }
 
-    /// Sets a new state of the file with the same content in other pages, such as after a rewrite. No batch may be in
-    /// progress.
+    /// Switches to a new state of the file that has the same content in different pages, for example after a rewrite.
+    /// No commit may be in progress.
     ///
     /// # Errors
     /// When the file cannot be read.

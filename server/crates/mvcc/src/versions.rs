@@ -22,9 +22,11 @@ impl View {
         record_survives(change, last, compacted)
     }
 
-    /// The changes of keys from a position on, in order: those since the last compaction, and before them the ones that
-    /// it kept, because they were current. For one key, this reads only its records, for a range those of the whole
-    /// store, so run it on a separate thread.
+    /// The changes of keys from a position on, in order: first the older values that the last compaction kept because
+    /// they were current, then all changes since that compaction.
+    ///
+    /// A single key needs only its own records. A range scans the records of the whole store, so run it on a separate
+    /// thread.
     ///
     /// # Errors
     /// When a record cannot be read.

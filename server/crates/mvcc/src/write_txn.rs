@@ -27,7 +27,7 @@ pub struct WriteTxn<'a> {
 pub struct Event {
     /// The position of the change in the history.
     pub position: ChangePosition,
-    /// Put or deleted.
+    /// Whether the change is a put or a deletion.
     pub kind: EventKind,
     /// The pair after the change. For a deleted key only the key and `mod_revision` are set.
     pub pair: KeyValue,
@@ -79,7 +79,8 @@ impl<'a> WriteTxn<'a> {
         }
     }
 
-    /// The revision that reads in this transaction see: the new one after the first change, before that the store's.
+    /// The revision that reads in this transaction see: the store's revision until the first change, and the new
+    /// revision afterwards.
     pub fn revision(&self) -> Revision {
         if self.events.is_empty() {
             self.store.revision()
@@ -120,7 +121,7 @@ impl<'a> WriteTxn<'a> {
         let count = usize::try_from(count).expect("the keys are in memory");
         let mut removed = Vec::with_capacity(count);
         if count > 1 {
-            // Half of the time of a large delete goes to page faults, and growing these step by step would add more.
+            // Page faults take half the time of a large delete, and growing the vectors incrementally would cause more.
             self.events.reserve(count);
             self.store.batch.reserve(KEY_BUCKET, count);
         }

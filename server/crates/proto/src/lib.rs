@@ -21,7 +21,7 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// The options of a method that the server needs, from the .proto files.
 #[derive(Debug)]
 pub struct Rules {
-    /// Such as `/etcdserverpb.KV/Put`.
+    /// The gRPC method path, such as `/etcdserverpb.KV/Put`.
     pub method: &'static str,
     /// Who may call it while authentication is enabled.
     pub access: Access,
@@ -40,7 +40,7 @@ pub enum Access {
     User,
     /// Users with the role `root`.
     Root,
-    /// It depends on the request, mostly on its keys.
+    /// Access depends on the request, usually on its keys.
     ByRequest,
 }
 

@@ -107,7 +107,7 @@ impl Alarms {
         }
     }
 
-    /// Returns false if it was not active.
+    /// Clears an alarm. Returns false if it was not active.
     pub(crate) fn deactivate(&mut self, alarm: Alarm, batch: &mut Batch) -> bool {
         let was_active = self.active.remove(&alarm);
         if was_active {

@@ -114,9 +114,9 @@ pub struct AppliedEntry {
 /// Consecutive revisions that one user made, while authentication was on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthoredRevisions {
-    /// The first of them.
+    /// The first revision of the run.
     pub first: Revision,
-    /// The last of them.
+    /// The last revision of the run, inclusive.
     pub last: Revision,
     /// The user's name.
     pub user: String,
@@ -131,7 +131,7 @@ pub struct StateMachine {
     store: Store,
     /// Changes of keys since the last [`StateMachine::take_changes`].
     changes: Vec<RevisionEvents>,
-    /// The users who made them, since the last [`StateMachine::take_authors`].
+    /// The users who changed keys since the last [`StateMachine::take_authors`].
     authors: Vec<AuthoredRevisions>,
     auth: Arc<Auth>,
     /// Changes of tokens since the last [`StateMachine::take_auth_changes`].
@@ -145,7 +145,7 @@ pub struct StateMachine {
     /// Whether an etcd v2 request was applied since the last [`StateMachine::take_v2_request_flag`].
     has_v2_requests: bool,
     applied: LogPosition,
-    /// The last entry whose membership changes are applied. It is behind `applied` only after
+    /// Index of the last entry whose membership changes are applied. It is behind `applied` only after
     /// [`StateMachine::start_at`].
     members_applied: u64,
     /// The applied position in the last batch.
@@ -204,9 +204,11 @@ impl StateMachine {
     }
 
     /// Rebuilds the member list from the raft snapshot and the entries after it, up to this state's position, as etcd
-    /// does. The members in the database may be wrong: etcd 3.4 writes them before the position that they belong to,
-    /// most 3.5 releases never update existing ones, and a restored database may have those of the old cluster. Returns
-    /// whether the list has changed.
+    /// does. Returns whether the list has changed.
+    ///
+    /// The members in the database may be wrong: etcd 3.4 writes membership changes ahead of the applied index, most
+    /// 3.5 releases never update an existing member's record, and a restored database may list the old cluster's
+    /// members.
     pub fn rebuild_members<'e>(
         &mut self,
         log_start: &LogStart<'_>,
@@ -248,7 +250,7 @@ impl StateMachine {
         self.members_applied = mark.index;
     }
 
-    /// The last entry whose membership changes are applied.
+    /// Index of the last entry whose membership changes are applied.
     pub fn members_applied(&self) -> u64 {
         self.members_applied
     }
@@ -480,7 +482,8 @@ impl StateMachine {
             // Handled separately because it is the most frequent auth request, and does not require a copy of the users
             // and roles.
             Request::Auth(AuthRequest::Authenticate { name, token }) => {
-                // etcd 3.5 and later name a token after the entry before its login, and accept no other number.
+                // etcd 3.5 and later end a simple token with the index of the entry before the login entry, and accept
+                // no other index.
                 let index = self.applied.index - 1;
                 let change = self.auth.authenticate(name, token, index)?;
                 self.auth_changes.push(change);
@@ -664,7 +667,7 @@ pub fn read_position(committed: &Committed) -> Result<LogPosition, StateMachineE
     let number = |key: &[u8]| match meta.get(key)? {
         None => Ok(0),
         Some(value) => schema::decode_u64(&value).ok_or_else(|| {
-            StateMachineError::invalid_record(schema::META, key, &"not a number of eight bytes")
+            StateMachineError::invalid_record(schema::META, key, &"not an 8-byte integer")
         }),
     };
     Ok(LogPosition {

@@ -1,6 +1,6 @@
 //! Fast path for decoding the common entry layout: one put, deletion or transaction, followed by the header and the
-//! stamp. Nearly all entries have it, whether etcd or Holdfast wrote them, and the general decoder would initialize
-//! fields for forty other request types.
+//! leader's timestamp. Nearly all entries have this layout, whether etcd or Holdfast wrote them. The general decoder is
+//! slower because it initializes fields for forty other request types.
 
 use std::ops::Range;
 

@@ -201,7 +201,7 @@ impl Leases {
         };
         // The database of a damaged cluster may refer to leases that do not exist. etcd ignores them, too.
         if let Some(lease) = self.by_id.get_mut(&id) {
-            // `key` is a slice of its log entry, and would keep all of that in memory.
+            // Copy `key`: it is a slice of its log entry and would keep the whole entry in memory.
             let key = Bytes::copy_from_slice(key);
             lease.key_bytes += key.len();
             lease.keys.insert_mut(key.clone());

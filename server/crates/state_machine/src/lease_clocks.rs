@@ -31,18 +31,20 @@ pub struct LeaseClocks {
     leadership: Option<Leadership>,
     /// How often this member has become the leader.
     epochs: u64,
-    /// A tree, because a hash table moves all entries when it grows.
+    /// The clock of each lease. A B-tree, because a hash table moves all entries when it grows.
     leases: BTreeMap<LeaseId, LeaseClock>,
-    /// When to check which lease, soonest first: no later than it expires, unless its revocation is to be retried. A
-    /// check that comes too early finds the current expiry. Followers keep the set too: a new leader only postpones
-    /// expiries, so it is valid from the start.
+    /// When each lease is next checked for expiry, soonest first. A check is due no later than the lease expires,
+    /// unless it is the retry of a revocation. An early check just looks up the current expiry.
+    ///
+    /// Followers maintain the set too. A new leader only postpones expiries, so the set is valid as soon as the member
+    /// is elected.
     checks: BTreeSet<(Duration, LeaseId)>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Leadership {
     term: u64,
-    /// The number of this leadership in [`LeaseClocks::epochs`].
+    /// The value of [`LeaseClocks::epochs`] that identifies this leadership.
     epoch: u64,
     /// The time from which the TTLs of pre-existing leases run.
     start: Duration,
@@ -57,9 +59,9 @@ struct LeaseClock {
     ttl: i64,
     /// Remaining seconds at the last checkpoint.
     remaining: Option<i64>,
-    /// The expiry, and the epoch in which it was set; it means nothing in another.
+    /// The expiry time, and the leadership epoch in which it was set. It is valid only in that epoch.
     expiry: Option<(u64, Duration)>,
-    /// Its time in [`LeaseClocks::checks`].
+    /// The time of this lease's entry in [`LeaseClocks::checks`].
     check_at: Duration,
 }
 
@@ -141,7 +143,7 @@ impl LeaseClocks {
         let Some(clock) = self.leases.get_mut(&id) else {
             return;
         };
-        // A checkpoint is for later leaders: the expiry under this one stays.
+        // A checkpoint affects only later leaders: the expiry under the current leader does not change.
         if let Some(leadership) = &self.leadership {
             clock.expiry = Some((leadership.epoch, clock.expiry(leadership)));
         }
@@ -236,8 +238,8 @@ impl LeaseClocks {
                 .is_some_and(|(check_at, _)| *check_at <= now)
     }
 
-    /// The next expired leases, in order of expiry, except those that were returned within the last `retry`. There may
-    /// be more as long as [`LeaseClocks::is_due`].
+    /// Returns the next expired leases in order of expiry, skipping leases that were already returned within the last
+    /// `retry`. More may remain while [`LeaseClocks::is_due`] is true.
     pub fn expired(&mut self, now: Duration, retry: Duration) -> Vec<LeaseId> {
         let mut expired = Vec::new();
         let Some(leadership) = &self.leadership else {
@@ -260,8 +262,8 @@ impl LeaseClocks {
         expired
     }
 
-    /// One step of a round of checkpoints: the remaining seconds of leases that have more than a checkpoint interval
-    /// left. `None` between the rounds, of which there is one per interval.
+    /// Runs one step of a checkpoint round. Returns the remaining seconds of leases that have more than a checkpoint
+    /// interval left, or `None` between rounds. There is one round per interval.
     pub fn checkpoints(&mut self, now: Duration) -> Option<Vec<(LeaseId, i64)>> {
         let leadership = self.leadership.as_mut()?;
         let after = leadership.checkpointed_to;
@@ -336,7 +338,7 @@ mod tests {
 
     /// [LE-4]
     #[test]
-    fn expiry_scan_passes_renewed_leases_in_bounded_steps() {
+    fn expiry_scan_skips_renewed_leases_in_bounded_steps() {
         const RENEWED: i64 = 2500;
         let after = |seconds| START + Duration::from_secs(seconds);
         let leases: Vec<(i64, i64)> = (1..=RENEWED + 900).map(|id| (id, 2)).collect();
@@ -520,7 +522,7 @@ mod tests {
         }
     }
 
-    /// [E2] A renewal is effective for later leaders, too: they do not use the remaining time from before it.
+    /// [E2] A renewal also holds under later leaders: they do not use a checkpoint from before the renewal.
     #[test]
     fn renewed_lease_keeps_full_ttl_after_leader_change() {
         let start = START;

@@ -114,7 +114,8 @@ impl Members {
         self.learners_max = LearnersMax(learners_max);
     }
 
-    /// etcd 3.5 allows one learner regardless of the setting, so a second one would not exist on such members.
+    /// The effective learner limit. etcd 3.5 allows one learner regardless of the setting, so 3.5 members would reject
+    /// a second one.
     fn learners_max(&self) -> usize {
         let LearnersMax(max) = self.learners_max;
         let is_old = self.version_numbers().is_some_and(|it| it < (3, 6));
@@ -232,8 +233,8 @@ impl Members {
         }
     }
 
-    /// The members after `entries`, which follow a snapshot. `self` has the members in the database, which may be
-    /// newer. They supply the details that the snapshot and the entries lack.
+    /// The membership after `entries`, which follow a snapshot. `self` is the membership in the database, which may be
+    /// newer; it supplies the details that the snapshot and the entries lack.
     pub(crate) fn rebuilt<'e>(
         &self,
         log_start: &LogStart<'_>,
@@ -248,7 +249,8 @@ impl Members {
                 LoggedEntry::MemberChange(change) => {
                     let is_known = |id| self.get(id).is_some() || self.is_removed(id);
                     let is_accepted = match &change {
-                        // The learner limit may have been different then. The database shows which learners were added.
+                        // The learner limit may have been different when the entry was first applied. The database
+                        // shows which learners were added.
                         MemberChange::Add(new) if new.learner && members.has_learner() => {
                             is_known(new.id)
                         }

@@ -1,11 +1,11 @@
-//! Text that is not UTF-8.
+//! Strings that are not valid UTF-8.
 //!
 //! etcd 3.5 and 3.6 accept any bytes as the name of a user or role, and log and store them unchanged. Here names are
 //! strings: each byte that is not part of valid UTF-8 becomes one character of a reserved range ([`escape`]), and the
 //! same byte again in the database ([`unescape`]). The two are inverses, so records stay identical to etcd's.
 //!
-//! prost cannot decode messages with such text, nor some of the unknown fields that etcd logs along with a request.
-//! [`decode`] then rewrites the message, guided by its descriptor: text is escaped, and unknown fields are dropped.
+//! prost cannot decode messages with such strings, nor some of the unknown fields that etcd logs along with a request.
+//! [`decode`] then rewrites the message, guided by its descriptor: strings are escaped, and unknown fields are dropped.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -20,7 +20,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use crate::command::CommandError;
 use crate::proto_field::{FIXED_32, FIXED_64, LENGTH_DELIMITED, ProtoField, VARINT};
 
-/// The character for the byte 0; only 0x80 and above occur.
+/// The code point to which an escaped byte is added. Only bytes from 0x80 up are escaped.
 const ESCAPE_BASE: u32 = 0x10_FF00;
 
 /// The string for the bytes of a name.
@@ -95,7 +95,7 @@ pub(crate) fn escaped_message(name: &str, data: &[u8]) -> Option<Vec<u8>> {
     rewrite_message(name, data, &transform)
 }
 
-/// The encoded message `name` with its text as it was before [`escape`].
+/// The encoded message `name` with [`escape`] reversed in its strings.
 pub(crate) fn unescaped_message(name: &str, data: Vec<u8>) -> Vec<u8> {
     // The first UTF-8 byte of every escape character.
     if !data.contains(&0xF4) {
@@ -130,7 +130,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
             for field in &message.field {
                 let number = u64::try_from(field.number()).expect("positive");
                 if field.label() == Label::Repeated {
-                    // Packed numbers.
+                    // A packed repeated scalar field.
                     fields.insert((number, LENGTH_DELIMITED), FieldKind::Other);
                 }
                 let (wire_type, content) = match field.r#type() {
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(*unescape("caf\u{10FFE9}"), *b"caf\xe9");
         assert_eq!(as_json_text(escape(b"caf\xe9")), "caf\u{FFFD}");
         assert_eq!(escape("café".as_bytes()), "café");
-        // A character of the reserved range counts as the bytes that it is written with.
+        // A literal character of the reserved range is escaped as its individual UTF-8 bytes.
         let reserved = "\u{10FFE9}".as_bytes();
         assert_eq!(escape(reserved).chars().count(), 4);
         let escaped = escape(reserved);
@@ -219,7 +219,7 @@ mod tests {
         }
 
         #[test]
-        fn escaping_arbitrary_bytes_is_safe(bytes: Vec<u8>) {
+        fn escaping_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             if let Some(escaped) = escaped_message(REQUEST, &bytes) {
                 prop_assert!(unescaped_message(REQUEST, escaped).len() <= bytes.len());
             }

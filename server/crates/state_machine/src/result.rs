@@ -19,7 +19,7 @@ pub enum CommandResult {
     LeaseGranted(i64),
     /// A user was authenticated.
     Authenticated {
-        /// The number in a simple token: the index of the entry before the login.
+        /// The log index that a simple token contains: the index of the entry before the login entry.
         index: u64,
     },
     /// The alarms that were listed, raised or cleared.
@@ -51,9 +51,9 @@ pub struct TxnResult {
     pub operations: Vec<OperationResult>,
 }
 
-/// Pairs that the ranges of a transaction may return before further ones are skipped. Every member holds them in memory
-/// while it applies the entry, some hundred bytes each, and one request could otherwise ask for the whole store thousands
-/// of times. Reads have no effect, so skipping them keeps the members equal.
+/// Once the ranges of a transaction have returned this many pairs, further ranges are skipped. Every member holds the
+/// pairs in memory while it applies the entry, at some hundred bytes each, and one request could otherwise read the
+/// whole store thousands of times. Reads change no state, so skipping them cannot make members diverge.
 pub const TXN_PAIRS_MAX: usize = 2_000_000;
 
 impl TxnResult {

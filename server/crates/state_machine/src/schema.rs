@@ -43,10 +43,10 @@ pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub const TERM: &[u8] = b"term";
 /// In [`META`]: raft's configuration as JSON.
 pub const CONF_STATE: &[u8] = b"confState";
-/// In [`META`]: the storage version as text, that is, the version whose fields the file may have. Absent up to etcd
-/// 3.5.
+/// In [`META`]: the storage version as a string, that is, the etcd version whose fields the file may have. Absent up to
+/// etcd 3.5.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
-/// In [`CLUSTER`]: the cluster's version as text, `X.Y.0`.
+/// In [`CLUSTER`]: the cluster version as a string, `X.Y.0`.
 pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// In [`CLUSTER`]: the cluster version without the effect of a downgrade. etcd does not have this key.
 pub const SETTLED_VERSION: &[u8] = b"holdfastSettledVersion";

@@ -106,9 +106,9 @@ impl TxnReader for PrecheckState<'_> {
 }
 
 /// Rejects, before proposing, a transaction that etcd 3.5 and 3.6 members would execute differently, as far as the
-/// current state shows. They check reads of old revisions only on the member that received the request: that member
-/// rejects the transaction, and all others write. Older patch releases also allow nested puts while the quota is
-/// exceeded.
+/// current state shows. These versions check reads of old revisions only on the member that received the request: that
+/// member rejects the transaction, while all other members apply its writes. Older patch releases also allow nested
+/// puts while the quota is exceeded.
 pub fn precheck(
     view: &View,
     leases: &Leases,
@@ -246,7 +246,7 @@ fn check_range(state: &impl TxnReader, range: &TxnRange) -> Result<(), ApplyErro
 }
 
 /// Checks a put. If it keeps the value or lease, its key must exist before the transaction and must not be deleted by
-/// an earlier operation. etcd checks only the former, and panics in the latter case.
+/// an earlier operation. etcd checks only that the key existed, and panics if it was deleted.
 fn check_put(
     state: &impl TxnReader,
     put: &Put,
@@ -321,7 +321,7 @@ fn evaluate_compare(state: &impl TxnReader, compare: &Compare) -> Result<bool, A
     }
 }
 
-/// Compares a field of a pair with an operand. The numbers of a missing pair are 0.
+/// Compares a field of a pair with an operand. The numeric fields of a missing pair count as 0.
 fn ordering(pair: Option<&KeyValue>, operand: &CompareOperand) -> Ordering {
     let number = |field: fn(&KeyValue) -> i64, expected: &i64| pair.map_or(0, field).cmp(expected);
     match operand {

@@ -1,7 +1,7 @@
 //! Decodes the transactions of the log.
 //!
-//! prost stops at a depth of 100 messages, which is 49 nested transactions. etcd 3.5 and 3.6 have no such limit, 3.7
-//! has that of Go's decoder, and a member must apply every entry that the others have logged.
+//! prost's recursion limit is 100 messages, or 49 nested transactions. etcd 3.5 and 3.6 have no limit, and 3.7 has the
+//! limit of Go's decoder. A member must apply every entry that other members have logged.
 
 use bytes::{Bytes, BytesMut};
 use proto::etcdserverpb as wire;
@@ -17,7 +17,7 @@ const DEPTH_MAX: usize = 5_000;
 /// no memory.
 pub const TXN_STACK_BYTES: usize = 64 << 20;
 
-/// The field of `InternalRaftRequest`.
+/// The transaction's field number in `InternalRaftRequest`.
 const TXN_OF_REQUEST: u64 = 6;
 /// Fields of `TxnRequest`.
 const COMPARE: u64 = 1;
@@ -81,9 +81,9 @@ fn push_exact<T>(list: &mut Vec<T>, entry: T) {
     list.push(entry);
 }
 
-/// Decodes a `RequestOp`. No server encodes one with several requests, but Holdfast logs may hold a client's raw bytes,
-/// whose meaning must not change: the last request wins, merged with requests of the same kind directly before it,
-/// unless it is a transaction.
+/// Decodes a `RequestOp`. No server encodes a `RequestOp` with several requests, but Holdfast logs may hold a client's
+/// raw bytes, whose meaning must not change. The last request wins. Unless it is a transaction, it is merged with the
+/// requests of the same kind directly before it.
 fn request_op(data: &Bytes, depth: usize) -> Result<Operation, CommandError> {
     let (mut kind, mut request) = (0, Bytes::new());
     let mut merged = Vec::new();
@@ -109,7 +109,8 @@ fn request_op(data: &Bytes, depth: usize) -> Result<Operation, CommandError> {
     }
 }
 
-/// Not inlined into [`request_op`], whose stack frame exists once for each level.
+/// Decodes an operation other than a transaction. Not inlined into [`request_op`], which has one stack frame per
+/// nesting level.
 #[inline(never)]
 fn simple_operation(kind: u64, data: &Bytes) -> Result<Operation, CommandError> {
     let request = match kind {

@@ -462,8 +462,8 @@ fn leases_and_attached_keys_survive_restart() {
     assert_eq!(machine.leases().get(LeaseId(7)).expect("exists").ttl, 90);
 }
 
-/// The members in an etcd database do not always match its applied position. They may include later entries (3.4), have
-/// their original attributes (most 3.5 releases), or be those of the cluster that a backup is from.
+/// The members in an etcd database do not always match its applied position. They may reflect later entries (3.4),
+/// still have their original attributes (most 3.5 releases), or belong to the cluster from which a backup was taken.
 #[test]
 fn members_are_rebuilt_from_snapshot_and_log() {
     let member = |id, learner| Member {
@@ -533,7 +533,8 @@ fn members_are_rebuilt_from_snapshot_and_log() {
     let changes = || after_snapshot.clone().map(LoggedEntry::MemberChange);
     let log = || changes().into_iter().chain([LoggedEntry::Command(&named)]);
     assert!(!fixture.machine.rebuild_members(&log_start, log()));
-    // The same from the first entry on. Members that were removed later still cause refusals of others.
+    // Rebuild again, this time from the first log entry. Members that are removed later still cause conflicting
+    // additions to be refused.
     let all = first
         .map(LoggedEntry::MemberChange)
         .into_iter()
@@ -586,7 +587,7 @@ fn members_are_rebuilt_from_snapshot_and_log() {
 }
 
 #[test]
-fn compares_use_prior_state_and_check_every_key() {
+fn txn_compares_use_state_before_txn_and_check_every_key_in_range() {
     let mut fixture = Fixture::new();
     fixture.put("a", "1");
     fixture.put("b", "2");
@@ -614,7 +615,7 @@ fn compares_use_prior_state_and_check_every_key() {
         ),
         (compare("a", "", 3, EQUAL, value("1")), true),
         (compare("a", "", 3, NOT_EQUAL, value("2")), true),
-        // For a missing key the numbers are 0, and the value meets no condition.
+        // For a missing key the numeric fields are 0, and every value compare fails.
         (
             compare("x", "", 1, EQUAL, Some(TargetUnion::CreateRevision(0))),
             true,
@@ -622,7 +623,7 @@ fn compares_use_prior_state_and_check_every_key() {
         (compare("x", "", 2, EQUAL, None), true),
         (compare("x", "", 3, EQUAL, value("")), false),
         (compare("x", "", 3, NOT_EQUAL, value("")), false),
-        // An operand of another target counts as zero. Unknown numbers are treated as in etcd.
+        // An operand for a different target counts as zero. Unknown enum values are treated as in etcd.
         (
             compare("x", "", 0, EQUAL, Some(TargetUnion::ModRevision(7))),
             true,
@@ -968,7 +969,7 @@ fn storage_version_follows_cluster_version() {
 /// A version lowered by a downgrade is restored when the downgrade is cancelled. A version lowered without a downgrade
 /// stays.
 #[test]
-fn only_downgrade_preserves_settled_version() {
+fn cancelled_downgrade_restores_cluster_version() {
     let mut fixture = Fixture::new();
     let set = |ver: &str| InternalRaftRequest {
         cluster_version_set: Some(ClusterVersionSetRequest {
@@ -1113,7 +1114,7 @@ fn deeply_nested_transactions_are_applied() {
 }
 
 #[test]
-fn db_ahead_of_snapshot_replays_only_member_changes() {
+fn database_ahead_of_its_snapshot_replays_only_membership_changes() {
     let mut fixture = Fixture::new();
     fixture.put("a", "1");
     fixture.put("a", "2");

@@ -198,7 +198,7 @@ fn run(disk: &SimulatedDisk, entries: &[Entry], timing: Timing) -> (Option<u64>,
 /// The expected state after some number of entries.
 struct RecoveredContent {
     on_open: Content,
-    /// After a restart, with all compactions finished.
+    /// The content after a restart, with all compactions finished.
     after_compaction: Content,
 }
 
@@ -375,8 +375,8 @@ fn crash_during_apply_neither_skips_nor_repeats_entries() {
     crash_at_every_call(&entries, false, |_, _| ());
 }
 
-/// [D5] The same while a compaction deletes history and a vacuum frees the space. A restart resumes the compaction and
-/// reaches the same final state.
+/// [D5] No entry is skipped or applied twice when the crash hits while a compaction deletes history and a vacuum frees
+/// the space. A restart resumes the compaction and reaches the same final state.
 #[test]
 fn crash_during_compaction_and_vacuum_preserves_state() {
     let compact = |revision| {

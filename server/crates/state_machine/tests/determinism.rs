@@ -311,10 +311,10 @@ macro_rules! entry {
     };
 }
 
-/// Unusual numbers.
+/// Boundary values for integer fields.
 const EDGE_NUMBERS: [i64; 5] = [0, 1, -1, i64::MIN, i64::MAX];
 
-/// Entries that each have the unusual number in one field.
+/// Entries that each have the boundary value `number` in one field.
 fn edge_case_entries(number: i64) -> Vec<InternalRaftRequest> {
     let unsigned = number.cast_unsigned();
     let small = match number {
@@ -401,7 +401,7 @@ fn edge_case_leases(number: i64) -> Vec<InternalRaftRequest> {
         checkpoint(number, 30),
         checkpoint(by_ttl, number),
         revoke(by_ttl),
-        // Revoke the leases of even numbers only.
+        // Revoke the lease only if `number` is even.
         if number % 2 == 0 {
             revoke(number)
         } else {
@@ -509,7 +509,7 @@ fn edge_case_numbers_apply_identically_on_all_members() {
             };
             replicas.commit(Entry::command(&entry!(compaction: compaction)));
         }
-        // Most entries are accepted in spite of their unusual numbers.
+        // Most entries are accepted despite their boundary values.
         assert!(
             done > replicas.log.len() / 2,
             "{done} of {}",
@@ -660,7 +660,7 @@ fn lagging_members_make_same_permission_decisions() {
             } else {
                 (any_guarded_request(&mut rng), rng.pick(&USERS))
             };
-            // The identity is from now, or from before the last change.
+            // The identity has the current auth revision, or the one before the last change.
             let auth = replicas.lazy.machine.auth();
             let is_late = u64::from(rng.one_in(8));
             let header = auth.is_enabled().then(|| RequestHeader {

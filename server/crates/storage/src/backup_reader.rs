@@ -12,7 +12,7 @@ use crate::recover::{ReachablePages, mark_reachable};
 pub struct BackupReader {
     committed: Committed,
     gaps: Gaps,
-    /// Index of the next gap.
+    /// Index of the next run of free pages.
     gap: usize,
     offset: u64,
 }

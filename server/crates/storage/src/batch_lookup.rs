@@ -100,7 +100,7 @@ struct SearchPath<'b> {
 /// A page on the path to a key.
 struct PathPage<'b> {
     number: PageNumber,
-    /// Without its overflow pages.
+    /// The page's bytes, without its overflow pages.
     bytes: &'b [u8],
     range: PrefixRange,
 }

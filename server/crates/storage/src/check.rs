@@ -48,8 +48,8 @@ pub fn check_meta_and_free_list(committed: &Committed) -> Result<(), StorageErro
     check_free_list(&committed.state, &reachable.gaps())
 }
 
-/// Checks that both meta pages are valid. One valid meta page is enough to open the file, but a crash cannot cause that
-/// state: a meta page fits in one disk sector, so its write is not torn.
+/// Checks that both meta pages are valid. One valid meta page is enough to open the file, but an invalid one always
+/// means damage: a meta page fits in one disk sector, so a crash cannot tear its write.
 fn check_meta_pages(committed: &Committed) -> Result<(), StorageError> {
     let state = &committed.state;
     for number in 0..2 {
@@ -110,7 +110,7 @@ fn check_free_list(state: &FileState, gaps: &[(PageNumber, u64)]) -> Result<(), 
             Some(found) if found == page => {}
             Some(found) if found < page => {
                 return Err(damaged(format!(
-                    "page {found} is listed as free, and in use or listed twice"
+                    "page {found} is listed as free but is in use, or is listed twice"
                 )));
             }
             _ => return Err(damaged(format!("page {page} is neither in use nor listed"))),
@@ -119,7 +119,7 @@ fn check_free_list(state: &FileState, gaps: &[(PageNumber, u64)]) -> Result<(), 
     match listed.next() {
         None => Ok(()),
         Some(found) => Err(damaged(format!(
-            "page {found} is listed as free, and in use or listed twice"
+            "page {found} is listed as free but is in use, or is listed twice"
         ))),
     }
 }
@@ -326,15 +326,15 @@ mod tests {
         check(&[], "page 2: page 4 is neither in use nor listed");
         check(
             &[3, 4, 5],
-            "page 2: page 3 is listed as free, and in use or listed twice",
+            "page 2: page 3 is listed as free but is in use, or is listed twice",
         );
         check(
             &[4, 4, 5],
-            "page 2: page 4 is listed as free, and in use or listed twice",
+            "page 2: page 4 is listed as free but is in use, or is listed twice",
         );
         check(
             &[4, 5, 9],
-            "page 2: page 9 is listed as free, and in use or listed twice",
+            "page 2: page 9 is listed as free but is in use, or is listed twice",
         );
         check(&[5, 4], "page 2: page 4 is neither in use nor listed");
     }

@@ -19,7 +19,7 @@ pub(crate) struct FreeList {
     by_length: BTreeSet<(u64, u64)>,
     /// Released pages that a meta page may still refer to, oldest first.
     pending: VecDeque<FreedPages>,
-    /// Released pages that readers still see, by the newest state held by a reader that contains them.
+    /// Released pages that readers still see, keyed by the newest reader-held state that contains the pages.
     held_by_readers: BTreeMap<u64, Vec<FreedPages>>,
     /// The transaction that allocated each node, by first page. Kept only while a reader holds an older state.
     allocations: BTreeMap<u64, u64>,
@@ -33,7 +33,7 @@ pub(crate) struct FreeList {
 struct FreedPages {
     first: u64,
     count: u64,
-    /// The first transaction with the node, or 0 if unknown, and the first one without it.
+    /// The transaction that allocated the node, or 0 if unknown. The next field is the transaction that released it.
     allocated_by: u64,
     freed_by: u64,
 }
@@ -44,7 +44,7 @@ impl FreeList {
         self.free + self.waiting
     }
 
-    /// The same pages as runs of first page and length, ascending. Runs may be adjacent.
+    /// All free pages as runs of (first page, length), in ascending order. Runs may be adjacent.
     pub(crate) fn gaps(&self) -> Vec<(PageNumber, u64)> {
         let waiting = self
             .pending
@@ -117,8 +117,8 @@ impl FreeList {
         }
     }
 
-    /// Allocates `count` adjacent pages below page `limit`. Takes the shortest run that is long enough, and the lowest
-    /// of equal length, so that long runs remain for large nodes. `None` if there is no such run.
+    /// Allocates `count` adjacent pages below page `limit`; `None` if no run fits. Uses best fit, so that long runs
+    /// remain for large nodes. Among runs of equal length it takes the lowest.
     pub(crate) fn allocate_below(&mut self, count: u64, limit: u64) -> Option<PageNumber> {
         let mut at_least = count;
         let (length, first) = loop {
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn freed_pages_wait_for_both_metas_and_readers() {
+    fn freed_pages_are_not_reused_while_a_meta_page_or_reader_needs_them() {
         let mut list = FreeList::default();
         list.defer_free(5, PageNumber(10), 2);
         list.release_pending(6, &[]);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_wait_only_for_readers_that_see_them() {
+    fn reader_blocks_reuse_only_of_pages_it_can_see() {
         let mut list = FreeList::default();
         let check = |list: &mut FreeList, transaction, readers: &[u64], expected: &[u64]| {
             list.release_pending(transaction, readers);

@@ -17,7 +17,7 @@ use crate::wal::{
     ConfState, Fields, Index, Malformed, SnapshotMark, Term, parse_hex, put_bytes, put_number,
 };
 
-/// A larger file is not a raft snapshot: etcd accepts no larger message from a peer, and the member store takes a few
+/// Maximum size of a raft snapshot file. etcd accepts no larger message from a peer, and the member store takes a few
 /// kilobytes. Without a limit the file's size would determine how much memory is allocated.
 const FILE_BYTES_MAX: u64 = 512 << 20;
 
@@ -277,8 +277,8 @@ pub fn load(
     Ok(snapshot)
 }
 
-/// Reads the newest readable snapshot that has one of `marks` (those of [`crate::wal::valid_snapshots`]); without any
-/// file, the newest mark takes its place. Changes nothing.
+/// Reads the newest readable snapshot that matches one of `marks`, which come from [`crate::wal::valid_snapshots`]. If
+/// there is no snapshot file, the snapshot is built from the newest mark. Changes nothing.
 ///
 /// # Errors
 /// If the disk fails. A damaged file is not an error: it is listed, and the next older one is tried.
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn loads_newest_readable_marked_snapshot() {
+    fn loads_newest_readable_snapshot_recorded_in_wal() {
         let disk = new_disk();
         let snapshots = [
             snapshot(1, 10),
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn falls_back_to_newest_wal_mark_without_files() {
+    fn newest_wal_snapshot_record_is_used_when_no_file_exists() {
         let disk = new_disk();
         let marks = [SnapshotMark::default(), snapshot(1, 7).mark()];
         let loaded = |marks| load_newest(&disk, dir(), marks).unwrap().snapshot;

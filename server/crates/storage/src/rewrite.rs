@@ -331,8 +331,8 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         )
     }
 
-    /// Where to split a node: the end of each group of items that shares a page. Each group has `at_least` items if
-    /// there are enough; in a leaf that is two, unless a single item is large.
+    /// Where to split a node: the end index of each group of items that shares a page. Each group has `at_least` items
+    /// if there are enough. In a leaf the minimum is two, unless a single item is large.
     pub(crate) fn split_points<T>(
         &self,
         items: &[T],

@@ -16,7 +16,7 @@ use crate::rewrite::{DirtyNode, FILL_APPENDED, FILL_RANDOM, LeafChange, PageAllo
 
 /// Maximum number of branch pages that a step reads, whether it moves anything or not. Each has about 100 leaves.
 const BRANCHES_READ_MAX: u64 = 2_000;
-/// The same for a dense pass, which also reads all leaves.
+/// Maximum number of branch pages per step of a dense pass, which also reads all their leaves.
 const BRANCHES_READ_MAX_DENSE: u64 = 32;
 /// Empty commits at the start of a vacuum pass. They free the pages that the newest commit released.
 const LEADING_COMMITS: u32 = 1;
@@ -79,8 +79,8 @@ impl Vacuum {
         self.dense
     }
 
-    /// Approximate number of unused bytes that remain in the visited leaves; see [`Committed::slack`]. The leaves of a
-    /// branch that took two steps count twice.
+    /// Approximate number of unused bytes that remain in the visited leaves; see [`Committed::slack`]. If a branch was
+    /// processed in two steps, its leaves are counted twice.
     pub fn slack_kept(&self) -> u64 {
         self.slack_kept
     }
@@ -370,7 +370,8 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         }
         let mut destination = self.pages.allocate_below(count, step_state.target);
         if destination.is_none() && count > 1 {
-            // No gap below the target is large enough. Accept a position half-way.
+            // No free run below the target is large enough. Accept any position up to halfway between the target and
+            // the current page.
             let limit = step_state.target + (page.0 - step_state.target) / 2;
             destination = self.pages.allocate_below(count, limit);
         }

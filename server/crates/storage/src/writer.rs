@@ -28,7 +28,7 @@ pub const PAGE_SIZE: u32 = 4096;
 const PAGES_MIN: u64 = 4;
 /// Minimum size of a mapping. Unused address space costs nothing, and the file can grow without a new mapping.
 const MAP_SIZE_MIN: u64 = 16 << 30;
-/// Once a write of adjacent pages has this many bytes, the next page starts a new one.
+/// Maximum size of one write of adjacent pages, in bytes. Once it is reached, the next page starts a new write.
 const WRITE_SIZE_MAX: usize = 4 << 20;
 /// Buckets whose keys are only appended.
 const APPENDED_BUCKETS: [&str; 1] = ["key"];
@@ -39,13 +39,13 @@ pub struct SizeSteps {
     /// The file grows by this much at a time, so that not every commit changes its size. It is truncated when twice as
     /// much is free at its end.
     pub growth: u64,
-    /// The most that one commit truncates. Clients wait for the file system meanwhile: 4 ms for 16 MiB in the page
-    /// cache.
+    /// Maximum number of bytes that one commit truncates. Clients wait for the truncation, which takes 4 ms for 16 MiB
+    /// in the page cache.
     pub truncate_max: u64,
 }
 
 impl Default for SizeSteps {
-    /// The steps of a member.
+    /// The size steps that a member uses.
     fn default() -> SizeSteps {
         SizeSteps {
             growth: 16 << 20,
@@ -171,7 +171,7 @@ impl Store {
     fn sync_recovered(&self) -> Result<(), StorageError> {
         let meta = self.committed.state.meta;
         match self.write_meta(&meta, META_SIZE) {
-            // The data is readable nevertheless. The next commit writes a meta page or fails.
+            // The disk is full, but the data can still be read. The next commit writes a meta page or fails.
             Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {
             }
             written => written?,
@@ -630,7 +630,7 @@ impl FileState {
     }
 }
 
-/// A bucket's name as text. All bucket names of etcd and Holdfast are UTF-8.
+/// A bucket's name as a string. All bucket names of etcd and Holdfast are UTF-8.
 fn bucket_name<'n>(name: &'n [u8], path: &Path) -> Result<&'n str, StorageError> {
     std::str::from_utf8(name).map_err(|_| {
         StorageError::damaged(

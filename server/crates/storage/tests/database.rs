@@ -145,8 +145,8 @@ fn name(key: u16) -> Bytes {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    /// [D15], [D16]: with readers of old states and with abandoned batches. The whole file is checked after each
-    /// commit.
+    /// [D15], [D16]: the workload includes readers of old states and abandoned batches. The whole file is checked after
+    /// each commit.
     #[test]
     fn committed_state_matches_the_model(steps in prop::collection::vec(step(), 1..400)) {
         let fixture = Fixture::new();
@@ -462,7 +462,7 @@ fn vacuum_preserves_pages_visible_to_readers() {
     assert!(store.committed().size() < store.committed().size_in_use() * 11 / 10);
 }
 
-/// For example, a backup that takes hours while the same keys are overwritten repeatedly.
+/// An example of such a reader is a backup that takes hours while the same keys are overwritten repeatedly.
 #[test]
 fn reader_pins_only_its_own_pages() {
     let fixture = Fixture::new();
@@ -567,7 +567,7 @@ fn read_copy(committed: &Committed) -> Vec<u8> {
 
 /// Walking all pages first would delay the first bytes of a large file too long for the client.
 #[test]
-fn copy_starts_without_a_page_walk_and_is_identical() {
+fn backup_from_recorded_free_pages_skips_tree_walk_and_is_identical() {
     let fixture = Fixture::new();
     let mut store = fixture.create();
     let reader = store.committed().clone();

@@ -11,25 +11,25 @@ const MONTHS: &str =
     "january february march april may june july august september october november december";
 const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday";
 
-/// The fields found in a text.
+/// The date and time fields parsed from a string.
 #[derive(Default)]
 pub(crate) struct CalendarTime {
     year: Option<i16>,
     month: Option<i8>,
     day: Option<i8>,
-    /// 1 for Monday.
+    /// The day of the week, 1 for Monday.
     weekday: Option<i8>,
     is_yesterday: Option<bool>,
     time: Option<Time>,
     is_pm: Option<bool>,
     offset: Option<Offset>,
-    /// A name such as Europe/Berlin.
+    /// An IANA time zone name, such as Europe/Berlin.
     zone: Option<String>,
     abbreviation: Option<String>,
 }
 
 impl CalendarTime {
-    /// `None` if a word is unknown, or fields are repeated or missing.
+    /// Parses a date and time; `None` if a word is unknown, or fields are repeated or missing.
     pub(crate) fn parse(text: &str) -> Option<CalendarTime> {
         let mut parsed = CalendarTime::default();
         let text = text.to_ascii_lowercase().replace('[', " [");
@@ -111,7 +111,7 @@ impl CalendarTime {
         }
     }
 
-    /// Adds a time of day and the zone, "am" or "pm" that is attached to it.
+    /// Adds a time of day, including any zone, "am" or "pm" suffix.
     fn add_time(&mut self, word: &str) -> Option<()> {
         let end = word.find(|letter: char| !letter.is_ascii_digit() && !":.,".contains(letter));
         let (time, suffix) = word.split_at(end.unwrap_or(word.len()));
@@ -145,7 +145,7 @@ impl CalendarTime {
                 if let Some(zone) = zone.filter(|_| offset != Offset::UTC)
                     && zone.to_offset(timestamp(time, offset)?) != offset
                 {
-                    return Err("the zone has another offset at that time".to_owned());
+                    return Err("the offset does not match the time zone at that time".to_owned());
                 }
                 (time, offset)
             }
@@ -192,7 +192,8 @@ impl CalendarTime {
         let today = zone.to_datetime(now).date();
         let date = match (self.year, self.month.zip(self.day)) {
             (Some(year), Some((month, day))) => Date::new(year, month, day).ok(),
-            // The nearest year, even if that is in the future: a time that is an hour ahead is not from last year.
+            // Choose the nearest year, even if the result is in the future: a time one hour ahead must not be read as
+            // last year's.
             (None, Some((month, day))) => (-1..=1)
                 .filter_map(|years| Date::new(today.year() + years, month, day).ok())
                 .min_by_key(|date| date.duration_since(today).abs()),
@@ -224,8 +225,8 @@ fn unambiguous_offset(time: DateTime, zone: &TimeZone) -> Result<Offset, String>
     ))
 }
 
-/// The offset that `zone` calls `abbreviation` at that time. Abbreviations are not unique: CST is used in Chicago,
-/// Havana and Shanghai.
+/// The UTC offset of `zone` at that time, if the zone's abbreviation then is `abbreviation`. Abbreviations are not
+/// unique: CST is used in Chicago, Havana and Shanghai.
 fn abbreviated_offset(
     time: DateTime,
     zone: &TimeZone,
@@ -265,7 +266,7 @@ fn parse_offset(word: &str) -> Option<Offset> {
     Offset::from_seconds(i32::try_from(-epoch.as_second()).ok()?).ok()
 }
 
-/// The position, from 1, of the name that `word` spells out or abbreviates.
+/// The 1-based index of the name in `names` that `word` spells out or abbreviates.
 fn number_of(word: &str, names: &str) -> Option<i8> {
     let mut numbered = names.split(' ').zip(1..);
     let found = numbered.find(|(name, _)| word.len() >= 3 && name.starts_with(word));

@@ -15,7 +15,7 @@ const EXPECTED: &str = "expected a time such as \"10 minutes ago\", \"14:03:10 U
 /// without a zone is accepted only if it means the same in UTC and in the zone of this host.
 ///
 /// # Errors
-/// A message for the user if the text is invalid, ambiguous or in the future.
+/// A message for the user if the input is invalid, ambiguous or in the future.
 pub fn parse(text: &str, now: u64) -> Result<u64, String> {
     parse_in(text, now, local_zone)
 }
@@ -64,7 +64,8 @@ fn resolve(
     time.resolve(now, local)
 }
 
-/// `@N` as in `date --date`, or nine to ten digits: shorter numbers could be dates or durations, longer ones milliseconds.
+/// Parses a Unix time: `@N` as in `date --date`, or a bare number of nine or ten digits. Shorter numbers could be dates
+/// or durations, and longer ones milliseconds.
 fn unix_time(text: &str) -> Option<Timestamp> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let seconds = match whole.strip_prefix('@') {
@@ -76,7 +77,7 @@ fn unix_time(text: &str) -> Option<Timestamp> {
     time.filter(|_| is_number(fraction))
 }
 
-/// How long ago a relative time is; `None` if the text is not one.
+/// Parses a relative time into the span before now; `None` if the input is not a relative time.
 fn time_ago(text: &str) -> Result<Option<Span>, String> {
     let lower = text.to_ascii_lowercase();
     let words = lower.split_whitespace().map(|word| match word {
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn zoned_and_relative_times_ignore_host_zone() {
+    fn times_with_explicit_zone_and_relative_times_ignore_host_zone() {
         for host in ["UTC", "Asia/Tokyo", "unknown"] {
             let texts = [
                 "1h",

@@ -1,7 +1,8 @@
-//! Maps a wall-clock second to a position in the log.
+//! Maps a wall-clock time, in Unix seconds, to a position in the log.
 //!
-//! The leader writes the time into each entry. Those times ascend while one leader's clock runs without a step: a
-//! *period*. Between two periods lies an election, a restart, a step of the clock, or entries without a time.
+//! The leader writes a timestamp into each entry. A *period* is a run of entries whose timestamps come from one
+//! leader's clock without a clock step (a jump forwards or backwards), so timestamps never decrease within a period.
+//! Periods are separated by an election, a restart, a clock step, or entries without a timestamp.
 //!
 //! ```text
 //! seconds    100 ─────── 140      143 ─────── 200         3800 ─── 3810
@@ -11,26 +12,27 @@
 //!                    period after the step back
 //! ```
 //!
-//! A second has a position if exactly one period contains it. The seconds of an election or a restart belong to the
-//! position between the two periods, unless another period overlaps them: then one of the clocks was wrong. Seconds that
-//! a clock skipped or showed twice have no position.
+//! A time maps to a log position if exactly one period contains it. A time during an election or a restart maps to the
+//! position between the two periods, unless another period overlaps that gap, which means that one of the clocks was
+//! wrong. A time that a clock skipped or repeated has no position.
 
 use std::ops::{Range, RangeInclusive};
 
-/// Clocks of different members may differ by this many seconds without being wrong.
+/// Tolerated clock skew between members, in seconds.
 const SKEW: u64 = 1;
-/// The low bits of a [`ClockId`], which count steps.
+/// Number of low bits in a [`ClockId`] that count clock steps.
 const STEP_BITS: u32 = 16;
 
-/// Identifies a clock while it runs without a step: the leader's term, and the number of steps that it has seen.
+/// Identifies a leader's clock between two clock steps: the leader's term, and the number of clock steps that the
+/// leader has seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClockId(pub u64);
 
 impl ClockId {
-    /// The clock of a member that applied an entry, as opposed to the leader's.
+    /// The local clock of the member that applied an entry, as opposed to the leader's clock.
     pub const LOCAL: ClockId = ClockId(0);
 
-    /// The clock of the leader of `term` after a number of steps.
+    /// The clock of the leader of `term` after `steps` clock steps.
     #[must_use]
     pub fn for_leader(term: u64, steps: u32) -> ClockId {
         ClockId(term << STEP_BITS | u64::from(steps) & ((1 << STEP_BITS) - 1))
@@ -46,28 +48,28 @@ impl ClockId {
 pub struct ClockReading {
     /// The clock that was read.
     pub clock: ClockId,
-    /// Unix time.
+    /// Unix time in seconds.
     pub second: u64,
 }
 
 impl ClockReading {
-    /// Whether this reading is in the same period as the one before it.
+    /// Whether this reading is in the same period as the previous reading, `before`.
     #[must_use]
     pub fn continues(self, before: ClockReading) -> bool {
         self.clock == before.clock && self.second >= before.second
     }
 }
 
-/// Why a second has no position.
+/// Why a time cannot be mapped to a log position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocateError {
-    /// It is before the first reading, or there is none.
+    /// The time is before the first reading, or there are no readings.
     Before,
-    /// It is after the last reading, and the log may be incomplete there.
+    /// The time is after the last reading, and later entries may be missing from the log.
     After,
-    /// Entries of that time are missing, or have no time.
+    /// The entries from that time are missing or have no timestamp.
     Gap,
-    /// The clock skipped it, or showed it twice.
+    /// The clock skipped or repeated that time.
     ClockStep,
 }
 
@@ -75,18 +77,18 @@ pub enum LocateError {
 struct ClockPeriod {
     first: u64,
     last: ClockReading,
-    /// The numbers of its readings.
+    /// The indexes of this period's readings.
     readings: Range<usize>,
-    /// Why the seconds between the previous period and this one have no position.
+    /// Why times between the previous period and this one have no log position; `None` after an election or a restart.
     separation: Option<LocateError>,
 }
 
-/// The seconds in `(after, until]`, and their position in the log.
+/// The time interval `(after, until]` in Unix seconds, and the log position that it maps to.
 struct TimeInterval {
     after: u64,
     until: u64,
     position: Result<Range<usize>, LocateError>,
-    /// Whether a clock showed these seconds, so that no other interval may contain them.
+    /// Whether a clock ran through this interval. A time that lies in two exclusive intervals is ambiguous.
     is_exclusive: bool,
 }
 
@@ -96,7 +98,7 @@ impl TimeInterval {
     }
 }
 
-/// The readings of a log, in the order of its entries. They are numbered from 0.
+/// The clock readings of a log, in entry order and indexed from 0.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     periods: Vec<ClockPeriod>,
@@ -129,7 +131,7 @@ impl Timeline {
         });
     }
 
-    /// Records that the following entries are missing or have no time.
+    /// Records that the next entries are missing or have no timestamp.
     pub fn interrupt(&mut self) {
         self.is_interrupted = true;
     }
@@ -140,7 +142,8 @@ impl Timeline {
         self.periods.last().map_or(0, |period| period.readings.end)
     }
 
-    /// Whether every reading is at or after `second`, and no clock contradicts that.
+    /// Whether the whole timeline is at or after the Unix time `second`, and the clock never went back by more than the
+    /// tolerated skew.
     #[must_use]
     pub fn begins_after(&self, second: u64) -> bool {
         let ascends = |pair: &[ClockPeriod]| pair[1].first + SKEW >= pair[0].last.second;
@@ -149,15 +152,17 @@ impl Timeline {
             && self.periods.windows(2).all(ascends)
     }
 
-    /// The position of the log when `second` began: before the first of the returned readings that is at or after
-    /// `second`. They ascend. If there are none, it is the end of the log.
+    /// Finds the log position at the start of the Unix time `second`.
     ///
-    /// `complete_until` is a second before which no further entry was committed, or 0.
+    /// Returns a range of reading indexes whose timestamps are in ascending order. The position is just before the
+    /// first reading in that range with a timestamp at or after `second`. An empty range means the end of the log.
+    ///
+    /// `complete_until` is a Unix time up to which the log is known to contain every committed entry, or 0 if unknown.
     pub fn locate(&self, second: u64, complete_until: u64) -> Result<Range<usize>, LocateError> {
         self.resolve(&self.intervals(complete_until), second)
     }
 
-    /// The seconds for which [`Timeline::locate`] succeeds, ascending.
+    /// The time ranges, in Unix seconds and ascending order, for which [`Timeline::locate`] succeeds.
     #[must_use]
     pub fn spans(&self, complete_until: u64) -> Vec<RangeInclusive<u64>> {
         let intervals = self.intervals(complete_until);
@@ -235,7 +240,8 @@ impl Timeline {
         intervals
     }
 
-    /// Checks that nothing was committed between two consecutive readings.
+    /// Checks that the gap `(after, until]` after a period maps to a single log position: no entries are missing, the
+    /// clock did not step, and no other period overlaps the gap.
     fn check_gap(
         &self,
         after: u64,
@@ -252,7 +258,7 @@ impl Timeline {
     }
 }
 
-/// Merges spans into a minimal ascending list.
+/// Merges overlapping and adjacent time ranges, and returns them in ascending order.
 pub fn merge(spans: impl IntoIterator<Item = RangeInclusive<u64>>) -> Vec<RangeInclusive<u64>> {
     let mut spans: Vec<_> = spans.into_iter().filter(|span| !span.is_empty()).collect();
     spans.sort_unstable_by_key(|span| *span.start());
@@ -268,7 +274,8 @@ pub fn merge(spans: impl IntoIterator<Item = RangeInclusive<u64>>) -> Vec<RangeI
     merged
 }
 
-/// Describes the restorable times nearest to `second`, which is outside the ascending `spans`.
+/// Describes the restorable times nearest to the Unix time `second`. `spans` must be in ascending order and must not
+/// contain `second`.
 #[must_use]
 pub fn describe_nearest(spans: &[RangeInclusive<u64>], second: u64) -> String {
     let before = spans
@@ -295,7 +302,7 @@ pub fn describe_nearest(spans: &[RangeInclusive<u64>], second: u64) -> String {
 mod tests {
     use super::*;
 
-    /// `readings` are term, steps and second; term 0 stands for entries without a time.
+    /// Builds a timeline from `(term, clock steps, Unix time)` tuples. Term 0 stands for entries without a timestamp.
     fn timeline(readings: &[(u64, u32, u64)]) -> Timeline {
         let mut timeline = Timeline::default();
         for &(term, steps, second) in readings {
@@ -322,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn elections_and_idle_time_leave_no_gap() {
+    fn times_during_elections_and_idle_periods_have_a_log_position() {
         let readings = [(2, 0, 100), (2, 0, 140), (3, 0, 150), (3, 0, 200)];
         check(&readings, 300, &[(101, 300)]);
         check(&readings, 0, &[(101, 200)]);
@@ -335,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_without_a_time_leave_a_gap() {
+    fn times_around_entries_without_timestamp_have_no_log_position() {
         let readings = [(2, 0, 100), (2, 0, 110), (0, 0, 0), (4, 0, 150)];
         check(&readings, 160, &[(101, 110), (151, 160)]);
         check(&readings[..3], 160, &[(101, 110)]);
@@ -343,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn skipped_and_repeated_seconds_are_unknown() {
+    fn times_skipped_or_repeated_by_clock_step_have_no_log_position() {
         let before = [(2, 0, 500), (2, 0, 600)];
         let with = |more: &[(u64, u32, u64)]| [&before, more].concat();
         let ahead_and_back = with(&[(2, 1, 1_100), (2, 1, 1_110), (2, 2, 610), (2, 2, 620)]);
@@ -363,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn restart_with_wrong_clock_leaves_a_gap() {
+    fn times_skipped_by_restart_with_wrong_clock_have_no_log_position() {
         let before = [(2, 0, 500), (2, 0, 600)];
         let with = |more: &[(u64, u32, u64)]| [&before, more].concat();
         let ahead = with(&[(3, 0, 1_100), (3, 0, 1_110), (4, 0, 620)]);
@@ -373,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn fast_initial_clock_makes_earlier_times_unknown() {
+    fn earlier_times_have_no_log_position_if_first_clock_was_ahead() {
         assert!(timeline(&[(2, 0, 100), (3, 0, 110)]).begins_after(50));
         let corrected = timeline(&[(2, 0, 1_100), (2, 1, 110)]);
         assert!(!corrected.begins_after(105));
@@ -381,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn one_second_leader_skew_loses_at_most_one_second() {
+    fn one_second_skew_between_leaders_makes_at_most_one_second_ambiguous() {
         let readings = [(2, 0, 90), (2, 0, 100), (3, 0, 99), (4, 0, 150)];
         check(&readings, 160, &[(91, 99), (101, 160)]);
     }

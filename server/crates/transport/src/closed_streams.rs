@@ -2,7 +2,8 @@
 
 use crate::frame::StreamId;
 
-/// Once this many newer streams have closed, no more frames are expected for a stream.
+/// Number of closed streams to remember. No more frames are expected for a stream once this many newer streams have
+/// closed.
 const CAPACITY: usize = 128;
 
 /// How a stream was closed.

@@ -21,8 +21,8 @@ use crate::stream::{QueuedItem, Stream};
 const DEFAULT_WINDOW_BYTES: u32 = 65_535;
 /// Maximum output buffered for the socket, about one write's worth. Further data waits in the queue of its stream.
 pub const OUTPUT_BYTES_MAX: usize = 512 << 10;
-/// A header block of up to this many times the limit is decoded and only its stream is rejected; a larger one is a
-/// connection error.
+/// A header block of up to this many times [`Limits::head_bytes`] is decoded, and only its stream is rejected. A larger
+/// block is a connection error.
 const HEAD_EXCESS_MAX: usize = 16;
 /// Maximum number of frames per header block.
 const HEAD_FRAMES_MAX: u32 = 128;
@@ -97,7 +97,7 @@ struct HeaderBlock {
 /// The last header block that consisted only of indexed fields, with its decoded head. Clients repeat such blocks.
 struct CachedHead {
     bytes: Bytes,
-    /// The state of the decoder's table.
+    /// The version of the decoder's dynamic table when the block was decoded.
     table: u64,
     head: Arc<RequestHead>,
     length: Option<u64>,
@@ -237,12 +237,15 @@ impl Connection {
                 break;
             }
             if !self.has_settings && head.kind != SETTINGS {
-                return fail(ErrorCode::Protocol, "the first frame has no settings");
+                return fail(ErrorCode::Protocol, "the first frame is not SETTINGS");
             }
             let continues =
                 |block: &HeaderBlock| head.kind == CONTINUATION && head.stream == block.stream;
             if !self.block.as_ref().is_none_or(continues) {
-                return fail(ErrorCode::Protocol, "another frame interrupts a head");
+                return fail(
+                    ErrorCode::Protocol,
+                    "expected CONTINUATION for the open header block",
+                );
             }
             input.advance(FRAME_HEADER_BYTES);
             if head.kind == DATA {
@@ -265,7 +268,7 @@ impl Connection {
         let is_connection_frame = matches!(head.kind, SETTINGS | PING | GOAWAY);
         let is_stream_frame = matches!(head.kind, HEADERS | PRIORITY | RST_STREAM | CONTINUATION);
         if is_connection_frame && head.stream != 0 || is_stream_frame && head.stream == 0 {
-            return fail(ErrorCode::Protocol, "a frame is for the wrong stream");
+            return fail(ErrorCode::Protocol, "invalid stream ID for this frame type");
         }
         match head.kind {
             HEADERS => self.on_headers(head, payload, events),
@@ -361,7 +364,10 @@ impl Connection {
         let mut depends_on_itself = false;
         if head.has(HAS_PRIORITY) {
             let Some((priority, rest)) = content.split_first_chunk::<5>() else {
-                return fail(ErrorCode::FrameSize, "a head without its priority");
+                return fail(
+                    ErrorCode::FrameSize,
+                    "HEADERS frame is too short for its priority fields",
+                );
             };
             depends_on_itself = dependency(priority) == head.stream;
             content = rest;
@@ -388,13 +394,16 @@ impl Connection {
         events: &mut Vec<Event>,
     ) -> Result<(), ConnectionError> {
         let Some(mut block) = self.block.take() else {
-            return fail(ErrorCode::Protocol, "nothing is continued");
+            return fail(
+                ErrorCode::Protocol,
+                "CONTINUATION without an open header block",
+            );
         };
         block.bytes.extend_from_slice(payload);
         block.frames += 1;
         let bytes_max = HEAD_EXCESS_MAX * self.limits.head_bytes as usize;
         if block.frames > HEAD_FRAMES_MAX || block.bytes.len() > bytes_max {
-            return fail(ErrorCode::EnhanceYourCalm, "a head is too large");
+            return fail(ErrorCode::EnhanceYourCalm, "header block is too large");
         }
         if head.has(END_HEADERS) {
             let bytes = std::mem::take(&mut block.bytes);
@@ -429,7 +438,7 @@ impl Connection {
             .decode(bytes, |field| builder.add(field))
             .is_err()
         {
-            return fail(ErrorCode::Compression, "a head cannot be read");
+            return fail(ErrorCode::Compression, "header block cannot be decoded");
         }
         if let Some(stream) = self.streams.get_mut(&id) {
             if stream.is_remote_closed {
@@ -446,7 +455,7 @@ impl Connection {
             return Ok(());
         }
         if id.is_multiple_of(2) {
-            return fail(ErrorCode::Protocol, "a client's streams have odd numbers");
+            return fail(ErrorCode::Protocol, "client stream IDs must be odd");
         }
         if id <= self.highest_stream {
             return match self.closed.find(id) {
@@ -456,11 +465,13 @@ impl Connection {
                     }
                     Ok(())
                 }
-                Some(CloseReason::Finished) => fail(
-                    ErrorCode::StreamClosed,
-                    "a head for a stream that has ended",
+                Some(CloseReason::Finished) => {
+                    fail(ErrorCode::StreamClosed, "HEADERS frame on a closed stream")
+                }
+                None => fail(
+                    ErrorCode::Protocol,
+                    "new stream ID is lower than an earlier one",
                 ),
-                None => fail(ErrorCode::Protocol, "a new stream has a lower number"),
             };
         }
         self.highest_stream = id;
@@ -537,11 +548,17 @@ impl Connection {
             return if payload.is_empty() && self.has_settings {
                 Ok(())
             } else {
-                fail(ErrorCode::FrameSize, "an acknowledgement has a content")
+                fail(
+                    ErrorCode::FrameSize,
+                    "SETTINGS acknowledgement has a payload",
+                )
             };
         }
         if !payload.len().is_multiple_of(6) {
-            return fail(ErrorCode::FrameSize, "settings are cut off");
+            return fail(
+                ErrorCode::FrameSize,
+                "SETTINGS length is not a multiple of 6",
+            );
         }
         self.has_settings = true;
         while !payload.is_empty() {
@@ -549,12 +566,15 @@ impl Connection {
             match name {
                 HEADER_TABLE_SIZE => self.encoder.set_max_table_size(value),
                 ENABLE_PUSH if value > 1 => {
-                    return fail(ErrorCode::Protocol, "a setting is neither 0 nor 1");
+                    return fail(ErrorCode::Protocol, "SETTINGS_ENABLE_PUSH must be 0 or 1");
                 }
                 INITIAL_WINDOW_SIZE => self.set_initial_window(value)?,
                 // The value is only validated: frames of the minimum size are large enough.
                 MAX_FRAME_SIZE if !(16_384..1 << 24).contains(&value) => {
-                    return fail(ErrorCode::Protocol, "a size of frames is not allowed");
+                    return fail(
+                        ErrorCode::Protocol,
+                        "SETTINGS_MAX_FRAME_SIZE is out of range",
+                    );
                 }
                 _ => {}
             }
@@ -565,14 +585,20 @@ impl Connection {
 
     fn set_initial_window(&mut self, first: u32) -> Result<(), ConnectionError> {
         if first > MAX_31_BITS {
-            return fail(ErrorCode::FlowControl, "a window is too large");
+            return fail(
+                ErrorCode::FlowControl,
+                "flow control window exceeds 2^31 - 1",
+            );
         }
         let change = i64::from(first) - self.initial_send_window;
         self.initial_send_window = i64::from(first);
         for (id, stream) in &mut self.streams {
             stream.send_window += change;
             if stream.send_window > i64::from(MAX_31_BITS) {
-                return fail(ErrorCode::FlowControl, "a window is too large");
+                return fail(
+                    ErrorCode::FlowControl,
+                    "flow control window exceeds 2^31 - 1",
+                );
             }
             if !stream.is_ready && stream.can_send() {
                 stream.is_ready = true;
@@ -589,17 +615,18 @@ impl Connection {
         events: &mut Vec<Event>,
     ) -> Result<(), ConnectionError> {
         let Ok(increment) = <[u8; 4]>::try_from(payload) else {
-            return fail(ErrorCode::FrameSize, "a window is cut off");
+            return fail(ErrorCode::FrameSize, "WINDOW_UPDATE length is not 4");
         };
         let increment = i64::from(u32::from_be_bytes(increment) & MAX_31_BITS);
         let max = i64::from(MAX_31_BITS);
         if id == 0 {
             self.send_window += increment;
             return match increment {
-                0 => fail(ErrorCode::Protocol, "a window grows by nothing"),
-                _ if self.send_window > max => {
-                    fail(ErrorCode::FlowControl, "a window is too large")
-                }
+                0 => fail(ErrorCode::Protocol, "WINDOW_UPDATE increment is 0"),
+                _ if self.send_window > max => fail(
+                    ErrorCode::FlowControl,
+                    "flow control window exceeds 2^31 - 1",
+                ),
                 _ => Ok(()),
             };
         }
@@ -641,7 +668,7 @@ impl Connection {
         events: &mut Vec<Event>,
     ) -> Result<(), ConnectionError> {
         if payload.len() != 4 {
-            return fail(ErrorCode::FrameSize, "the end of a stream is cut off");
+            return fail(ErrorCode::FrameSize, "RST_STREAM length is not 4");
         }
         self.check_not_idle(id)?;
         match self.streams.remove(&id) {
@@ -661,7 +688,7 @@ impl Connection {
         events: &mut Vec<Event>,
     ) -> Result<(), ConnectionError> {
         let Ok(priority) = <[u8; 5]>::try_from(payload) else {
-            return fail(ErrorCode::FrameSize, "a priority is cut off");
+            return fail(ErrorCode::FrameSize, "PRIORITY length is not 5");
         };
         if dependency(&priority) == id {
             if self.streams.contains_key(&id) {
@@ -680,7 +707,7 @@ impl Connection {
         events: &mut Vec<Event>,
     ) -> Result<(), ConnectionError> {
         if payload.len() != SHUTDOWN_PING.len() {
-            return fail(ErrorCode::FrameSize, "a ping has the wrong size");
+            return fail(ErrorCode::FrameSize, "PING length is not 8");
         }
         if !head.has(ACK) {
             put_frame_header(self.out.tail(), payload.len(), PING, ACK, 0);
@@ -862,7 +889,7 @@ impl Connection {
         true
     }
 
-    /// Bytes of a response that are queued until their turn or until the client opens its window.
+    /// Bytes of a response that are queued, waiting for the stream's round-robin turn or for send window.
     #[must_use]
     pub fn queued_bytes(&self, id: StreamId) -> usize {
         self.streams
@@ -1091,7 +1118,7 @@ fn unpadded(payload: &[u8]) -> Result<&[u8], ConnectionError> {
     }
 }
 
-/// The stream on which one with this priority depends.
+/// The stream dependency in a priority field.
 fn dependency(priority: &[u8; 5]) -> StreamId {
     let [a, b, c, d, _] = *priority;
     u32::from_be_bytes([a, b, c, d]) & MAX_31_BITS

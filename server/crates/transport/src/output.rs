@@ -12,7 +12,8 @@ use crate::frame::{
 
 /// A payload of this size or more is not copied: an additional iovec costs less.
 pub(crate) const ZERO_COPY_BYTES_MIN: usize = 4 << 10;
-/// The minimum and maximum buffer size: a few responses with their headers, and the responses to a typical read.
+/// The minimum and maximum buffer size. The minimum holds a few responses with their headers; the maximum holds the
+/// responses to a typical socket read.
 const BUFFER_BYTES_MIN: usize = 1 << 10;
 const BUFFER_BYTES_MAX: usize = 32 << 10;
 /// Space to reserve for a frame other than DATA.
@@ -32,7 +33,8 @@ pub struct OutputBuffer {
     /// The last DATA frame. It is extended with more data of the same stream while nothing follows it and none of it
     /// has been sent: a frame costs the client more than the bytes in it.
     open_frame: Option<OpenDataFrame>,
-    /// Bytes sent since the buffer was last freed, and in the period before that, which predicts the next buffer size.
+    /// Bytes sent since the buffer was last freed. `expected` is the same count for the previous period, and predicts
+    /// the next buffer size.
     sent: usize,
     expected: usize,
 }

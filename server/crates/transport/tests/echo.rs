@@ -134,7 +134,7 @@ fn bodies() -> impl Strategy<Value = Vec<Vec<u8>>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// For any window size, and any size and number of bodies.
+    /// Bodies are echoed intact for any window size, body size and number of bodies.
     #[test]
     fn h2_client_receives_echoed_bodies(
         bodies in bodies(),
@@ -248,7 +248,8 @@ fn frames_after_early_response_are_validated() {
     assert_eq!(send(DATA, 0, b"more"), reset(5));
 }
 
-/// Also while the client resizes its table, and when its windows are smaller than a response.
+/// The two ways to respond are equivalent even while the client resizes its HPACK table, and when its windows are
+/// smaller than a response.
 #[test]
 fn unary_response_equals_headers_data_and_trailers() {
     const CALL: (&[u8], &[u8]) = (b"content-type", b"application/grpc");

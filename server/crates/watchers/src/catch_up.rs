@@ -64,9 +64,9 @@ impl CatchUpStep {
 }
 
 impl CatchUp {
-    /// Chooses the next revisions for the watchers that are furthest behind, and for all others that also need these
-    /// revisions. Their events take at most `bytes_max`, unless they belong to a single revision. Reads from disk, so
-    /// it must run on a thread that may block.
+    /// Plans the next step: chooses the next revisions for the watchers that are furthest behind, and includes all
+    /// other watchers that need these revisions. The events take at most `bytes_max` bytes, unless they belong to a
+    /// single revision. Reads from disk, so it must run on a thread that may block.
     pub fn plan<'a>(&self, view: &'a View, bytes_max: usize) -> Result<CatchUpPlan<'a>, MvccError> {
         let revision = view.revision();
         let compact_revision = view.compact_revision().unwrap_or(Revision(0));
@@ -99,7 +99,8 @@ impl CatchUp {
 impl CatchUpPlan<'_> {
     /// Ends the step before the revision that would exceed `bytes_max`.
     fn measure(&mut self, from: Revision, bytes_max: usize) -> Result<(), MvccError> {
-        // Watchers share their events: `sent` counts an event for each watcher, `encoded` once for each form.
+        // Watchers share events. `sent` counts an event once per watcher; `encoded` counts it once per encoding (with
+        // and without `prev_kv`).
         let (mut sent, mut encoded) = (0, 0);
         // The size of the step before revision `current`.
         let (mut current, mut before) = (from, 0);
@@ -183,7 +184,8 @@ fn history(
 #[derive(Default)]
 struct CohortIndex {
     index: KeyIndex,
-    /// Watchers with the same interest and the same next revision, which therefore get the same events.
+    /// Cohorts: groups of watchers with the same filter and the same next revision, which therefore get the same
+    /// events.
     cohorts: Vec<Vec<UnsyncedWatcher>>,
 }
 

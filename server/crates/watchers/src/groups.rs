@@ -29,7 +29,7 @@ pub(crate) enum Command {
         from: Revision,
     },
     Leave(i64),
-    /// All watchers leave, and the queue accepts deliveries again.
+    /// Removes all watchers of the stream, and makes its queue accept deliveries again.
     Resume,
     Mark(Revision, ProgressMark),
 }
@@ -37,14 +37,15 @@ pub(crate) enum Command {
 /// Watchers with the same filter.
 struct Group {
     interest: Arc<WatchFilter>,
-    /// The watchers of each stream, by the revision at which they start; 0 for those that have started.
+    /// The group's watchers, keyed by stream and start revision. The revision is 0 for watchers that have already
+    /// started.
     members: BTreeMap<(StreamId, Revision), StreamWatchers>,
 }
 
 /// Watchers of one stream.
 struct StreamWatchers {
     ids: BTreeSet<i64>,
-    /// `ids` as deliveries share it; built at the first event after a change.
+    /// A copy of `ids` that deliveries share. It is rebuilt at the first event after `ids` changes.
     shared: Option<Arc<[i64]>>,
     queue: Arc<DeliveryQueue>,
 }
@@ -61,7 +62,7 @@ type GroupId = usize;
 
 /// All groups, by their keys.
 pub(crate) struct Groups {
-    /// Everything up to here has been delivered.
+    /// The revision up to which all events have been delivered.
     revision: Revision,
     groups: Vec<Option<Group>>,
     free: Vec<GroupId>,
@@ -193,7 +194,7 @@ impl Groups {
             Ok(Some(encoder)) => stats.events += self.push(changed.revision, encoder),
             Ok(None) => self.defer_to_history(changed),
             Err(fault) => {
-                // The streams hit the same error when they read history, and end with it.
+                // The streams will hit the same error when they read history, and will fail with it.
                 stats.fault = Some(fault);
                 self.defer_to_history(changed);
             }

@@ -19,7 +19,8 @@ pub(crate) struct KeyIndex {
 /// The start or end of a range.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum RangeBound {
-    /// Before a key, or right after it, with `true`: no other key is between.
+    /// The position just before a key, or just after it if the flag is true. No other key lies between the position and
+    /// the key.
     At(Bytes, bool),
     Infinity,
 }

@@ -3,16 +3,19 @@
 /// The limits of a member's watchers.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Bytes of changes awaiting delivery. Exceeded only when very many streams get very many events; the streams then
-    /// read the rest from history. They also read a revision from history, under the limit on response memory, if its
-    /// encoded events are larger than this.
+    /// Maximum bytes of changes awaiting delivery. This is exceeded only when very many streams get very many events;
+    /// the streams then read the rest from history.
+    ///
+    /// A revision whose encoded events exceed this size is also read from history, where the limit on response memory
+    /// applies.
     pub pending_bytes: usize,
     /// Deliveries queued for one stream: how far a client may lag before it is fed from history.
     pub queued_deliveries: usize,
     /// Bytes queued for one stream, including bytes shared with other streams.
     pub queued_bytes: usize,
-    /// Bytes of new events that are queued or being sent, on all streams together. Beyond this, a stream may lag by only a
-    /// few small events, and reads all others from history, under the limit on response memory.
+    /// Maximum bytes of new events that are queued or being sent, summed over all streams. Above this limit a stream
+    /// may queue only a few small events. It reads all other events from history, where the limit on response memory
+    /// applies.
     pub unsent_bytes: usize,
     /// Revisions in one response to a watcher that catches up.
     pub catch_up_revisions: i64,

@@ -19,14 +19,14 @@ pub enum Delivery {
     Events {
         /// The revision of the events.
         revision: Revision,
-        /// The events, the same for all of them.
+        /// The encoded events, which are the same for all watchers in `ids`.
         encoded: EncodedEvents,
         /// The watchers.
         ids: Arc<[i64]>,
         /// Whether a response that is too large may be split.
         fragment: bool,
     },
-    /// Everything up to this revision has been delivered before.
+    /// A progress mark: all events up to this revision precede it in the queue.
     Mark(Revision, ProgressMark),
     /// Deliveries from this revision on are missing; there are no more until the stream joins again.
     Lost(Revision),
@@ -55,12 +55,12 @@ pub(crate) struct DeliveryQueue {
 struct QueueState {
     deliveries: VecDeque<Delivery>,
     bytes: usize,
-    /// The revision of the last events. Further events of it always fit: a loss starts with a whole revision, or
-    /// some watchers would receive it twice.
+    /// The revision of the most recently queued events. Further events of this revision are always accepted: dropping
+    /// must start at a revision boundary, or some watchers would receive the revision twice.
     current_revision: Revision,
     /// A delivery was dropped. All further ones are dropped too, until [`DeliveryQueue::resume`].
     is_suspended: bool,
-    /// The revision of that delivery, until the stream has been notified.
+    /// The revision of the first dropped delivery. Cleared once the stream has been notified.
     lost: Option<Revision>,
     /// The waker of the reader that found the queue empty.
     reader: Option<Waker>,
@@ -111,7 +111,8 @@ impl DeliveryQueue {
         self.lock().next()
     }
 
-    /// Accepts deliveries again. The stream's watchers must have left before, so that none was lost since.
+    /// Accepts deliveries again. The stream's watchers must have been unsubscribed first, so that no delivery for them
+    /// is dropped unnoticed.
     pub(crate) fn resume(&self) {
         self.lock().is_suspended = false;
     }
@@ -130,7 +131,7 @@ impl DeliveryQueue {
             && (state.deliveries.len() >= self.deliveries_max
                 || state.bytes > 0 && state.bytes + bytes > self.bytes_max);
         if is_full && matches!(delivery, Delivery::Mark(..)) {
-            // Dropped: the client requests its progress again, and the timer ticks again.
+            // A progress mark may be dropped: the client requests progress again, and the periodic timer fires again.
         } else if is_full {
             state.mark_lost(revision);
         } else {
@@ -202,7 +203,7 @@ mod tests {
         for revision in 1..=full {
             assert!(queue.push(Revision(revision), events(revision)).is_none());
         }
-        // Another group wants the last one, too.
+        // The last revision is pushed twice, as if a second group of watchers also matched it.
         for revision in [full, full + 1, full + 1] {
             assert!(queue.push(Revision(revision), events(revision)).is_none());
         }

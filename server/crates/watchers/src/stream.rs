@@ -32,7 +32,7 @@ pub trait WatchSink {
 /// Events on their way to a client.
 #[derive(Clone, Copy)]
 pub struct OutgoingEvents<'a> {
-    /// The revision of the state that they are from.
+    /// The store revision at which the events were read.
     pub revision: Revision,
     /// The events.
     pub encoded: &'a EncodedEvents,
@@ -74,7 +74,7 @@ pub struct WatcherStream {
     unsent: Option<PendingSend>,
 }
 
-/// Responses that wait because the client became full between two watchers.
+/// Responses that are still to be sent, because the sink became full before all watchers were served.
 enum PendingSend {
     Events {
         revision: Revision,
@@ -170,7 +170,7 @@ impl WatcherStream {
         Some(self.next_id - 1)
     }
 
-    /// Adds a watcher with a free id. `revision` is the store's.
+    /// Adds a watcher under an unused id. `revision` is the store's current revision.
     pub fn add(&mut self, id: i64, new: NewWatcher, revision: Revision) {
         let next = match new.start {
             Revision(0) => revision.next(),
@@ -307,7 +307,8 @@ impl WatcherStream {
         }
     }
 
-    /// Whether a delivery is for the watcher that has this id now: the one that it was for may have left.
+    /// Whether a delivery is meant for the current watcher with this id. The original watcher may have been cancelled
+    /// and its id reused.
     fn accept_delivery(&mut self, id: i64, revision: Revision) -> bool {
         match self.watchers.get_mut(&id) {
             Some(watcher) if watcher.phase.is_synced_at(revision) => {
@@ -339,7 +340,8 @@ impl WatcherStream {
         }
     }
 
-    /// Deliveries from `from` on did not fit: all watchers continue from there in history.
+    /// Handles a queue overflow that dropped deliveries from revision `from` on: all watchers continue from history at
+    /// that revision.
     fn fall_behind(&mut self, from: Revision) {
         self.registry.resume(self.id);
         for watcher in self.watchers.values_mut() {
@@ -377,7 +379,7 @@ impl WatcherStream {
         self.send_unsent(sink);
     }
 
-    /// Returns whether the step is done.
+    /// Sends the responses of a catch-up step until the sink is full. Returns whether the step is done.
     fn send_step(&mut self, step: &mut CatchUpStep, sink: &mut impl WatchSink) -> bool {
         while !sink.is_full()
             && let Some(missed) = step.compacted.pop_front()
@@ -419,7 +421,8 @@ impl WatcherStream {
         (same && watcher.phase == SyncState::Unsynced(target.next)).then_some(watcher)
     }
 
-    /// Requests deliveries from `next` on, unless some of those have already been made.
+    /// Subscribes the watcher to deliveries from revision `next` on, unless delivery of that revision has already
+    /// started.
     fn join(&mut self, id: i64, next: Revision) {
         let watcher = self
             .watchers
@@ -433,7 +436,8 @@ impl WatcherStream {
 }
 
 impl Watcher {
-    /// Whether its deliveries cover everything up to `revision`, and that is not before its start.
+    /// Whether the watcher's deliveries cover all events up to `revision`, and `revision` is not before the watcher's
+    /// start revision.
     fn has_reached(&self, revision: Revision) -> bool {
         self.phase.is_synced_at(revision.next()) && self.start <= revision
     }

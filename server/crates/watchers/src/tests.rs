@@ -19,7 +19,7 @@ use crate::{
 struct Recorder {
     capacity: usize,
     responses: Vec<(i64, EncodedEvents)>,
-    /// Each progress notification, after how many responses.
+    /// Each progress notification, with the number of responses that preceded it.
     progress: Vec<(usize, Revision)>,
 }
 
@@ -100,7 +100,8 @@ impl Fixture {
         self.watchers.publish(self.store.view(), changes);
     }
 
-    /// Half a round of the delivering thread; returns whether it had work.
+    /// Runs half an iteration of the delivering thread: either takes the inbox or delivers what was taken. Returns
+    /// whether there was work.
     fn deliver(&mut self) -> bool {
         if let Some(pending) = self.pending.take() {
             self.watchers.deliver(pending);
@@ -169,7 +170,7 @@ fn stream_operations_do_not_block_on_delivery() {
 }
 
 #[test]
-fn large_revision_is_shared_and_sent_as_the_client_reads() {
+fn large_revision_is_encoded_once_and_sent_with_backpressure() {
     for is_live in [true, false] {
         let mut fixture = Fixture::new(Limits::default());
         if !is_live {
@@ -195,7 +196,7 @@ fn large_revision_is_shared_and_sent_as_the_client_reads() {
 }
 
 #[test]
-fn revision_above_the_limit_is_read_from_history() {
+fn revision_larger_than_pending_bytes_limit_is_read_from_history() {
     let mut fixture = Fixture::new(Limits {
         pending_bytes: 1000,
         ..Limits::default()
@@ -211,7 +212,7 @@ fn revision_above_the_limit_is_read_from_history() {
 
 /// [X4] The client keeps its responses, like a connection whose socket is full.
 #[test]
-fn unsent_limit_defers_large_events_to_history() {
+fn large_events_are_read_from_history_once_unsent_bytes_limit_is_reached() {
     let mut fixture = Fixture::new(Limits {
         unsent_bytes: 150_000,
         ..Limits::default()
@@ -234,7 +235,7 @@ fn unsent_limit_defers_large_events_to_history() {
 }
 
 #[test]
-fn catch_up_exceeds_limit_only_for_single_revision() {
+fn catch_up_step_exceeds_byte_limit_only_for_a_single_revision() {
     let mut fixture = Fixture::new(Limits {
         catch_up_bytes: 2500,
         ..Limits::default()
@@ -250,7 +251,7 @@ fn catch_up_exceeds_limit_only_for_single_revision() {
 }
 
 #[test]
-fn limit_counts_the_watchers_of_all_streams() {
+fn watcher_limit_applies_across_all_streams() {
     let mut fixture = Fixture::new(Limits {
         watchers: 2,
         ..Limits::default()
@@ -270,7 +271,7 @@ fn limit_counts_the_watchers_of_all_streams() {
 
 /// With work that is quadratic in the watchers, this test would take minutes.
 #[test]
-fn many_watchers_of_one_key_join_and_leave() {
+fn adding_and_cancelling_many_watchers_of_one_key_is_not_quadratic() {
     const WATCHERS: i64 = 200_000;
     let mut fixture = Fixture::new(Limits::default());
     for id in 0..WATCHERS {
@@ -329,7 +330,7 @@ proptest! {
             catch_up_bytes: 10_000,
             ..Limits::default()
         });
-        // By id: the interest, the first revision, and the number of responses before its creation.
+        // For each watcher id: its filter, its first revision, and the number of responses before its creation.
         let mut live: BTreeMap<i64, (WatchFilter, Revision, usize)> = BTreeMap::new();
         for action in actions {
             let (revision, responses) = (fixture.revision(), fixture.client.responses.len());

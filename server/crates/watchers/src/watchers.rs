@@ -22,7 +22,8 @@ const WAKE_AFTER_EVENTS: usize = 256;
 /// They share only the inbox and the queues, whose locks are held for constant time.
 pub struct Watchers {
     inbox: Mutex<Inbox>,
-    /// Locked for a whole delivery, so only the delivering thread may take it. Streams send it a [`Command`].
+    /// The watcher groups. The lock is held for a whole delivery, so only the delivering thread may take it. Streams
+    /// send that thread a [`Command`] instead.
     groups: Mutex<Groups>,
     /// The number of watchers on all streams.
     count: AtomicUsize,
@@ -33,7 +34,8 @@ pub struct Watchers {
 struct Inbox {
     /// The last revision that was taken for delivery, or that needed none. Commands take effect right after it.
     revision: Revision,
-    /// The requests of streams during one delivery. Executing one costs less than receiving it did.
+    /// The commands that streams have sent during one delivery. Executing a command costs less than receiving the
+    /// client's request did.
     commands: Vec<(StreamId, Command)>,
     batches: VecDeque<Batch>,
     bytes: usize,
@@ -215,8 +217,8 @@ impl Watchers {
         send(inbox, stream, Command::Close);
     }
 
-    /// Subscribes watcher `id` of a stream to events from revision `from` on. Returns false if delivery of some of them
-    /// has already started: the watcher must first read those from history.
+    /// Subscribes watcher `id` of a stream to events from revision `from` on. Returns false if delivery of revision
+    /// `from` has already started: the watcher must first catch up from history.
     pub(crate) fn join(
         &self,
         stream: StreamId,

@@ -29,15 +29,15 @@ const WATCH_ID: u8 = 2 << 3;
 const FRAGMENT: u8 = 7 << 3;
 /// Bytes of gRPC's prefix before each message.
 pub(super) const PREFIX_BYTES: usize = 5;
-/// Maximum size of the part before the events: the prefix, the header with its four numbers, the id and the fragment
-/// flag.
+/// Maximum size of the part before the events: the gRPC prefix, the header with its four varints, the watch id and the
+/// fragment flag.
 const HEAD_BYTES_MAX: usize = PREFIX_BYTES + 2 + 4 * 11 + 11 + 2;
 /// The buffer is emitted as a chunk at this size: two HTTP/2 frames.
 pub(super) const CHUNK_BYTES: usize = 32 << 10;
 /// Events of this size or more are passed on without a copy; copying less is cheaper.
 const ZERO_COPY_BYTES_MIN: usize = 16 << 10;
-/// The messages that are compressed for a client that sends gzip. Smaller ones gain too little, and larger ones would
-/// occupy a thread of the runtime for too long. gRPC has a flag for each message.
+/// The range of message sizes that are compressed for a client that sends gzip. Smaller messages gain too little, and
+/// larger ones would occupy a runtime thread for too long. gRPC allows this choice per message.
 const COMPRESSED_BYTES: RangeInclusive<usize> = 1 << 10..=4 << 20;
 
 /// Sends a response without events.
@@ -60,7 +60,7 @@ pub(super) struct WatchHeader<'a> {
     pub(super) ids: &'a [u8],
     /// The revision of the store.
     pub(super) revision: i64,
-    /// The term of consensus.
+    /// The raft term.
     pub(super) term: u64,
 }
 
@@ -108,7 +108,7 @@ pub(super) struct EventBatch<'a> {
 }
 
 impl EventBatch<'_> {
-    /// Sends them to the watcher with this id.
+    /// Sends the events to the watcher `id`.
     pub(super) fn send(&self, id: i64, sink: &mut dyn ResponseSink) {
         let encoded = self.encoded;
         // The fragment flag takes two bytes, the id at most eleven.
@@ -144,7 +144,7 @@ impl EventBatch<'_> {
         let mut rest = &mut head[..];
         put_prefix(length, &mut rest);
         rest.put_u8(HEADER);
-        // Four numbers take less than 128 bytes.
+        // The header's four varints take less than 128 bytes.
         encode_varint(header_bytes as u64, &mut rest);
         self.header.encode(&mut rest);
         if id != 0 {
@@ -295,12 +295,13 @@ mod tests {
         responses
     }
 
-    /// Numbers of every encoded length, and 0, which is left out.
+    /// Generates varints of every encoded length, and 0, which protobuf omits.
     fn number() -> impl Strategy<Value = u64> {
         (any::<u64>(), 0..=64u32).prop_map(|(bits, shift)| bits.checked_shr(shift).unwrap_or(0))
     }
 
-    /// Sizes around those at which a length needs another byte, or an event is no longer copied.
+    /// Generates value sizes near the boundaries where a length varint grows by a byte, or where events become
+    /// zero-copy.
     fn value_bytes() -> impl Strategy<Value = usize> {
         prop_oneof![4 => 0..140usize, 1 => 4050..4100usize, 1 => 16_330..16_400usize]
     }

@@ -1,7 +1,7 @@
 //! Reads the next batch of history for unsynced watchers, within the limit on response memory.
 //!
-//! A step is as large as the free memory allows. Without free memory it stays below the accounting threshold, so
-//! watchers keep catching up; they wait only for a single revision that exceeds the threshold.
+//! Each batch (a step) is as large as the free memory allows. Without free memory, a step stays below the accounting
+//! threshold, so watchers keep catching up. They wait for memory only if a single revision exceeds the threshold.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::handle::local_member::LocalMember;
 use crate::handle::status::{from_join_error, from_memory_error};
 use crate::rpc::response_memory::{MemoryPermit, UNCOUNTED_BYTES_MAX};
 
-/// A step, and the memory that its events hold.
+/// A batch of history, and the memory permit for its events.
 pub(super) type HistoryStep = (CatchUpStep, MemoryPermit);
 
 /// Reads the next step. `late` is notified if the client then holds the memory for too long while others wait.
@@ -37,7 +37,7 @@ pub(super) async fn read_step(
                 permit.mark_sending(&late);
                 return Ok((step, permit));
             }
-            // No state is held during the wait: it would keep the database file from shrinking.
+            // Do not hold a database snapshot while waiting: it would keep the file from shrinking.
             Continue(bytes) => {
                 let acquired = member.response_memory.acquire_with_retry(bytes).await;
                 permit = acquired.map_err(from_memory_error)?;
@@ -46,7 +46,7 @@ pub(super) async fn read_step(
     }
 }
 
-/// Reads a step under `held` or under free memory; or returns the bytes to wait for.
+/// Reads a step if the permit `held` or the free memory covers it. Otherwise returns the number of bytes to wait for.
 fn try_read(
     member: &LocalMember,
     missed: &CatchUp,

@@ -38,11 +38,12 @@ pub(super) struct WatchSession {
     /// The encoded cluster and member ids for response headers.
     ids: Vec<u8>,
     stream: WatcherStream,
-    /// Its contribution to the metric of slow (unsynced) watchers.
+    /// This stream's contribution to the metric of slow (unsynced) watchers.
     slow: usize,
     /// The task that reads history for unsynced watchers.
     step: Option<AbortOnDropHandle<Result<history::HistoryStep, Status>>>,
-    /// The memory of the last step, until all its responses are sent and the stream is no longer full.
+    /// The memory permit of the last history read; held until all its responses are sent and the stream is no longer
+    /// full.
     permit: MemoryPermit,
     /// When idle watchers are due for a progress notification.
     ticks: Interval,
@@ -169,7 +170,7 @@ impl WatchSession {
         Ok(true)
     }
 
-    /// Requests progress notifications when they are due; returns whether they were.
+    /// Requests progress notifications if the interval has elapsed; returns whether it had.
     fn tick(&mut self, context: &mut Context<'_>) -> bool {
         let is_due =
             self.stream.wants_progress_notify() && self.ticks.poll_tick(context).is_ready();

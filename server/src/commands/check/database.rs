@@ -16,13 +16,14 @@ use crate::commands::CommandError;
 
 /// Maximum bytes of a key in a message.
 const DISPLAY_BYTES_MAX: usize = 64;
-/// Records whose keys are kept in memory at a time, which takes up to 400 MiB. A file with more is read several times.
+/// Number of records checked per pass; their keys take up to 400 MiB of memory. A file with more records is read in
+/// several passes.
 const RECORDS_PER_PASS: u64 = 2_000_000;
 
 /// Summary of an undamaged database.
 #[derive(Debug)]
 pub(super) struct DatabaseSummary {
-    /// Its pages.
+    /// The result of the page check.
     pages: CheckSummary,
     page_size: u32,
     /// Records in bucket `key`.
@@ -34,7 +35,7 @@ pub(super) struct DatabaseSummary {
     /// The current revision.
     revision: Revision,
     compacted: Option<Revision>,
-    /// The last applied entry.
+    /// The index of the last applied entry.
     pub(super) applied: u64,
 }
 
@@ -210,7 +211,7 @@ struct HistoryChecker {
     /// The index of the partition, and the number of partitions.
     partition: (u64, u64),
     keys: HashMap<Box<[u8]>, KeyMetadata>,
-    /// Records of all keys.
+    /// Number of records read, including keys of other partitions.
     records: u64,
     was_bumped: bool,
     /// The record that was read last.
@@ -348,8 +349,8 @@ struct RecordError {
     what: String,
 }
 
-/// Checks a record against its revision and against the previous record of the key. If that was compacted away, every
-/// possible value is accepted.
+/// Checks a record against its revision and against the previous record of the key. If the previous record was
+/// compacted, any plausible version and create revision are accepted.
 fn check_record(
     at: RecordKey,
     pair: &KeyValue,
@@ -447,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn valid_histories_pass() {
+    fn valid_key_histories_pass_the_check() {
         let gone = || Bytes::from_static(&[0x0a, 1, b'k']);
         let histories: [&[(RecordKey, Bytes)]; 5] = [
             &[(live(2), record(2, 2, 1)), (live(3), record(2, 3, 2))],

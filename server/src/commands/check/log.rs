@@ -18,7 +18,7 @@ use crate::startup::data_dir::DataDirPaths;
 pub(super) struct LogSummary {
     segments: usize,
     records: u64,
-    /// The newest entry of the log.
+    /// The index of the last log entry.
     last: u64,
     commit: u64,
     snapshots: usize,
@@ -97,8 +97,8 @@ fn check_records(
     Ok(())
 }
 
-/// Checks that every raft snapshot is readable and matches its mark in the log. Returns the newest one with a mark:
-/// startup begins with it.
+/// Checks that every raft snapshot is readable and matches its marker in the WAL. Returns the newest snapshot that has
+/// a marker, which is the one that startup loads.
 fn check_snapshots(
     disk: &dyn Disk,
     paths: &DataDirPaths,

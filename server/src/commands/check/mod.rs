@@ -16,7 +16,7 @@ use storage::{StorageError, open_read_only};
 use super::{CommandError, ToolExit, parse};
 use crate::startup::data_dir::DataDirPaths;
 
-/// The next step after damage of one member.
+/// The advice printed when a member's data is damaged.
 const ADVICE: &str =
     "restore this member from a backup with `holdfast snapshot restore`, or replace it";
 
@@ -71,7 +71,7 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<String, Com
     ))
 }
 
-/// Appends [`ADVICE`] to damage; other errors include the next step themselves.
+/// Appends [`ADVICE`] to errors that report damage; other errors already include advice.
 fn advise_if_damaged(fault: StorageError) -> CommandError {
     let damaged = matches!(fault, StorageError::Damaged { .. });
     let failure = CommandError::from(fault);

@@ -16,9 +16,9 @@ use crate::commands::{CommandError, time_format};
 
 /// The history of some keys, as returned by a member.
 pub(super) struct KeyHistory {
-    /// The oldest first.
+    /// The changes, oldest first.
     pub(super) changes: Vec<PastChange>,
-    /// Versions that were replaced before this revision were compacted; 0 if there was no compaction.
+    /// The compaction revision: versions replaced before it are gone. 0 if there was no compaction.
     pub(super) compacted: i64,
     pub(super) newest: i64,
 }
@@ -61,7 +61,7 @@ pub(super) async fn find(
     }))
 }
 
-/// The last change of each key within these revisions, without its event. Empty with etcd.
+/// The last change of each key within these revisions, without its event. Empty if the server is etcd.
 pub(in crate::commands) async fn last_changes_in(
     connection: &Connection,
     keys: &KeySelector,

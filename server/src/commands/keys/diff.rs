@@ -42,10 +42,10 @@ struct Arguments {
 
 struct Diff {
     since: i64,
-    /// The time of `since`, if the user gave one.
+    /// The Unix time given with `--since`, if any.
     second: Option<i64>,
     revision: i64,
-    /// In the order of the keys.
+    /// The changed keys, in key order.
     changes: Vec<KeyDiff>,
     /// The number of keys that were written, but have their old value and lease again.
     rewritten: usize,
@@ -83,7 +83,7 @@ async fn diff(arguments: &Arguments) -> Result<Diff, CommandError> {
     let (since, second) = resolve_revision(&arguments.client, "since", time, revision).await?;
     let connection = arguments.client.connect_any().await?;
     let keys = KeySelector::new(&arguments.name, true);
-    let advice = "`holdfast history` shows what is left, and `provision backup history` reads the log archive";
+    let advice = "`holdfast history` shows the versions that remain, and `provision backup history` reads the log archive";
     let then = read(&connection, &keys, since).await;
     let (then, _) = then.map_err(|status| past_read_error(&connection, since, &status, advice))?;
     let (now, revision) = read(&connection, &keys, 0)

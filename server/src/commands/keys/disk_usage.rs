@@ -1,4 +1,4 @@
-//! `holdfast du`: shows which keys take the space.
+//! `holdfast du`: shows space usage by key prefix.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -42,21 +42,21 @@ struct Arguments {
 
 /// The space usage reported by a member.
 struct UsageReport {
-    /// The largest first.
+    /// The usage per prefix, largest first.
     rows: Vec<(Vec<u8>, KeyUsage)>,
     /// Number of further rows.
     more: u64,
     all: KeyUsage,
     /// Writes per user in the last minute, where known.
     writers: Vec<SpaceWriter>,
-    /// Whether past versions and the last minute are known.
+    /// Whether the server reports past versions and the writes of the last minute.
     has_history: bool,
 }
 
 /// The database size of the queried member, past versions included.
 struct DatabaseSize {
     used: i64,
-    /// 0 if the member does not report it.
+    /// The quota in bytes; 0 if the member does not report it.
     quota: i64,
 }
 

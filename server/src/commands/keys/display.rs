@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 
 use prost::Message;
 
-/// The characters of a text value, and the bytes of a binary one, that are shown.
+/// How much of a value is shown: characters for a text value, bytes for a binary value.
 const TEXT_CHARS_MAX: usize = 120;
 const BINARY_BYTES_MAX: usize = 24;
 /// The bytes that are shown before the first difference of two long values.
 const CONTEXT_BYTES: usize = 20;
 
-/// A key or a name in full. Different keys never look the same.
+/// Formats a key or a name without shortening it. Different keys never look the same.
 pub(in crate::commands) fn key(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -25,7 +25,7 @@ pub(in crate::commands) fn value(bytes: &[u8]) -> String {
     format_value_from(bytes, 0)
 }
 
-/// Two versions of a value. Long texts start shortly before their first difference.
+/// Formats two versions of a value. Long text values are shown from shortly before their first difference.
 pub(super) fn versions(old: &[u8], new: &[u8]) -> (String, String) {
     let common = old.iter().zip(new).take_while(|(old, new)| old == new);
     let start = match common.count() {
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_complete_and_distinct() {
+    fn displayed_keys_are_untruncated_and_unambiguous() {
         let long = "/größe".repeat(100);
         assert_eq!(key(long.as_bytes()), long);
         assert_eq!(key(b"a\nb\xff\x1b"), r"a\nb\xff\x1b");
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_shortened_and_stay_readable() {
+    fn displayed_values_are_truncated_and_readable() {
         assert_eq!(value(b"a\nb\xff"), r"a\nb\xff");
         let expected = format!("{}... (300 bytes)", "ö\"".repeat(60));
         assert_eq!(value("ö\"".repeat(100).as_bytes()), expected);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_show_their_first_difference() {
+    fn long_value_versions_are_shown_from_first_difference() {
         let [old, new] = ["old", "new"].map(|end| "x".repeat(500) + end);
         let expected = |end| format!("...{}{end}", "x".repeat(20));
         let shown = versions(old.as_bytes(), new.as_bytes());

@@ -60,7 +60,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, ToolExi
     })
 }
 
-/// The changes, and the revision after which they start: 0 for all.
+/// Fetches the changes. Also returns the revision after which they start, or 0 for the whole history.
 async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> {
     let since = match (arguments.since.as_deref(), arguments.since_revision) {
         (None, None) => 0,
@@ -88,7 +88,7 @@ async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> 
     Ok((found, since))
 }
 
-/// Whether longer keys begin with `key`, or did; false if the user may not read them.
+/// Whether `key` is a prefix of other current or past keys; false if the user may not read those keys.
 async fn is_prefix(connection: &Connection, key: &str) -> bool {
     let mut longer = KeySelector::new(key, true);
     longer.key.push(0);
@@ -122,7 +122,7 @@ fn footer(found: &KeyHistory, since: i64, left_out: usize) -> String {
     }
 }
 
-/// The changes in lines, the newest first.
+/// Formats the changes one per line, newest first.
 pub(in crate::commands) fn format_lines(changes: &[PastChange], show_keys: bool) -> String {
     let mut text = String::new();
     for change in changes.iter().rev() {

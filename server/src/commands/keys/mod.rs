@@ -1,4 +1,4 @@
-//! Tools for the keys of a running cluster. For the keys they use only calls that etcd has, too.
+//! Tools for the keys of a running cluster. They read and write keys only through calls that etcd also supports.
 
 pub(super) mod changes;
 pub(super) mod diff;
@@ -22,8 +22,8 @@ use super::client::{ClientArguments, Connection};
 use super::{CommandError, time_format};
 use crate::rpc::prefix::prefix_range;
 
-/// Keys that are read at first, and at most, with one request. The member holds a whole response in memory, so large
-/// values are read in smaller groups.
+/// The initial and the maximum number of keys per range request. The member holds a whole response in memory, so large
+/// values are read in smaller pages.
 const PAGE_KEYS: i64 = 100;
 const PAGE_KEYS_MAX: i64 = 5_000;
 const PAGE_BYTES: usize = 4 << 20;
@@ -60,7 +60,7 @@ impl KeySelector {
     }
 }
 
-/// The revision that `--FLAG` names as a time or `--FLAG-revision` as a number, and that time in seconds since 1970.
+/// Resolves `--FLAG` (a time) or `--FLAG-revision` to a revision. Also returns the Unix time, if a time was given.
 pub(super) async fn resolve_revision(
     client: &ClientArguments,
     flag: &str,
@@ -79,7 +79,7 @@ pub(super) async fn resolve_revision(
     }
 }
 
-/// Each key of two states, with its pair in the first and in the second.
+/// Joins two lists of key-value pairs by key, yielding each key's pair from the first list and from the second.
 pub(super) fn join_by_key(
     first: Vec<KeyValue>,
     second: Vec<KeyValue>,
@@ -95,7 +95,7 @@ pub(super) fn join_by_key(
     pairs
 }
 
-/// All pairs at a revision, 0 for the newest, in the order of their keys; and that revision.
+/// Reads all key-value pairs at a revision (0 for the newest), in key order. Also returns the revision that was read.
 pub(super) async fn read(
     connection: &Connection,
     keys: &KeySelector,

@@ -11,7 +11,8 @@ use crate::sys::clock;
 /// Seconds by which the clocks of this host and of the cluster may differ.
 const CLOCK_DIFFERENCE_MAX: i64 = 2;
 
-/// The revision that the store had at a time. A member that does not know it queries the others.
+/// Requests the store's revision at a point in time. If the member has no record of that time, it queries the other
+/// members.
 pub(super) async fn revision_at(
     client: &ClientArguments,
     second: i64,
@@ -35,7 +36,7 @@ async fn request(connection: &Connection, second: i64) -> Result<i64, CommandErr
         let sent = own_clock();
         let response = past.revision(connection.request(PastRevisionRequest { second }));
         match response.await.map(tonic::Response::into_inner) {
-            // Clock skew: the second has begun on this host, but not yet in the cluster.
+            // Clock skew: this host's clock has reached the requested time, but the cluster's clock has not.
             Ok(response) if (1..=CLOCK_DIFFERENCE_MAX).contains(&(second - response.now)) => {
                 tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             }
@@ -47,7 +48,7 @@ async fn request(connection: &Connection, second: i64) -> Result<i64, CommandErr
                 )));
             }
             Err(status) => {
-                return Err(connection.call_error("find the revision of a time", &status));
+                return Err(connection.call_error("look up the revision at that time", &status));
             }
         }
     };
@@ -56,7 +57,7 @@ async fn request(connection: &Connection, second: i64) -> Result<i64, CommandErr
         format!("{endpoint} runs an earlier release, whose times can be wrong")
     } else if !tolerated.contains(&response.now) {
         format!(
-            "the clock of the cluster shows {}, but that of this host {}",
+            "the clock of the cluster shows {}, but this host's clock shows {}",
             time_format::format_utc(response.now),
             time_format::format_utc(sent)
         )
@@ -77,7 +78,7 @@ fn cause(response: &PastRevisionResponse) -> String {
             "the recorded times begin after {}",
             time_format::format_utc(response.known_since)
         ),
-        PastUnknown::Future => "it is in the future for the cluster".to_owned(),
+        PastUnknown::Future => "that time is in the future according to the cluster's clock".to_owned(),
         PastUnknown::ClockStep => {
             "the clock of the leader was changed, and skipped that second or showed it twice"
                 .to_owned()
@@ -87,6 +88,6 @@ fn cause(response: &PastRevisionResponse) -> String {
                                        respond, and most of them must have recorded times from before then"
                 .to_owned()
         }
-        _ => "no member that responds has recorded the times of the changes around it".to_owned(),
+        _ => "no reachable member has timestamps for the changes around that time".to_owned(),
     }
 }

@@ -1,4 +1,5 @@
-//! The history of keys from a watch, for servers without Holdfast's `PastService` service: etcd, and etcd's gRPC proxy.
+//! Reads the history of keys through a watch, for servers without Holdfast's `PastService`: etcd, and etcd's gRPC
+//! proxy.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::commands::CommandError;
 use crate::commands::client::Connection;
 use crate::sys::clock;
 
-/// A watcher reports its progress only when it has all events, so the request is repeated.
+/// Interval between progress requests. They must be repeated because only a synced watcher reports its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// After this time without a response, the server is assumed not to report progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,14 +28,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How a watch ended.
 enum WatchOutcome {
     Complete(Vec<Event>),
-    /// With the oldest revision that can be read.
+    /// The start revision was compacted; holds the oldest revision that can be read.
     Compacted(i64),
-    /// With the server's reason.
+    /// The server canceled the watch; holds its reason.
     Canceled(String),
     TimedOut,
 }
 
-/// The changes since the last compaction, and the versions that were current then.
+/// Fetches the changes since the last compaction, and the versions that were current at that compaction.
 pub(super) async fn find(
     connection: &Connection,
     keys: &KeySelector,
@@ -101,7 +102,7 @@ async fn events(
     // etcd's gRPC proxy ignores progress requests. A watch of all keys needs none: it has an event in every revision.
     let all = KeySelector::new("", true);
     match watch(&all, RESPONSE_TIMEOUT).await {
-        // The user may not read all keys, and the server may only have been slow.
+        // The user may lack permission to read all keys. Retry the original watch, in case the server was only slow.
         Ok(WatchOutcome::Canceled(_)) | Err(_) => watch(keys, RESPONSE_TIMEOUT).await,
         watched => watched,
     }

@@ -1,4 +1,4 @@
-//! Reads a directory with segments of the log archive, and finds the entry that belongs to a time.
+//! Reads a directory of log archive segments, and maps a point in time to a log index.
 
 use std::fs;
 use std::io::Read;
@@ -19,30 +19,31 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// `raftpb.EntryNormal`
 const NORMAL: u32 = 0;
 
-/// The entries that follow a backup without a gap.
+/// The contiguous run of archived log entries that follows a backup.
 pub(super) struct LogArchive {
     files: Vec<PathBuf>,
     backup: LogPosition,
-    /// The checksum of each entry after the backup. Segments may overlap, but never differ.
+    /// The checksum of each entry after the backup. Segments may overlap, but must agree on the entries they share.
     checksums: Vec<u32>,
     timeline: Timeline,
-    /// The readings of the timeline, each with the entry before it.
+    /// The clock readings in `timeline`, each with the index of the last entry before that reading.
     readings: Vec<(ClockReading, u64)>,
     complete_until: u64,
-    /// The first entry after a gap.
+    /// If entries are missing from the archive, the index of the first entry after the gap.
     after_gap: Option<u64>,
 }
 
-/// The last entry to apply.
+/// Where a replay stops: `index` is the last entry to apply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplayEnd {
     pub(super) index: u64,
-    /// The time of the first entry that is left out.
+    /// The Unix time of the first entry that is not applied, if there is one.
     pub(super) next: Option<u64>,
 }
 
 impl LogArchive {
-    /// Reads all segments. The backup ends with the entry `backup`, and was complete in the second `backup_time`.
+    /// Scans all segments in `directory`. `backup` is the position of the backup's last entry, and `backup_time` is the
+    /// Unix time at which the backup was completed.
     pub(super) fn scan(
         directory: &Path,
         backup: LogPosition,
@@ -94,7 +95,8 @@ impl LogArchive {
         self.backup.index + self.checksums.len() as u64
     }
 
-    /// Sets the backup's time, unless the archive already supplied the time of its last entry.
+    /// Makes `time` the first reading of the timeline, which dates the backup. Does nothing if there already is a
+    /// reading.
     fn set_backup_time(&mut self, time: ClockReading) {
         if self.readings.is_empty() {
             self.push(time, self.backup.index);
@@ -115,7 +117,7 @@ impl LogArchive {
     ) -> Result<(), CommandError> {
         let differs = |other: &str| {
             CommandError::data(format!(
-                "entry {} in {} differs from that in {other}: they are from different incarnations of the cluster",
+                "entry {} in {} differs from the same entry in {other}: they are from different incarnations of the cluster",
                 entry.index,
                 path.display()
             ))
@@ -139,7 +141,7 @@ impl LogArchive {
             return Ok(());
         }
         self.complete_until = 0;
-        // A copied backup file has a later modification time than the backup itself.
+        // Ignore a backup time that is later than this entry: copying a backup file advances its modification time.
         if time.is_none_or(|time| backup_reading.second <= time.second) {
             self.set_backup_time(backup_reading);
         }
@@ -151,7 +153,7 @@ impl LogArchive {
         Ok(())
     }
 
-    /// The end of the archive.
+    /// The end of a replay of the whole archive. Fails if the archive has a gap.
     pub(super) fn end(&self) -> Result<ReplayEnd, CommandError> {
         match self.after_gap {
             Some(next) => Err(self.gap(next)),
@@ -162,7 +164,7 @@ impl LogArchive {
         }
     }
 
-    /// The last entry that was committed when a second began.
+    /// The end of a replay up to the Unix time `second`: the last entry committed before that time.
     pub(super) fn end_at(&self, second: u64) -> Result<ReplayEnd, CommandError> {
         let why = match self.timeline.locate(second, self.complete_until) {
             Ok(period) => {
@@ -180,13 +182,13 @@ impl LogArchive {
         Err(match (why, self.after_gap) {
             (LocateError::After, Some(next)) => self.gap(next).with_advice(&nearest),
             (LocateError::Before, _) => {
-                CommandError::usage("the backup is from after that time; use an older one")
+                CommandError::usage("the backup is newer than the requested time; use an older one")
             }
             (LocateError::After, None) => CommandError::usage(format!(
                 "the log ends before that time; {nearest}; --until latest applies all of it"
             )),
             (LocateError::Gap, _) => CommandError::usage(format!(
-                "the entries around that time have no time, because their leader ran etcd or an earlier release; \
+                "the entries around that time have no timestamps, because their leader ran etcd or an earlier release; \
                  {nearest}"
             )),
             (LocateError::ClockStep, _) => CommandError::usage(format!(
@@ -197,12 +199,12 @@ impl LogArchive {
 
     fn gap(&self, next: u64) -> CommandError {
         CommandError::data(format!(
-            "the log has no entries between {} and {next}; use a time before that, or a later backup",
+            "the log has no entries between {} and {next}; use a time before the gap, or a later backup",
             self.last_index()
         ))
     }
 
-    /// Visits each entry after the backup once, up to `end`, with its time.
+    /// Calls `visit` once for each entry after the backup, up to `end`, with the entry's timestamp.
     pub(super) fn for_each_entry(
         &self,
         end: ReplayEnd,
@@ -223,13 +225,16 @@ impl LogArchive {
             })
         })?;
         if next <= end.index {
-            return Err(CommandError::data("the log has changed while it was read"));
+            return Err(CommandError::data(
+                "the log archive changed while it was being read",
+            ));
         }
         Ok(())
     }
 }
 
-/// The entries of a message, each with the time of the last request up to it.
+/// Pairs each entry of a message with its timestamp. An entry that is not a request inherits the timestamp of the
+/// preceding request.
 fn timed_entries(
     message: &PastLogResponse,
 ) -> impl Iterator<Item = (&PastEntry, Option<ClockReading>)> {

@@ -126,7 +126,7 @@ pub(super) struct SnapshotWriter {
     /// The temporary name until the file is complete; `None` for pipes and devices.
     part: Option<PathBuf>,
     hash: Sha256,
-    /// The last bytes, which may be the hash.
+    /// The last bytes received, which are the hash if no more follow.
     tail: Vec<u8>,
     size: u64,
 }
@@ -218,7 +218,7 @@ impl Drop for SnapshotWriter {
     }
 }
 
-/// Whether both describe the same file, pipe or device.
+/// Whether `a` and `b` describe the same file, pipe or device.
 fn is_same(a: &fs::Metadata, b: &fs::Metadata) -> bool {
     (a.dev(), a.ino()) == (b.dev(), b.ino())
 }
@@ -234,7 +234,7 @@ pub(super) fn is_standard_output(path: &Path) -> bool {
 /// process.
 fn open_stream(path: &Path) -> Result<Option<fs::File>, CommandError> {
     if is_standard_output(path) {
-        // Do not open it by name: for a file, that would restart at offset 0.
+        // Do not reopen standard output by name: if it is a file, writing would restart at offset 0.
         let inherited = io::stdout().as_fd().try_clone_to_owned();
         let inherited = inherited.map_err(StorageError::io("write", path))?;
         return Ok(Some(fs::File::from(inherited)));
@@ -262,7 +262,7 @@ fn part_path(target: &Path) -> PathBuf {
     PathBuf::from(part)
 }
 
-/// Opens the file empty and locked; `None` if another process is writing it.
+/// Opens, locks and truncates the temporary file; `None` if another process is writing it.
 fn open_part(path: &Path) -> io::Result<Option<fs::File>> {
     let mut options = OpenOptions::new();
     let options = options.write(true).create(true).truncate(false).mode(MODE);

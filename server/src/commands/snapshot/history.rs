@@ -1,4 +1,4 @@
-//! `holdfast snapshot history`: the changes of keys in the log archive, which has those that were compacted, too.
+//! `holdfast snapshot history`: shows the changes of keys from the log archive, which also contains compacted changes.
 
 use std::sync::Arc;
 
@@ -73,7 +73,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     })
 }
 
-/// The changes that an entry made to these keys.
+/// The changes that one entry made to the selected keys.
 fn matching_changes(
     changes: AppliedChanges,
     second: Option<i64>,

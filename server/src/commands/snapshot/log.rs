@@ -21,32 +21,35 @@ use crate::commands::{CommandError, time_format};
 
 /// Operations per commit.
 const COMMIT_OPERATIONS: u64 = 100_000;
-/// The shortest time to live of a lease with the default timeouts.
+/// The minimum lease TTL in seconds with the default election timeout.
 const LEASE_TTL_MIN: i64 = 2;
 
-/// A backup, and the log after it.
+/// A backup, and the log archive that follows it.
 #[derive(clap::Args)]
 pub(super) struct ReplaySources {
-    /// Backup from before that time.
+    /// Backup file, taken before the time of interest.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Directory with the segments of the archive, compressed or not. Their names must be in the order of their entries.
+    /// Directory with the segments of the archive, compressed or not. The file names must sort in log order.
     #[arg(long, value_name = "DIR")]
     log: PathBuf,
-    /// When the backup was complete, if the log begins after its last entry; defaults to the file's modification time.
+    /// Time at which the backup was completed; used if the archive lacks the backup's last entry. Defaults to the
+    /// file's modification time.
     #[arg(long, value_name = "TIME")]
     backup_time: Option<String>,
 }
 
 impl ReplaySources {
-    /// A path beside the directory of the log, never in it.
+    /// The canonical path of the archive directory. A scratch file named after it lies next to that directory, never
+    /// inside it.
     pub(super) fn beside_log(&self) -> Result<PathBuf, CommandError> {
         Ok(fs::canonicalize(&self.log).map_err(StorageError::io("list", &self.log))?)
     }
 
     fn backup_time(&self) -> Result<u64, CommandError> {
         if let Some(time) = &self.backup_time {
-            // A backup has the time of the cluster, which may be ahead of this host's clock.
+            // A backup's timestamp comes from the cluster's clock, which may be ahead of this host's, so `@SECONDS` may
+            // be in the future.
             return match time.strip_prefix('@').and_then(|it| it.parse().ok()) {
                 Some(second) => Ok(second),
                 None => Ok(time_format::parse("backup-time", time)?.cast_unsigned()),
@@ -88,14 +91,14 @@ impl Drop for ScratchDatabase {
 pub(super) struct Replay {
     pub(super) apply_loop: ApplyLoop<()>,
     pub(super) store: Store,
-    /// Entries applied.
+    /// Number of entries applied.
     pub(super) entries: u64,
-    /// The time of the last entry.
+    /// The Unix time of the last applied entry that had a timestamp.
     pub(super) second: Option<i64>,
 }
 
 impl Replay {
-    /// Copies the backup to `scratch`, and reads the log after it.
+    /// Copies the backup to `scratch`, and scans the archived entries that follow the backup.
     pub(super) fn open(
         disk: &Arc<dyn Disk>,
         sources: &ReplaySources,
@@ -110,7 +113,7 @@ impl Replay {
         Ok((replay, archive))
     }
 
-    /// Applies the entries up to `cut`. `on_applied` receives the changes and the time of each.
+    /// Applies the entries up to `cut`. Calls `on_applied` with each entry's changes and timestamp.
     pub(super) fn run(
         &mut self,
         archive: &LogArchive,
@@ -132,7 +135,7 @@ impl Replay {
 
     fn start(disk: &Arc<dyn Disk>, database: &Path) -> Result<Replay, CommandError> {
         let store = Store::open(disk.clone(), database)?;
-        // Only the members depend on the limit of learners, and a restore replaces them.
+        // The learner limit only affects the member list, which a restore replaces anyway.
         let settings = StateMachineSettings {
             lease_ttl_min: LEASE_TTL_MIN,
             persist_lease_checkpoints: false,

@@ -1,4 +1,5 @@
-//! Restores a data directory from a backup, under a temporary name; the complete directory gets its final name.
+//! Restores a data directory from a backup. The directory is built under a temporary name, and renamed when it is
+//! complete.
 //!
 //! ```text
 //! DATA.restoring/member/snap/db                    the backup, with new members
@@ -30,7 +31,7 @@ use crate::startup::data_dir::DataDirPaths;
 const SUFFIX: &str = ".restoring";
 /// Name of the temporary directory inside an existing target.
 const INNER_STAGING_NAME: &str = "restoring";
-/// Leaves room for writes above the restored revision.
+/// Maximum revision after a bump; leaves enough revisions for later writes.
 const REVISION_MAX: i64 = i64::MAX / 2;
 
 /// What to restore, and where.
@@ -56,15 +57,15 @@ pub enum HashCheck {
 /// Raises the revision and marks the history below as compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RevisionBump {
-    /// By how much.
+    /// The number to add to the revision.
     pub(super) amount: u64,
 }
 
 /// Restores the data directory and returns its current revision.
 ///
 /// # Errors
-/// No directory has its final name then, and temporary files are removed. If that fails or the machine stops, the next
-/// attempt removes them.
+/// After an error, no directory has its final name, and the temporary files are removed. If the cleanup fails or the
+/// machine crashes, the next attempt removes them.
 pub(super) fn rebuild(disk: &Arc<dyn Disk>, plan: &RestorePlan) -> Result<Revision, CommandError> {
     // 1. Validate everything before the first write.
     let targets = TargetDirs::new(&**disk, plan)?;
@@ -109,8 +110,8 @@ struct TargetDir {
     dir: PathBuf,
     /// The temporary directory for the content.
     staging: PathBuf,
-    /// The directory exists and is empty. It may be a mount point, which cannot be replaced by a rename, so the content
-    /// is created inside it.
+    /// Whether the target already exists as an empty directory. It may then be a mount point, which a rename cannot
+    /// replace, so the content is created inside it.
     exists: bool,
 }
 
@@ -617,7 +618,7 @@ mod tests {
     }
 
     #[test]
-    fn skip_hash_check_still_verifies_pages() {
+    fn skip_hash_check_still_verifies_database_pages() {
         let check = |size: u64, expected: Option<&str>| {
             let disk = disk_with_backup();
             let file = disk.open(Path::new(BACKUP), OpenMode::Write).unwrap();

@@ -1,4 +1,5 @@
-//! Executes a plan in transactions that compare each key's `mod_revision` with the plan's. That makes them idempotent.
+//! Executes a plan in transactions. Each transaction compares its keys' `mod_revision` with the revisions in the plan,
+//! which makes it idempotent.
 //!
 //! A failed batch is bisected until the offending key is isolated. Bisection also discovers the server's limits, which
 //! no RPC reports.
@@ -21,7 +22,7 @@ use crate::sys::console::print_error;
 /// Keys and bytes per transaction, below etcd's default limits. The quota must have capacity for one extra batch.
 pub(super) const BATCH_KEYS_MAX: usize = 100;
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
-/// Progress is reported after each twentieth of the keys, but not more often than this.
+/// Progress is reported after every 5 % of the keys, but at least this many keys apart.
 const PROGRESS_KEYS_MIN: usize = 1_000;
 
 /// Executes the pending steps and records their states, also if it fails half way.
@@ -99,7 +100,7 @@ fn outcome_of(status: Status) -> Result<Outcome, Status> {
         ("requested lease not found", Outcome::LeaseNotFound),
         ("too many operations", Outcome::TooManyOperations),
         ("too large", Outcome::TooLarge),
-        // The text of Go's gRPC library.
+        // The error message of Go's gRPC library.
         ("larger than max", Outcome::TooLarge),
     ];
     let mut outcomes = outcomes.into_iter();
@@ -120,7 +121,7 @@ async fn commit(session: &mut Session<'_>, txn: TxnRequest) -> Result<Outcome, S
 }
 
 /// Writes a value that fits into a put, but not into a transaction. A put is unconditional, so the key is read before
-/// and after; a concurrent write by another client is restored.
+/// and after it. If the put overwrote a concurrent write by another client, that client's value is put back.
 async fn put_large(session: &mut Session<'_>, step: &Step) -> Result<State, CommandError> {
     let Some(desired) = &step.desired else {
         return Ok(State::TooLarge);

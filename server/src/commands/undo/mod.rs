@@ -1,7 +1,8 @@
 //! `holdfast undo`: returns keys to their state at a past revision or in a snapshot.
 //!
-//! A plan is the difference between that target and the keys at the *plan revision*. Both are immutable, so the same
-//! two give the same plan again, and each key is written only if it is unchanged since the plan revision.
+//! A plan is the difference between that target and the keys at the *plan revision*. Both states are immutable, so the
+//! same target and plan revision always give the same plan. Each key is written only if it is unchanged since the plan
+//! revision.
 
 mod arguments;
 mod execute;
@@ -33,9 +34,9 @@ use session::Session;
 /// The state to go back to.
 struct Target {
     revision: i64,
-    /// Seconds since 1970, if the user gave a time.
+    /// The target's Unix time, if the user gave a time.
     second: Option<i64>,
-    /// `None` for a past revision of the cluster.
+    /// The snapshot to restore from; `None` if the target is a past revision of the cluster.
     snapshot: Option<SnapshotKeys>,
 }
 
@@ -235,7 +236,7 @@ fn print_now(text: &str) -> Result<(), CommandError> {
         Ok(())
     } else {
         Err(CommandError::environment(
-            "stopped, because the output is lost",
+            "stopped because the output cannot be written",
         ))
     }
 }

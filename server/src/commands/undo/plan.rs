@@ -12,7 +12,7 @@ use crate::commands::keys::join_by_key;
 pub(super) struct Plan {
     /// The revision at which the keys were compared with the target.
     pub(super) revision: i64,
-    /// In the order of the keys.
+    /// The steps, in key order.
     pub(super) steps: Vec<Step>,
     /// The number of keys that differ but match --exclude.
     pub(super) excluded: usize,
@@ -27,7 +27,7 @@ pub(super) struct Step {
     pub(super) key: Bytes,
     /// Its `mod_revision` at the plan revision; 0 if it did not exist.
     pub(super) observed_revision: i64,
-    /// `None` if the target does not have the key.
+    /// The key-value pair in the target; `None` if the target does not have the key.
     pub(super) desired: Option<KeyValue>,
     pub(super) state: State,
 }

@@ -17,12 +17,12 @@ use crate::commands::client::ClientArguments;
 use crate::commands::output_format::binary_size;
 use crate::sys::console::print_error;
 
-/// A member that is down must not block the undo.
+/// Timeout for a status request, so that a member that is down cannot block the undo.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 const PAGE_BYTES: usize = 4096;
-/// Pages are filled to 90 %.
+/// Usable bytes per database page: pages are filled to 90 %.
 const PAGE_FILL_BYTES: usize = PAGE_BYTES * 9 / 10;
-/// The revision, the other fields of a record, and its entry in the leaf page.
+/// Bytes stored per record besides key and value: the revision, the other fields, and the entry in the leaf page.
 const RECORD_OVERHEAD: usize = 72;
 /// What the server adds to each put when it checks a request against the quota.
 const PUT_OVERHEAD: usize = 256;
@@ -62,7 +62,8 @@ pub(super) async fn check(session: &mut Session<'_>, plan: &Plan) -> Result<(), 
     Ok(())
 }
 
-/// The growth of the database, and the size of one batch: the server checks a request again after it has applied it.
+/// Estimates the growth of the database, and the size of the largest batch. That batch needs quota twice, because the
+/// server checks a request again after applying it.
 fn needed_bytes(steps: &[&Step]) -> (u64, u64) {
     let stored: usize = steps.iter().map(|step| stored_bytes(step.bytes())).sum();
     let cost = |step: &&Step| step.bytes() + PUT_OVERHEAD;

@@ -88,7 +88,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// All pairs at a revision, 0 for the newest; and that revision.
+    /// Reads all key-value pairs at a revision (0 for the newest). Also returns the revision that was read.
     pub(super) async fn read(
         &mut self,
         keys: &KeySelector,

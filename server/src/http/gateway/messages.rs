@@ -60,7 +60,8 @@ pub(super) fn to_frame(
     Ok(Some((frame.freeze(), consumed)))
 }
 
-/// Parses a message. The rare notations of integers that only Go's parser accepts take a second attempt.
+/// Parses a message from JSON. If that fails, retries after normalizing the rare integer notations that only Go's
+/// parser accepts.
 fn parse(json: &str, descriptor: &MessageDescriptor) -> serde_json::Result<DynamicMessage> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let mut deserializer = serde_json::Deserializer::from_str(json);

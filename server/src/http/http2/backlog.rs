@@ -1,8 +1,9 @@
 //! Limits the memory for unread responses that are too small to have a memory permit of their own.
 //!
-//! They never wait for memory, so that other clients' large responses cannot delay them. Instead, a connection has a fixed
-//! allowance for them. Beyond that they count against the member's limit, and if that is reached too, they are replaced
-//! with an error. This only affects the client that does not read.
+//! Small responses never wait for memory, so that other clients' large responses cannot delay them. Instead, each
+//! connection has a fixed allowance for small responses. Beyond the allowance they count against the member's memory
+//! limit. If that limit is reached too, they are replaced with an error, which only affects the client that does not
+//! read.
 
 use std::sync::Arc;
 
@@ -13,9 +14,9 @@ use tonic::Status;
 use super::unary::FastPathService;
 use crate::rpc::response_memory::UNCOUNTED_BYTES_MAX;
 
-/// About the size of a connection's other buffers.
+/// The allowance per connection; about the size of a connection's other buffers.
 const ALLOWANCE_BYTES: usize = 1 << 20;
-/// Smaller responses, such as those to most writes, take less memory than their stream.
+/// Smaller responses, such as most write responses, are not counted: they take less memory than their stream's state.
 pub(super) const COUNTED_BYTES_MIN: usize = 256;
 
 /// The unread small responses of one connection.

@@ -13,7 +13,7 @@ const PRUNE_THRESHOLD: usize = 256;
 #[derive(Default)]
 pub(super) struct Deadlines {
     heap: BinaryHeap<Reverse<(Instant, StreamId)>>,
-    /// Entries after the last pruning.
+    /// Number of entries that remained after the last pruning.
     len_after_prune: usize,
 }
 

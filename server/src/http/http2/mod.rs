@@ -60,9 +60,9 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 const CONCURRENT_STREAMS_MAX: u32 = 65_536;
 /// Bytes per read. An idle connection has no buffer.
 const READ_BYTES: usize = 16 << 10;
-/// Reading pauses above this much pending output (backpressure), so a client's responses take no more memory than this
-/// plus the responses to one read. A single large response stays below the limit, so its client is still read
-/// meanwhile.
+/// Reading pauses above this much pending output (backpressure). A client's responses thus take at most this much
+/// memory, plus the responses to one read. A single large response stays below the limit, so the server keeps reading
+/// from the client while sending it.
 const READ_PAUSE_BYTES: usize = OUTPUT_BYTES_MAX + (64 << 10);
 /// Reads before yielding to other tasks.
 const READS_MAX: u32 = 16;
@@ -83,7 +83,7 @@ pub(super) struct Http2Settings {
     pub(super) keepalive_interval: Duration,
     /// Timeout for the response to a ping.
     pub(super) keepalive_timeout: Duration,
-    /// Runs gRPC calls with tasks of their own.
+    /// The runtime for gRPC calls that have their own task.
     pub(super) runtime: Handle,
     /// Runs all other requests, so that health checks do not queue behind calls.
     pub(super) http_runtime: Handle,
@@ -98,7 +98,8 @@ pub(super) struct ClientInfo {
     pub(super) certificate: Option<ClientCertificate>,
 }
 
-/// An extension of requests for streams: closes their connection when notified. The argument for `MemoryPermit::mark_sending`.
+/// A request extension for streaming calls, which closes the connection when notified. It is passed to
+/// `MemoryPermit::mark_sending`.
 #[derive(Clone)]
 pub(crate) struct Disconnect(pub(crate) Arc<Notify>);
 
@@ -109,7 +110,7 @@ pub(super) struct Http2Server<S, H> {
     input: BytesMut,
     events: Vec<Event>,
     mailbox: Arc<Mailbox>,
-    /// Always empty between two polls.
+    /// Reusable buffer for the commands taken from the mailbox; empty between polls.
     commands: Vec<Command>,
     /// The task has already yielded once to let more commands accumulate in the mailbox.
     has_yielded: bool,
@@ -129,21 +130,21 @@ pub(super) struct Http2Server<S, H> {
     unary_handler: Option<Box<dyn UnaryHandler>>,
     /// Calls that wait for their proposal to be applied.
     proposed: HashMap<StreamId, UnaryCall, RandomState>,
-    /// Always empty between two polls.
+    /// Reusable buffer for the replies to proposals; empty between polls.
     replies: Vec<(StreamId, UnaryReply)>,
-    /// Calls that wait for something else.
+    /// Calls that wait for a future rather than for a proposal.
     waiting: Vec<PendingCall>,
-    /// Always empty between two polls.
+    /// Reusable buffer for polling `waiting`; empty between polls.
     polled: Vec<PendingCall>,
     /// Streaming calls that are handled inline.
     inline_streams: HashMap<StreamId, InlineStream, RandomState>,
     /// The inline streams that wait for the client to read.
     blocked: HashSet<StreamId, RandomState>,
-    /// Requests that were reset immediately, since the last response.
+    /// Number of requests that the client has reset immediately since the last response.
     rapid_resets: usize,
     /// Notified when the client reads a large response too slowly.
     disconnect: Arc<Notify>,
-    /// None on listeners without the API.
+    /// Accounts for unread small responses; `None` on listeners without the API.
     backlog: Option<Backlog>,
     deadlines: Deadlines,
     /// Bytes written to the socket since this task was last woken.
@@ -526,7 +527,7 @@ where
         let received = self.connection.receive(&mut self.input, &mut events);
         self.has_failed = received.is_err();
         if let Err(failure) = received {
-            tracing::debug!(failure.what, "a client has broken the rules of HTTP/2");
+            tracing::debug!(failure.what, "a client violated the HTTP/2 protocol");
         }
         self.rapid_resets += drop_reset_requests(&mut events);
         if self.rapid_resets > RAPID_RESETS_MAX && !self.has_failed {
@@ -824,7 +825,7 @@ where
                     }
                 }
                 Some(ping_sent) if ping_sent + keepalive.timeout <= now => {
-                    let message = "the client does not answer";
+                    let message = "the client does not respond";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)));
                 }
                 Some(_) => {}
@@ -881,8 +882,8 @@ fn fields(headers: &http::HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
     pairs.map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()))
 }
 
-/// Reschedules this task after the runtime has polled the other sockets. Waking it directly would defer that for dozens
-/// of polls.
+/// Reschedules this task after the runtime has polled the other sockets. Waking the task directly would delay those
+/// sockets for dozens of polls.
 fn yield_to_others(context: &mut Context<'_>) {
     let _pending = pin!(tokio::task::yield_now()).poll(context);
 }

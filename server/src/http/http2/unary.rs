@@ -120,7 +120,8 @@ impl UnaryResponse {
         }
     }
 
-    /// A buffer with the gRPC prefix for a message of `length` bytes, and space for `capacity` of them.
+    /// A buffer that starts with the gRPC prefix for a message of `length` bytes, with space for `capacity` bytes of
+    /// the message.
     pub(crate) fn with_prefix(length: usize, capacity: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(PREFIX_BYTES + capacity);
         bytes.put_u8(0);
@@ -173,8 +174,8 @@ impl FastPath {
         self.service.accepts(call).then_some(call)
     }
 
-    /// Starts a call whose whole body is `body`, read at `since`. `None` if that is not one uncompressed message of an
-    /// allowed size, or if the service declines the fast path.
+    /// Starts a call whose whole body is `body`, read at `since`. `None` if the body is not one uncompressed message of
+    /// an allowed size, or if the service declines the fast path.
     pub(super) fn start(
         &self,
         (unary_handler, stream): (&mut dyn UnaryHandler, StreamId),

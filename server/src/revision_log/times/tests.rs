@@ -6,7 +6,8 @@ use super::*;
 
 const NOW: u64 = 1_000;
 
-/// Each entry makes a revision, so both have the same number.
+/// Opens the timestamps at index `applied`. In these tests each entry creates one revision, so index and revision are
+/// equal.
 fn open(disk: &SimulatedDisk, applied: u64) -> RevisionTimes {
     let disk = Arc::new(disk.clone());
     RevisionTimes::open(disk, Path::new("/"), applied, applied.cast_signed())
@@ -27,7 +28,7 @@ fn record(times: &RevisionTimes, entries: &[(u64, u64)]) {
     times.flush();
 }
 
-/// The seconds of the revisions from 2 on; 0 if unknown.
+/// The timestamps of revisions 2 to `last`; 0 where unknown.
 fn seconds(times: &RevisionTimes, last: i64) -> Vec<u64> {
     let second = |revision| {
         times
@@ -44,7 +45,7 @@ fn at(times: &RevisionTimes, second: u64, newest: i64) -> RevisionAt {
 }
 
 #[test]
-fn replayed_entries_keep_their_time() {
+fn replayed_entries_keep_their_timestamps() {
     let disk = SimulatedDisk::new();
     let entries = [(2, 10), (3, 10), (4, 12), (5, 12), (6, 15)];
     record(&open(&disk, 1), &entries);
@@ -90,7 +91,7 @@ fn import_fills_gap_left_by_snapshot() {
 }
 
 #[test]
-fn a_damaged_record_is_a_gap() {
+fn lookup_near_damaged_record_returns_unknown() {
     let disk = SimulatedDisk::new();
     record(
         &open(&disk, 1),
@@ -107,7 +108,7 @@ fn a_damaged_record_is_a_gap() {
 }
 
 #[test]
-fn old_records_are_dropped() {
+fn file_rotation_drops_oldest_records() {
     let disk = Arc::new(SimulatedDisk::new());
     let times = RevisionTimes::from_table(RecordTable::open(disk, Path::new("/"), FILE_NAME, 4));
     for index in 2..=11 {
@@ -120,7 +121,7 @@ fn old_records_are_dropped() {
 }
 
 #[test]
-fn times_of_version_2_are_upper_bounds() {
+fn timestamps_migrated_from_format_v2_are_upper_bounds() {
     let disk = SimulatedDisk::new();
     let mut old = RecordTable::open(Arc::new(disk.clone()), Path::new("/"), FILE_NAME_V2, 100);
     for (second, index) in [(10, 1), (12, 3)] {

@@ -108,7 +108,7 @@ struct DiscoverySession<'r> {
 /// The current state of the registry.
 struct Registrations {
     size: usize,
-    /// In the order of registration.
+    /// The registered members, in order of registration.
     listed: KeyListing,
 }
 

@@ -25,11 +25,11 @@ pub(crate) struct RecoveredLog<'a> {
 /// The changes to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ForceNewClusterPlan {
-    /// The last entry to keep; as far as this member knows, the following ones were never committed.
+    /// The last entry to keep. As far as this member knows, later entries were never committed.
     pub kept: Index,
-    /// The entries to append after that, as committed.
+    /// The entries to append after `kept`; they count as committed.
     pub appended: Vec<Entry>,
-    /// The hard state after them.
+    /// The hard state after the appended entries.
     pub hard_state: HardState,
 }
 

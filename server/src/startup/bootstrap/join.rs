@@ -10,8 +10,8 @@ use crate::config::{ETCD_VERSION, InitialMember, PeerUrl};
 /// The minimum cluster version that etcd supports.
 const CLUSTER_VERSION_MIN: (u64, u64) = (3, 0);
 
-/// The id of the member at index `own` of the list. The list must match the cluster's members, by equal URLs or at
-/// least by URLs with the same addresses.
+/// Returns the id that the cluster has for the member at index `own` of `--initial-cluster`. That list must match the
+/// cluster's members: their URLs must be equal or resolve to the same addresses.
 pub(super) fn own_id(
     listed: &[InitialMember],
     own: usize,
@@ -51,7 +51,8 @@ pub(super) fn own_id(
     })
 }
 
-/// The index in the list of a member of the cluster; if there is none, the last DNS error.
+/// Finds a member of the running cluster in `--initial-cluster` and returns its index. If it is not listed, returns the
+/// last DNS error.
 fn find_index(
     member: &Member,
     listed: &[InitialMember],
@@ -165,8 +166,8 @@ pub(super) enum Downgrade {
     Enabled,
 }
 
-/// Whether these cluster versions, at least one of them known, are all compatible with ours. A text that is not a
-/// version means that the cluster has not decided on one yet.
+/// Whether at least one of these cluster versions is known, and all known versions are compatible with this binary. A
+/// string that is not a version means that the cluster has not decided on a version yet.
 pub(super) fn are_compatible(versions: &[String], downgrade: Downgrade) -> bool {
     let (major, minor) = version_numbers(ETCD_VERSION).expect("our own version is valid");
     let newest = match downgrade {

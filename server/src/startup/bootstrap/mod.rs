@@ -30,7 +30,7 @@ const NEW_CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for queries to a running cluster, whose response this member needs; etcd's value.
 const RUNNING_CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Queries to other members, DNS and the discovery service. [`crate::startup::peer_query::Asker`] is the real implementation.
+/// Queries to other members, DNS and the discovery service. [`crate::startup::peer_query::NetworkQuerier`] is the real implementation.
 pub(crate) trait ClusterQuerier {
     /// The cluster's members according to the member at `url`.
     fn members(&self, url: &str, timeout: Duration) -> Result<RemoteMembers, QueryError>;
@@ -70,7 +70,7 @@ pub(crate) struct RemoteMembers {
 /// The relevant fields of an SRV record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SrvRecord {
-    /// Lower ones come first.
+    /// The record's priority; lower values come first.
     pub priority: u16,
     /// The host, without a trailing dot.
     pub host: String,
@@ -162,7 +162,8 @@ fn create_cluster(
 /// Resolves a host.
 pub(crate) type HostResolver<'a> = dyn Fn(&str, u16) -> Result<Vec<SocketAddr>, QueryError> + 'a;
 
-/// The index in the list of the member `name`, whose URLs there must be the advertised ones or have the same addresses.
+/// Returns the index of the member `name` in the list. Its listed URLs must equal the advertised URLs, or resolve to
+/// the same addresses.
 ///
 /// # Errors
 /// The difference between both lists of URLs.

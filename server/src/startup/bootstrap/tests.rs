@@ -27,7 +27,8 @@ impl FakeQuerier {
         FakeQuerier::default()
     }
 
-    /// Of the members of [`config`], the second one runs version 3.5.0 and lists the first one with the id 7.
+    /// A running cluster in which the second member of [`config`] runs version 3.5.0, and reports the id 7 for the
+    /// first member.
     pub(crate) fn running_cluster() -> FakeQuerier {
         FakeQuerier {
             members: BTreeMap::from([(URLS[1], running(member(7, &[URLS[0]], "")))]),
@@ -513,8 +514,8 @@ fn change(index: u64, kind: ConfigurationChangeKind, id: u64) -> Entry {
     }
 }
 
-/// What member 5 appends if its log has these voters and learners at entry 10, then these changes, and is committed up
-/// to `commit`.
+/// Computes what `--force-new-cluster` appends on member 5. Its log has the given voters and learners at entry 10,
+/// followed by the given changes, and is committed up to `commit`.
 fn forced(
     (voters, learners): (&[u64], &[u64]),
     changes: &[(ConfigurationChangeKind, u64)],

@@ -43,7 +43,7 @@ fn start_error(opened: Result<OpenedDataDir, StartError>) -> String {
     }
 }
 
-/// A disk with the directory of a member of three, stopped right after its creation.
+/// A disk with the data directory of one member of a three-member cluster, stopped right after its creation.
 fn new_member() -> SimulatedDisk {
     let disk = SimulatedDisk::new();
     drop(open_on(&disk, &[], &FakeQuerier::unresponsive()).unwrap());
@@ -113,7 +113,7 @@ fn state(commit: u64) -> wal::HardState {
     }
 }
 
-/// The first three entries are the members, four to ten are puts, of which eight are committed.
+/// A member whose log has ten entries: three add the members, the rest are puts. The commit index is 8.
 fn member_with_entries() -> SimulatedDisk {
     let disk = new_member();
     let mut opened = reopen_on(&disk, &[]).unwrap();
@@ -283,7 +283,7 @@ fn database_of_another_cluster_is_rejected() {
 }
 
 #[test]
-fn newer_data_dir_is_rejected_and_unmodified() {
+fn data_dir_of_newer_version_is_rejected_and_unmodified() {
     let version = |text: &str| Bytes::from(text.to_owned());
     let keys = [
         (schema::META, schema::STORAGE_VERSION),
@@ -645,7 +645,7 @@ fn stale_and_partial_received_databases_are_removed() {
         let found = found.filter(|name| names.contains(&&name[..]));
         found.collect()
     };
-    // While the member runs, others may be in transit.
+    // While the member runs, other snapshot databases may be in transit.
     member::remove_stale_snapshot_dbs(&disk, &paths().snap, Index(7)).unwrap();
     assert_eq!(left(), names[1..]);
     drop(reopen_on(&disk, &[]).unwrap());

@@ -49,7 +49,7 @@ pub(crate) fn code_name(code: u32) -> &'static str {
     CODES.get(code).unwrap_or(&CODES[CODE_UNKNOWN])
 }
 
-/// The label for a call with these streams.
+/// The `grpc_type` label for a streaming mode.
 fn grpc_type(streams: StreamingMode) -> &'static str {
     match streams {
         StreamingMode::None => "unary",
@@ -64,11 +64,12 @@ type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
 /// The counters of all calls.
 #[derive(Debug)]
 pub(crate) struct GrpcMetrics {
-    /// Indexed by the number of the call.
+    /// The counters of each RPC method, indexed by the method's number.
     methods: Vec<Arc<CallMetrics>>,
     clients: Family<Labels, Counter>,
-    /// Indexed by `is_stream`, then in the order of first use. Every call looks up its version here, so the lookup is
-    /// lock-free: all threads would contend for a lock's cache line.
+    /// Request counters by client version. The outer index is `is_stream`; within it, versions are in the order of
+    /// first use. Every call looks up its version here, so the lookup is lock-free: all threads would contend for a
+    /// lock's cache line.
     client_versions: [[OnceLock<(String, Counter)>; CLIENT_VERSIONS_MAX + 1]; 2],
 }
 
@@ -112,7 +113,7 @@ impl GrpcMetrics {
         let mut calls: Vec<&RpcMethod> = methods::all().collect();
         calls.sort_unstable_by_key(|call| call.number);
         let call_metrics = |call: &RpcMethod| {
-            // In etcd's order, since scripts match whole lines.
+            // Labels are in etcd's order, since scripts match whole lines.
             let labels = vec![
                 ("grpc_method", call.method.clone()),
                 ("grpc_service", call.service.clone()),

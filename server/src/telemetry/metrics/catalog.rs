@@ -408,9 +408,9 @@ pub(crate) struct MvccMetrics {
     pub txn: Counter,
     /// Bytes of the keys and values that were put.
     pub total_put_size: Gauge,
-    /// Hashing the whole database.
+    /// Time to hash the whole database.
     pub hash_duration: Histogram,
-    /// Hashing the history up to a revision.
+    /// Time to hash the history up to a revision.
     pub hash_rev_duration: Histogram,
 }
 
@@ -491,19 +491,19 @@ pub(crate) struct DiskMetrics {
     pub backend_snapshot_duration: Histogram,
     /// 1 while the database is defragmented.
     pub defrag_inflight: Gauge,
-    /// Preparing the pages that a commit changes.
+    /// Time to prepare the pages that a commit changes.
     pub backend_commit_spill_duration: Histogram,
-    /// Writing them until they are durable.
+    /// Time to write and sync the pages that a commit changes.
     pub backend_commit_write_duration: Histogram,
-    /// Syncing a snapshot of the log.
+    /// Time to sync a raft snapshot.
     pub snap_fsync_duration: Histogram,
-    /// Encoding it.
+    /// Time to encode a raft snapshot.
     pub snap_marshalling_duration: Histogram,
-    /// Saving it.
+    /// Time to save a raft snapshot.
     pub snap_save_duration: Histogram,
-    /// Syncing a database received from another member.
+    /// Time to sync a database received from another member.
     pub snap_db_fsync_duration: Histogram,
-    /// Receiving and saving it.
+    /// Time to receive and save a database from another member.
     pub snap_db_save_duration: Histogram,
 }
 
@@ -566,19 +566,19 @@ impl DiskMetrics {
             snap_fsync_duration: register(
                 r,
                 "etcd_snap_fsync_duration_seconds",
-                "Time to sync a snapshot of the log",
+                "Time to sync a raft snapshot",
                 from_one_millisecond(),
             ),
             snap_marshalling_duration: register(
                 r,
                 "etcd_debugging_snap_save_marshalling_duration_seconds",
-                "Time to encode a snapshot of the log",
+                "Time to encode a raft snapshot",
                 from_one_millisecond(),
             ),
             snap_save_duration: register(
                 r,
                 "etcd_debugging_snap_save_total_duration_seconds",
-                "Time to save a snapshot of the log",
+                "Time to save a raft snapshot",
                 from_one_millisecond(),
             ),
             snap_db_fsync_duration: register(
@@ -604,7 +604,7 @@ pub(crate) struct SpaceMetrics {
     pub reclaimable_bytes: Gauge,
     /// Pages moved towards the start of the file.
     pub moved_pages: Counter,
-    /// Bytes truncated from its end.
+    /// Bytes truncated from the end of the database file.
     pub truncated_bytes: Counter,
     /// NOSPACE alarms cleared because the database was below its quota again.
     pub alarms_cleared: Counter,
@@ -701,7 +701,7 @@ pub(super) fn gauge<M: Metric + Clone + Default>(
     register(registry, name, help, M::default())
 }
 
-/// From 0.1 ms to 52 s.
+/// A histogram with buckets from 0.1 ms to 52 s.
 pub(crate) type OperationDurations = DurationHistogram<100, 20>;
 
 type DurationFamily = Family<Labels, OperationDurations>;
@@ -736,7 +736,7 @@ fn apply_durations(registry: &mut Registry) -> Vec<[OperationDurations; 2]> {
 fn range_durations(registry: &mut Registry) -> [OperationDurations; 2] {
     let name = "etcd_server_range_duration_seconds";
     failure_and_success(
-        &duration_family(registry, name, "Time to answer a range"),
+        &duration_family(registry, name, "Time to serve a range request"),
         &Vec::new(),
     )
 }
@@ -748,7 +748,7 @@ mod tests {
 
     use super::*;
 
-    /// etcd's names and types, on which alerts and dashboards depend, and Holdfast's own.
+    /// The expected metric names and types: etcd's, on which alerts and dashboards depend, and Holdfast's own.
     const EXPECTED: &[(&str, &str)] = &[
         ("holdfast_peer_messages_refused_total", "counter"),
         ("holdfast_nospace_alarms_cleared_total", "counter"),

@@ -12,13 +12,13 @@ use super::sharded::Counter;
 pub(crate) struct CompactionMetrics {
     /// Records deleted.
     pub keys: Counter,
-    /// When the last one ended, in seconds since 1970.
+    /// When the last compaction ended, in seconds since 1970.
     pub last: Gauge,
-    /// Steps that delete records.
+    /// Duration of each step that deletes records.
     pub pause: Histogram,
-    /// Whole compactions.
+    /// Duration of each whole compaction.
     pub total: Histogram,
-    /// Steps in the index.
+    /// Duration of each step that compacts the index.
     pub index_pause: Histogram,
 }
 

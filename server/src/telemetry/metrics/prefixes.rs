@@ -28,23 +28,24 @@ pub(crate) fn prefix_metrics(sizes: &[(Vec<u8>, KeyUsage)]) -> String {
     });
     gauges(
         "holdfast_prefix_bytes",
-        "Size of these keys and their current values",
+        "Size of the keys with this prefix and their current values",
         |sum| sum.bytes,
     );
     gauges(
         "holdfast_prefix_past_bytes",
-        "Size of their past versions, which compactions remove",
+        "Size of past versions with this prefix, which compactions remove",
         |sum| sum.past_bytes,
     );
     gauges(
         "holdfast_prefix_writes_last_minute",
-        "Writes in the minute before they were counted",
+        "Writes with this prefix in the minute before the last scan",
         |sum| sum.writes_last_minute,
     );
     exposition::text(&registry).expect("writing to a String succeeds")
 }
 
-/// Writes control characters and invalid UTF-8 as `\xNN`. Backslashes too, so that no two prefixes share a label.
+/// Escapes control characters and invalid UTF-8 as `\xNN`. Backslashes are escaped too, so that no two prefixes share a
+/// label.
 fn label(prefix: &[u8]) -> String {
     let escape = |label: &mut String, bytes: &[u8]| {
         label.extend(bytes.iter().map(|byte| format!("\\x{byte:02x}")));

@@ -128,7 +128,7 @@ impl ProcStat {
     fn parse(text: &str, ticks: f64, page: f64, boot: Option<f64>) -> Option<ProcStat> {
         let (_, after_name) = text.rsplit_once(')')?;
         let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();
-        // Numbers as in proc(5), where the first field after the name is the third.
+        // Fields are numbered as in proc(5), where the first field after the name is field 3.
         let field = |number: usize| fields.get(number - 3)?.parse::<f64>().ok();
         let (user, system) = (field(14)?, field(15)?);
         Some(ProcStat {
@@ -140,7 +140,7 @@ impl ProcStat {
     }
 }
 
-/// The octets in `/proc/self/net/netstat`: those of the network namespace, as in etcd.
+/// The byte counters in `/proc/self/net/netstat`. As in etcd, they cover the whole network namespace.
 #[derive(Debug, PartialEq)]
 struct NetworkTraffic {
     received: f64,

@@ -13,16 +13,17 @@ use super::durations::DurationHistogram;
 use crate::rpc::methods;
 use crate::telemetry::trace::{Stage, Trace};
 
-/// From 1 ms to 8 s.
+/// A histogram with buckets from 1 ms to 8 s.
 type RequestDurations = DurationHistogram<1000, 14>;
-/// From 0.1 ms to 13 s.
+/// A histogram with buckets from 0.1 ms to 13 s.
 type StageDurations = DurationHistogram<100, 18>;
 
 /// Durations of requests.
 #[derive(Debug)]
 pub(crate) struct RequestMetrics {
     durations: Family<Labels, RequestDurations>,
-    /// By field number of `InternalRaftRequest`, ascending; read-only transactions are last.
+    /// The metrics of each request kind, sorted by its field number in `InternalRaftRequest`; read-only transactions
+    /// are last.
     kinds: Vec<KindMetrics>,
     range: RequestKind,
     stages: [StageDurations; Stage::ALL.len()],
@@ -36,7 +37,7 @@ pub(crate) struct RequestKind(usize);
 struct KindMetrics {
     field: u32,
     name: String,
-    /// For failures and for successes, created on first use.
+    /// One histogram for failures and one for successes, each created on first use.
     durations: [OnceLock<RequestDurations>; 2],
 }
 
@@ -55,7 +56,7 @@ impl RequestMetrics {
         let durations = register(
             r,
             "etcd_server_request_duration_seconds",
-            "Time to answer a request, by kind",
+            "Time to serve a request, by kind",
             Family::default(),
         );
         let stages: Family<Labels, StageDurations> = register(
@@ -93,12 +94,12 @@ impl RequestMetrics {
         found.ok().map(RequestKind)
     }
 
-    /// A range.
+    /// The kind of a range request.
     pub(crate) fn range(&self) -> RequestKind {
         self.range
     }
 
-    /// A transaction that only reads.
+    /// The kind of a read-only transaction.
     pub(crate) fn read_only_txn(&self) -> RequestKind {
         RequestKind(self.kinds.len() - 1)
     }
@@ -124,7 +125,7 @@ impl RequestMetrics {
     }
 }
 
-/// `DeleteRange` for `delete_range`.
+/// Converts `delete_range` to `DeleteRange`.
 fn to_pascal_case(name: &str) -> String {
     let words = name.split('_').map(|word| {
         let (first, rest) = word.split_at(1);

@@ -12,7 +12,7 @@ use super::sharded::Counter;
 pub(crate) struct WatchMetrics {
     /// Open streams.
     pub streams: Gauge,
-    /// Watchers on them.
+    /// Watchers on all streams.
     pub watchers: Gauge,
     /// Unsynced watchers, which are served from history.
     pub slow: Gauge,
@@ -20,7 +20,7 @@ pub(crate) struct WatchMetrics {
     pub events: Counter,
     /// Seconds to encode and send events.
     pub send_events: Histogram,
-    /// The same per event.
+    /// Seconds to encode and send events, divided by the number of events.
     pub send_per_event: Histogram,
     /// Seconds to process a client's request and respond.
     pub send_control: Histogram,
@@ -55,7 +55,7 @@ impl WatchMetrics {
             send_control: loops(
                 r,
                 "control_stream_duration",
-                "Time to answer a request on a watch stream",
+                "Time to serve a request on a watch stream",
             ),
             send_progress: loops(
                 r,
@@ -67,7 +67,7 @@ impl WatchMetrics {
             slow: gauge(
                 r,
                 "etcd_debugging_mvcc_slow_watcher_total",
-                "Watchers fed from history",
+                "Unsynced watchers, which are served from history",
             ),
             events: counter(
                 r,

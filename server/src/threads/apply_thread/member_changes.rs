@@ -77,7 +77,7 @@ impl MemberChanges {
         }
     }
 
-    /// Updates the peers from the members `before` to those of a leader's snapshot.
+    /// Updates the peers after a leader's snapshot has changed the membership from `before` to `members`.
     pub(super) fn apply_snapshot(&self, before: &Members, members: &Members) {
         for member in members.iter().filter(|member| member.id != self.id) {
             let id = NodeId(member.id.0);

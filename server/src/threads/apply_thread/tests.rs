@@ -28,7 +28,7 @@ struct Fixture {
     commit: std::thread::JoinHandle<()>,
     inbox: Sender<ApplyInput>,
     raft: RaftReceiver,
-    /// The entries at the start of the log: the members.
+    /// The entries at the start of the log, which add the initial members.
     entries: Vec<Entry>,
     tokens: Arc<TokenProvider>,
     consensus: Arc<ConsensusState>,
@@ -168,8 +168,8 @@ impl Fixture {
     }
 }
 
-/// A stopping member ends consensus first. If that happens before consensus reports the members after an entry,
-/// later entries must not become durable: the next start would take the old members for the new ones.
+/// A stopping member stops consensus first. If consensus has not yet reported the configuration that results from an
+/// entry, later entries must not become durable: the next start would treat the old membership as current.
 #[test]
 fn conf_change_is_not_committed_without_conf_state() {
     let disk = SimulatedDisk::new();
@@ -230,6 +230,7 @@ fn snapshot_install_invalidates_tokens() {
     assert!(fixture.tokens.identity(token, &auth).is_err());
     let input = fixture.raft.try_recv().unwrap();
     assert!(matches!(input, RaftInput::Installed(index) if index.0 == INDEX));
-    // `raft_thread` reads it from here: entries after the state may be applied before it takes that input.
+    // `raft_thread` reads the applied index from here, because entries after the snapshot may be applied before it
+    // handles `Installed`.
     assert_eq!(fixture.consensus.applied(), INDEX);
 }

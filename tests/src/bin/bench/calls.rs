@@ -309,7 +309,8 @@ fn get(which: (&str, u64)) -> RangeRequest {
     }
 }
 
-/// Puts a key if its last change has `revision`. An update that fails reads it instead.
+/// A transaction that puts a key if its mod revision is `revision`. For an update, it reads the key if the compare
+/// fails.
 fn txn(write: &Write, revision: i64) -> Vec<u8> {
     let read_again = (revision != 0).then(|| RequestOp {
         request: Some(Operation::RequestRange(get(write.key))),

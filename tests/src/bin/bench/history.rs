@@ -24,8 +24,7 @@ const PUTS: u64 = 100;
 const FILLED_AT_ONCE: usize = 32;
 /// A compaction of millions of revisions may take minutes.
 const TIMEOUT: Duration = Duration::from_secs(3600);
-/// An hour of a thousand updates per second, with a compaction every five minutes, has this many updates between two
-/// compactions.
+/// The number of updates between two compactions, at a thousand updates per second and a compaction every five minutes.
 const UPDATES_BETWEEN: u64 = 300_000;
 
 /// On each server, compacts `revisions` records, then makes `updates` updates with compactions between them.

@@ -15,13 +15,13 @@ use proto::etcdserverpb::{
 
 /// Bytes of each value that fills the file.
 const VALUE_BYTES: usize = 4_096;
-/// One of this many revisions is kept.
+/// The compaction keeps one in this many revisions.
 const ROUNDS: u64 = 8;
 /// Puts in flight while the file is filled.
 const FILLED_AT_ONCE: usize = 256;
 /// Callers of each kind that run next to a phase.
 const CALLERS: usize = 8;
-/// The pause of such a caller between two calls: the load measures latency and must not saturate the host.
+/// The pause between two calls of a background caller: the load measures latency and must not saturate the host.
 const CALLER_PAUSE: Duration = Duration::from_millis(5);
 /// How long the load runs alone, as a baseline.
 pub(crate) const BASELINE_DURATION: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! Compares holdfast with real etcd on this host. Both run at the same time and the loads alternate between them, so
-//! that other activity on the host affects both alike. The client runs on the same host, so the most reliable figure is
-//! the server's CPU time per operation; the client itself needs a few microseconds for each. For the watch loads,
-//! an operation is an event that reaches its watcher.
+//! that other activity on the host affects both alike. The client runs on the same host, so the most reliable
+//! measurement is the server's CPU time per operation; the client itself needs a few microseconds per operation. For
+//! the watch loads, an operation is an event that reaches its watcher.
 //!
 //!     make bench                                      # the table of docs/performance.md
 //!     cargo run --release -p holdfast-tests --bin bench -- --help
@@ -36,7 +36,7 @@ const CONNECTIONS_MAX: usize = 4;
 enum Load {
     /// Calls, with this many in flight.
     Calls(&'static str, usize, Call),
-    /// The same over TLS.
+    /// Like `Calls`, over TLS.
     Encrypted(&'static str, usize, Call),
     /// Puts of a key with this many watchers.
     Watch(&'static str, usize),
@@ -107,7 +107,7 @@ const LOADS: [Load; 20] = [
     ),
 ];
 
-/// Compare holdfast with real etcd on this host. The parts that have a size run only if it is set.
+/// Compare holdfast with real etcd on this host. Benchmarks that take a size run only if their option is set.
 #[derive(clap::Parser)]
 struct Options {
     /// Seconds for each load, round and server
@@ -122,7 +122,7 @@ struct Options {
     /// Keys that the noisy neighbour lists and deletes
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     noisy_keys: u64,
-    /// Run the loads on holdfast alone and print nothing: `packaging/tools/build-server` lets a server count what it does
+    /// Run the loads on holdfast alone and print nothing; `packaging/tools/build-server` uses this for PGO training
     #[arg(long)]
     rehearse: bool,
     /// Measure compaction, space reclamation and backups of a database with this many MiB of history

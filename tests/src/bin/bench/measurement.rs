@@ -1,4 +1,4 @@
-//! The figures of one load on one server, and the comparison of two servers.
+//! The measurements of one load on one server, and the comparison of two servers.
 
 use std::time::{Duration, Instant};
 
@@ -83,7 +83,7 @@ pub(crate) fn print_header(etcd: &str) {
     println!("|---|{}", "--:|".repeat(12));
 }
 
-/// Such as "2 x Intel Xeon, 23 GiB of memory".
+/// Describes the hardware, such as "2 x Intel Xeon, 23 GiB of memory".
 fn hardware() -> String {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     let value = |text: &str, key: &str| {
@@ -101,7 +101,7 @@ fn hardware() -> String {
     )
 }
 
-/// Prints a row with ours first; the ratio says how many times less CPU time ours needs.
+/// Prints a table row with holdfast first; the ratio is etcd's CPU time divided by holdfast's.
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
 pub(crate) fn print_load(name: &str, measured: &mut [Measurement; 2]) {
     for server in measured.iter_mut() {

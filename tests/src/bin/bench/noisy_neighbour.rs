@@ -35,7 +35,7 @@ const PUTS: u64 = 5_000;
 const LISTS: [bool; 4] = [false, false, true, true];
 /// The quiet client sends one get and one renewal in each interval.
 const INTERVAL: Duration = Duration::from_millis(5);
-/// Each is renewed twice a second.
+/// The number of leases; each is renewed twice a second.
 const LEASES: i64 = 100;
 const LEASE_SECONDS: i64 = 5;
 /// The pause before a failed request is repeated, and between two checks for the end of the delete.
@@ -138,7 +138,7 @@ fn get(key: String, serializable: bool) -> RangeRequest {
 async fn load(client: &Client, keys: u64) {
     for first in (0..keys).step_by(PUTS as usize) {
         let puts = (first..keys.min(first + PUTS)).map(|number| {
-            // Sorting by value gives another order than that of the keys.
+            // The values sort in a different order than their keys.
             let value = number.reverse_bits().to_be_bytes().repeat(VALUE_BYTES / 8);
             let put = PutRequest {
                 key: key(number).into(),

@@ -20,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// this much later is killed.
 const GRACE: Duration = Duration::from_secs(20);
 
-/// The setup of the new namespaces: their only network devices are the loopback and an interface without a peer, whose
-/// address stands for that of the host.
+/// The setup of the new namespaces. Their only network devices are the loopback and an unconnected interface, whose
+/// address serves as the host's address.
 const NAMESPACE_SETUP: &str = "ip link set lo up && ip link add own type veth peer name nowhere && \
     ip addr add 10.77.0.1/24 dev own && ip link set nowhere up && ip link set own up && \
     ip route add default dev own && \"$@\"; exit $?";
@@ -122,7 +122,7 @@ impl TestEnvironment {
         let text = |error: std::io::Error| format!("cannot run it: {error}");
         let here = dir.join("tests").join(&test.package);
         recreate_dir(&here)?;
-        // The path is short, because that of a Unix socket is limited to 107 bytes.
+        // The path must be short, because Unix socket paths are limited to 107 bytes.
         let temporary = tempfile::tempdir().map_err(text)?;
         self.link_fixtures(&here, test).map_err(text)?;
         let output = File::create(log).map_err(text)?;

@@ -183,7 +183,7 @@ impl Tally {
 fn failure(finished: &TestResult) -> String {
     let log = fs::read(&finished.log).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
-    // After a time-out, the stacks of all threads fill pages.
+    // After a timeout, the log ends with long stack dumps of all threads.
     let lines = log
         .lines()
         .take_while(|line| !line.starts_with("goroutine "));

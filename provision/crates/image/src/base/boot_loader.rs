@@ -13,10 +13,11 @@ use super::layout::{SECTOR_BYTES, SectorRange};
 pub(super) const BOOT_CODE_BYTES: usize = 440;
 /// Offset in `boot.img` of the core image's sector number (LE64).
 const CORE_SECTOR_FIELD: usize = 0x5c;
-/// Where `boot.img` jumps over a workaround for broken BIOSes; two no-ops let it use the drive it
-/// was booted from.
+/// The offset in `boot.img` of a jump over a workaround for broken BIOSes. Replacing the jump with two no-ops makes
+/// GRUB use the drive that it was booted from.
 const DRIVE_CHECK_FIELD: usize = 0x66;
-/// Offset in the core image's first sector of the sector number of the remainder (LE64).
+/// The offset, within the core image's first sector, of the field that holds the start sector of the rest of the core
+/// image (LE64).
 const REST_SECTOR_FIELD: usize = 0x1f4;
 
 /// Staging directory in the tree for the signed EFI binaries, until the disk is assembled.
@@ -122,10 +123,10 @@ fn patch(boot: &[u8], mut core: Vec<u8>, partition: SectorRange) -> Result<BiosL
     let mut boot_code: [u8; BOOT_CODE_BYTES] = boot
         .get(..BOOT_CODE_BYTES)
         .and_then(|code| code.try_into().ok())
-        .ok_or("is no boot sector: it is too short")?;
+        .ok_or("is too short to be a boot sector")?;
     if core.len() as u64 > partition.bytes() {
         return Err(format!(
-            "GRUB's core image has {} bytes, the BIOS boot partition {}",
+            "GRUB's core image has {} bytes, but the BIOS boot partition has only {}",
             core.len(),
             partition.bytes()
         ));

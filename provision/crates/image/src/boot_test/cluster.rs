@@ -279,7 +279,7 @@ impl BootTest<'_> {
         }
         let root = self.fresh_disk(name)?;
         self.boot(name, root, firmware, |plan| {
-            // With more, the CPUs of emulated guests stall waiting for each other.
+            // With more than one CPU, the CPUs of an emulated guest stall waiting for each other.
             plan.cpus = 1;
             plan.network = Some(PrivateNetwork {
                 port: setup.port,
@@ -308,7 +308,8 @@ impl BootTest<'_> {
         self.wait_for_first_boot(&mut members[1])
     }
 
-    /// A member serves before its host has recorded the membership; until then `provision` is still running there.
+    /// Waits for the first boot to finish. A member serves before its host has recorded the membership, and until then
+    /// `provision` is still running on that host.
     fn wait_for_first_boot(&mut self, member: &mut RunningGuest) -> Option<()> {
         let limit = self.accelerator.boot_timeout() * 2;
         let guest = member.guest.clone();

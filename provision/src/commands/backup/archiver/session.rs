@@ -15,25 +15,26 @@ use crate::maintenance::{self, BackupMeta, MaintenanceError};
 use crate::member::{LogPosition, MemberAddress, MemberClient, MemberError};
 use crate::output::StepStatus;
 
-/// A member sends a message every second or two.
+/// Timeout for the next message of the log stream. A member sends one every second or two.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Unstored entries are held in memory up to this size.
+/// The maximum size of the entries that are buffered in memory before they are stored.
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
-/// After this long without entries, only one empty segment is written per such interval.
+/// Once no entries have arrived for this long, empty segments are written only once per this interval.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
-/// How long the last run waits for a quorum to confirm that it has everything.
+/// How long the final run before exit waits for a quorum to confirm that it has received all committed entries.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time between two rounds of pruning.
 const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// Segments that are removed between two messages, so that pruning does not hold up the archive.
+/// The maximum number of segments removed between two messages, so that pruning does not delay archiving.
 const REMOVALS_MAX: usize = 5;
 /// The pause after a backup has failed: each attempt reads the whole database.
 const BACKUP_RETRY: Duration = Duration::from_secs(1800);
-/// An entry is stamped before it is committed; this is the margin for that delay, in seconds.
+/// A margin, in seconds, for the delay between timestamping an entry and committing it.
 const COMMIT_MARGIN_SECONDS: u64 = 2;
-/// After a change of the leader, the previous archiver stops within two checks.
+/// The number of consecutive checks that must find another host's segments before a conflict is reported. After a
+/// leader change, the previous archiver stops within two checks.
 const CONTESTED_CHECKS: u32 = 3;
-/// The incarnation in messages from a member that does not stamp one.
+/// The incarnation value for messages from a member that does not report its incarnation.
 const NO_INCARNATION: u64 = 0;
 
 struct ArchiveSession<'a, 'c> {
@@ -46,7 +47,7 @@ struct ArchiveSession<'a, 'c> {
     /// Segments to remove, oldest last, each with the id of its incarnation.
     obsolete: Vec<(String, Segment)>,
     upkeep_due: Instant,
-    /// Consecutive checks that have found new segments of another host.
+    /// The number of consecutive checks that found new segments written by another host.
     contested: u32,
 }
 
@@ -95,9 +96,10 @@ pub(super) fn run(
 }
 
 impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
-    /// Starts a new chain: at the oldest backup taken after the second `end` that the member's log continues, or else
-    /// now. In that case the first segment is written before the new backup, so that no snapshot is taken for a storage
-    /// that rejects writes.
+    /// Starts a new chain. The chain starts at the oldest backup that was taken after the Unix time `end` and that the
+    /// member's log continues. Without such a backup, it starts at the member's applied index and needs a new backup.
+    /// The first segment is then written before that backup is taken, so that no snapshot is wasted on a storage that
+    /// rejects writes.
     fn start_chain(&mut self, end: u64) -> Result<SegmentWriter<'a>, MaintenanceError> {
         let position = self.member.position()?;
         self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
@@ -167,8 +169,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         Err(MaintenanceError::Refused(text))
     }
 
-    /// Archives from another member, up to the applied index of this host's member. Returns whether one had the
-    /// entries.
+    /// Archives entries from another member, up to the applied index of this host's member. Returns whether any other
+    /// member had the entries.
     fn fill_from_others(
         &mut self,
         writer: &mut SegmentWriter<'_>,
@@ -306,7 +308,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let ahead = position.filter(|position| position.applied_index > head.last);
         let behind = ahead.map_or(0, |position| position.now.saturating_sub(head.end()));
         let problem = if head.clock.is_none() {
-            Some("the newest entries have no time, because the leader runs etcd or an earlier release".to_owned())
+            Some("the newest entries have no timestamps, because the leader runs etcd or an earlier release".to_owned())
         } else if self.contested >= CONTESTED_CHECKS {
             Some("another host keeps writing to this archive; if it runs a copy of this cluster's data, start it once with --force-new-cluster, and restart this archiver".to_owned())
         } else {
@@ -318,7 +320,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.archiver.record(behind, problem);
     }
 
-    /// Whether another host archives now. `since` was the head at the previous call.
+    /// Whether another host is now the active archiver. `since` is the segment that was the chain's head at the
+    /// previous call.
     fn has_other_archiver(
         &mut self,
         since: Segment,
@@ -336,12 +339,14 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         if self.role == ArchiverRole::Fallback {
             return Ok(has_other);
         }
-        // Without a leader nobody else would. A member that stops ends the stream itself, after its last entries.
+        // Keep archiving while there is no leader, because no other host would take over. A member that shuts down
+        // closes the stream itself, after sending its last entries.
         let status = self.member.status().ok();
         Ok(status.is_some_and(|it| it.leader_id.is_some_and(|leader| leader != it.member_id)))
     }
 
-    /// Makes a backup if the chain has none, or none within `keep`, and finds the segments that are no longer needed.
+    /// Takes a backup if the chain has no base backup, or none newer than `keep`. Also finds the segments that are no
+    /// longer needed.
     fn upkeep(&mut self) -> Result<(), CommandError> {
         let Archiver {
             configuration,
@@ -367,7 +372,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
 
         self.obsolete.clear();
         for incarnation in &lineage.incarnations {
-            // A predecessor that is still running, such as the source of a cloned cluster, prunes its own archive.
+            // A predecessor cluster that is still running, such as the source of a clone, prunes its own archive.
             if incarnation
                 .replaced_at
                 .is_none_or(|at| incarnation.has_ended_by(at))
@@ -414,7 +419,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         Ok(())
     }
 
-    /// A bucket may refuse deletes by design, so that is no failure of the archive.
+    /// Removes obsolete segments. A bucket may refuse deletes by design, so a failed removal does not count as a
+    /// failure of the archive.
     fn remove_obsolete(&mut self) {
         let spec = &self.archiver.configuration.spec;
         let directory = self.archiver.arguments.place.dir(spec);

@@ -47,7 +47,7 @@ const DEAD_LEADER_SILENCE_TICKS: usize = 3;
 /// Maximum number of waiting configuration changes. Far more than there are members that propose one at the same time.
 const WAITING_CHANGES_MAX: usize = 16;
 
-/// Above every index. Means that no entry is needed.
+/// A sentinel above every index, meaning that no entry is needed.
 const INDEX_NEVER: Index = Index(u64::MAX);
 
 /// Options of a node.
@@ -108,8 +108,8 @@ pub struct Node {
     /// Configuration changes that followers proposed while the previous one was committed but not applied here. A
     /// follower that applied it earlier may already have received the next request.
     waiting_changes: VecDeque<Message>,
-    /// The configuration at the last applied entry. That of the raft crate is newer from the time it accepts a leader's
-    /// snapshot until the snapshot is applied.
+    /// The configuration at the last applied entry. The raft crate's own configuration is newer between accepting a
+    /// leader's snapshot and applying it.
     members: ConfState,
     /// See [`Node::set_suffix`].
     suffix: Bytes,
@@ -397,7 +397,7 @@ impl Node {
         };
         let raft = &mut self.raw.raft;
         let is_followed = raft.state == StateRole::Follower && raft.leader_id == id.0;
-        // This is the first tick since its last message.
+        // `election_elapsed <= 1` means that this is the first tick since the leader's last message.
         if !is_followed || raft.election_elapsed <= 1 {
             self.suspected_leader = None;
             return;

@@ -92,7 +92,7 @@ fn torn_hard_state_takes_term_from_last_entry() {
 }
 
 #[test]
-fn contradictory_states_are_refused() {
+fn inconsistent_initial_state_is_rejected() {
     type Corrupt = fn(&mut InitialState);
     type Expected = fn(&ConsensusError) -> bool;
     let refused = |corrupt: Corrupt| {
@@ -162,7 +162,7 @@ fn an_applied_index_outside_the_log_is_refused() {
 }
 
 #[test]
-fn a_configuration_change_is_never_skipped() {
+fn startup_fails_if_applied_index_skips_a_conf_change() {
     let mut start = options(1, 0);
     start.applied = Index(1);
     let found = Node::new(&start, Disk::bootstrapped(&[1]).initial()).err();
@@ -173,7 +173,7 @@ fn a_configuration_change_is_never_skipped() {
 }
 
 #[test]
-fn reserved_ids_and_impossible_intervals_are_refused() {
+fn reserved_node_ids_and_invalid_tick_settings_are_rejected() {
     for id in [0, u64::MAX, u64::MAX - 1] {
         let found = Node::new(&options(id, 0), InitialState::default()).err();
         assert!(

@@ -105,7 +105,7 @@ pub(crate) struct Member {
     pub(crate) reads: Vec<ReadReady>,
     /// The last snapshot received from a leader.
     pub(crate) snapshot: Option<(SnapshotMark, Bytes)>,
-    /// The work with that snapshot, until it is durable.
+    /// The `Work` that carries `snapshot`, until it is durable.
     installing: Option<WorkNumber>,
     /// Works that are written but not reported durable, with the messages to send afterwards.
     writing: VecDeque<(WorkNumber, Vec<Envelope>)>,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use consensus::{ConfigurationChange, ConfigurationChangeKind, MalformedChange, NodeId};
 use proptest::prelude::*;
 
-/// As etcd 3.5.30 wrote them: the first entry of a new cluster, and the addition of a learner.
+/// The expected bytes were written by etcd 3.5.30: the first entry of a new cluster, and the addition of a learner.
 #[test]
 fn changes_are_encoded_byte_for_byte_as_etcd_does() {
     let first = [
@@ -45,7 +45,7 @@ fn an_unknown_type_is_an_error_and_an_unknown_field_is_not() {
         ConfigurationChange::decode(&unknown),
         Err(MalformedChange::UnknownType(4))
     );
-    // Field 9 as a fixed64, field 10 as bytes, field 11 as a fixed32, field 12 as a number.
+    // Field 9 as a fixed64, field 10 as bytes, field 11 as a fixed32, field 12 as a varint.
     let extra = b"\x49\0\0\0\0\0\0\0\0\x52\x01x\x5d\0\0\0\0\x60\x01\x18\x07";
     let change = ConfigurationChange::decode(&Bytes::from_static(extra)).unwrap();
     assert_eq!(change.node_id, NodeId(7));
@@ -53,7 +53,7 @@ fn an_unknown_type_is_an_error_and_an_unknown_field_is_not() {
 }
 
 #[test]
-fn truncated_change_fails_or_omits_fields() {
+fn truncated_conf_change_never_decodes_to_a_partial_context() {
     let whole = ConfigurationChange {
         id: u64::MAX,
         kind: ConfigurationChangeKind::AddLearnerNode,

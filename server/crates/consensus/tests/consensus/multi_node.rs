@@ -63,7 +63,7 @@ fn step_without_copy(members: &mut [Member; 3], envelope: &Envelope) {
     stepped.expect("the message is valid");
 }
 
-/// The leader receives nothing from 3 for so long that it keeps no entries for it.
+/// The leader receives nothing from member 3 for so long that it stops keeping entries for that member.
 fn time_out_member_3(members: &mut [Member; 3]) {
     for _ in 0..30 {
         members[0].node.tick();
@@ -104,7 +104,8 @@ fn reused_read_context_confirms_no_stale_read() {
     let again = ReadContext(0xA);
     let is_from_3 = |envelope: &Envelope| envelope.from() == NodeId(3);
 
-    // 1. Follower 2 requests a read. Its own response confirms it, while that of 3 is still in flight.
+    // 1. Follower 2 requests a read. Its own heartbeat response confirms the read, while member 3's response is still
+    // in flight.
     members[1]
         .node
         .read_index(again)
@@ -316,7 +317,8 @@ fn entries_after_in_flight_snapshot_are_kept() {
         deliver(&mut members, without_3);
     }
     assert_eq!(members[0].node.status().first_index, Index(applied.0 + 1));
-    // The leader's own next snapshot does not drop them either. Otherwise 3 would need one snapshot after another.
+    // The leader's own next snapshot does not drop these entries either. Otherwise member 3 would need one snapshot
+    // after another.
     let now = members[0].node.status().applied;
     members[0].node.compact_log(now);
     assert_eq!(members[0].node.status().first_index, Index(applied.0 + 1));
@@ -341,7 +343,7 @@ fn log_retention_for_slow_follower_is_bounded() {
     assert!(held <= LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, "{held}");
 }
 
-/// The disk of the database is slow, but that of the log is not.
+/// The follower's database disk is slow, but its WAL disk is not.
 #[test]
 fn backlogged_follower_drops_appends_but_keeps_leader() {
     let mut members = three_members();
@@ -398,7 +400,7 @@ fn backlogged_leader_drops_forwarded_proposals() {
     assert_eq!(members[0].node.status().last_index.0, last.0 + 1);
 }
 
-/// [M8] Without pre-vote its term would have exceeded the leader's.
+/// [M8] Without pre-vote, the partitioned member's term would have exceeded the leader's.
 #[test]
 fn partitioned_member_rejoins_without_election() {
     let mut members = three_members();
@@ -418,7 +420,7 @@ fn partitioned_member_rejoins_without_election() {
     }
 }
 
-/// [L3] Its response arrives together with the first message of the next leader.
+/// [L3] The deposed leader's response arrives together with the first message of the next leader.
 #[test]
 fn read_index_response_of_deposed_leader_is_ignored() {
     let mut members = three_members();
@@ -445,7 +447,7 @@ fn read_index_response_of_deposed_leader_is_ignored() {
     assert!(members[2].reads.is_empty(), "{:?}", members[2].reads);
 }
 
-/// In this case raft 0.7 decreases the next index of a member to its match index or below.
+/// On a stale rejection, raft 0.7 decreases the member's next index to its match index or below.
 #[test]
 fn stale_append_rejection_does_not_stall_replication() {
     let mut members = three_members();
@@ -541,7 +543,7 @@ fn leader_reported_dead_is_replaced_only_if_silent() {
         deliver(&mut members, without_1);
         ticks += 1;
     }
-    // Otherwise they would wait for at least ten ticks.
+    // Without the report that the leader is dead, the followers would wait for at least ten ticks.
     assert!(ticks < 10, "{ticks}");
 }
 

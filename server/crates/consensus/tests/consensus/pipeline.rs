@@ -50,7 +50,7 @@ fn pipelined_writes_commit_in_order() {
 }
 
 #[test]
-fn data_is_shared_and_never_copied() {
+fn proposal_payload_is_committed_without_copying() {
     let mut member = Member::single_leader();
     let data = Bytes::from(vec![7u8; 1 << 20]);
     member.node.propose(data.clone()).unwrap();
@@ -181,7 +181,7 @@ fn new_leader_rejects_reads_until_first_commit() {
 }
 
 #[test]
-fn one_configuration_change_at_a_time() {
+fn second_conf_change_is_rejected_while_first_is_pending() {
     let mut member = Member::single_leader();
     let learner = change(ConfigurationChangeKind::AddLearnerNode, 2);
     member.node.propose_configuration(&learner).unwrap();

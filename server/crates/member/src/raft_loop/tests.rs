@@ -10,7 +10,7 @@ const LOCAL_ID: NodeId = NodeId(1);
 
 type Loop = RaftLoop<u32, &'static str>;
 
-/// A member that has applied everything of an empty log with these voters.
+/// A member with an empty log and these voters; nothing is left to apply.
 fn member(voters: &[u64]) -> Loop {
     let options = Options {
         id: LOCAL_ID,
@@ -115,8 +115,8 @@ fn sole_voter_leads_and_proposes_held_requests() {
     assert_eq!(applied.sum::<usize>(), 1);
 }
 
-/// The second read came while the request of the first one was in flight, so it needs a request of its own: at once, and
-/// not only with the next input.
+/// The second read arrived while the first read's ReadIndex request was in flight, so it needs its own request. That
+/// request must be sent at once, without waiting for the next input.
 #[test]
 fn late_read_triggers_next_read_index_immediately() {
     let mut raft = member(&[1]);

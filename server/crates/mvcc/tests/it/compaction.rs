@@ -9,7 +9,7 @@ use mvcc::{
 use crate::fixture::{Fixture, history_from, pairs_at, single};
 
 #[test]
-fn compaction_keeps_latest_values_and_boundary_tombstone() {
+fn compaction_keeps_latest_values_and_tombstone_at_compacted_revision() {
     let mut member = Fixture::new();
     member.put("a", "1"); // 2
     member.put("a", "2"); // 3
@@ -62,7 +62,7 @@ fn invalid_compactions_are_rejected_without_effect() {
 }
 
 #[test]
-fn nothing_is_deleted_before_the_mark_is_durable() {
+fn compaction_deletes_nothing_until_its_scheduled_mark_is_durable() {
     let mut member = Fixture::new();
     member.put("a", "1");
     member.put("a", "2");
@@ -92,7 +92,7 @@ fn nothing_is_deleted_before_the_mark_is_durable() {
 }
 
 #[test]
-fn compaction_rejects_old_reads_but_not_existing_views() {
+fn compaction_rejects_old_revisions_except_in_existing_views() {
     let mut member = Fixture::new();
     for value in 1..6 {
         member.put("a", &value.to_string());
@@ -174,8 +174,8 @@ fn d5_the_revision_never_falls_below_a_compaction() {
     }
 }
 
-/// [D5] The same with a file from a release that also deleted tombstones of exactly the compacted revision: then only
-/// the marks contain the revision, and no record does.
+/// [D5] The revision also stays at the compacted revision with a file from a release that deleted tombstones of exactly
+/// that revision. In such a file only the compaction marks contain the revision; no record does.
 #[test]
 fn d5_compaction_marks_alone_preserve_revision() {
     for finished in [false, true] {
@@ -282,8 +282,8 @@ fn w4_watch_at_compacted_revision_gets_delete_event() {
     assert_eq!(member.stored_positions(), ["5_0t", "6_0"]);
 }
 
-/// [W5] etcd #19179: the same, if the creation was deleted in an earlier batch and the process crashed before the end
-/// of the compaction.
+/// [W5] etcd #19179: watchers missed a deletion at the compacted revision if the record of the key's creation was
+/// deleted in an earlier batch and the process crashed before the compaction ended.
 #[test]
 fn w5_boundary_tombstone_survives_crash_mid_compaction() {
     for crash_after in 0..40 {
@@ -338,7 +338,8 @@ fn compaction_queues_behind_running_one() {
     );
     member.commit();
     assert_eq!(member.store.last_finished_compaction(), Some(Revision(40)));
-    // 40 was scheduled while 20 ran, so it stored no hash. This one is computed now.
+    // The compaction at 40 was scheduled while the compaction at 20 ran, so it stored no hash. Its hash is computed on
+    // demand.
     let compacted = |at| {
         let hash = member.store.view().hash(Some(Revision(at)));
         hash.unwrap().compact_revision
@@ -373,7 +374,7 @@ fn key_recreated_in_compacted_revision_survives() {
 /// Keys attached to leases are copied to memory at startup. When they were slices of the file, they kept the whole
 /// initial state alive, its pages were not reused, and the file grew with every commit.
 #[test]
-fn leased_keys_do_not_pin_startup_pages() {
+fn leased_keys_loaded_at_startup_do_not_block_page_reuse() {
     let mut member = Fixture::new();
     let mut change = member.store.write_txn();
     change.put(b"leased", b"", Some(LeaseId(7)));
@@ -397,7 +398,7 @@ fn leased_keys_do_not_pin_startup_pages() {
 
 /// Reading records may block on the disk. Applying must not.
 #[test]
-fn compaction_scan_overlaps_writes_and_commits() {
+fn writes_and_commits_continue_during_compaction_scan() {
     let setup = || {
         let mut member = Fixture::new();
         for value in 0..60 {
@@ -436,7 +437,7 @@ fn compaction_scan_overlaps_writes_and_commits() {
     assert_eq!(hashes(&split), hashes(&inline));
 }
 
-/// On a slow disk, deletions would otherwise accumulate in memory.
+/// Without this backpressure, deletions would accumulate in memory on a slow disk.
 #[test]
 fn a_compaction_waits_when_its_deletions_fill_a_batch() {
     const STEP: usize = 500;

@@ -125,7 +125,8 @@ impl Rng {
     }
 }
 
-/// Compares all hashes that both members have for the same two revisions. Returns their number.
+/// Compares all hashes that both members have for the same revision and compact revision. Returns how many were
+/// compared.
 fn compare(one: &Fixture, other: &Fixture, revisions: &[i64], when: &str) -> u64 {
     let mut compared = 0;
     for at in revisions {
@@ -171,7 +172,7 @@ fn replica_hashes_match_across_many_compactions() {
         }
         let revisions = [compacted, at, revision];
         compacted = at;
-        // The members continue in turn, and sometimes neither finishes.
+        // The members take turns running compaction steps, and sometimes neither finishes.
         let steps = rng.below(12);
         for _ in 0..steps {
             let member = &mut members[rng.below(2) as usize];

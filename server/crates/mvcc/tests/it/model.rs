@@ -280,7 +280,7 @@ fn check_versions(view: &View, model: &Model, oldest: i64) {
             .versions(keys, ChangePosition::first(Revision(0)))
             .unwrap();
         let events = events.map(|event| event.unwrap());
-        // The index need not have a deletion at the compacted revision.
+        // The index may lack a tombstone at exactly the compacted revision.
         let survives = |event: &Event| {
             event.kind == EventKind::Put || Some(event.position.revision.0) != model.compacted
         };

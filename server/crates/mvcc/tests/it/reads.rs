@@ -81,7 +81,7 @@ fn a_transaction_is_one_revision_and_sees_its_own_changes() {
 }
 
 #[test]
-fn a_limit_without_an_order_sorts_only_the_first_keys() {
+fn limit_without_sort_order_sorts_only_the_first_keys() {
     let mut member = Fixture::new();
     for (key, value) in [("a", "9"), ("b", "8"), ("c", "7"), ("d", "0")] {
         member.put(key, value);
@@ -384,7 +384,7 @@ fn a_transaction_with_changes_must_be_finished() {
 
 /// The index is built in chunks, so the history of a key must be merged across chunks.
 #[test]
-fn multi_chunk_store_is_restored_exactly() {
+fn index_rebuilt_in_several_chunks_keeps_every_key_history() {
     let mut member = Fixture::new();
     for revision in 0..3_000_usize {
         let mut change = member.store.write_txn();

@@ -6,7 +6,7 @@ use mvcc::KeyRange;
 /// A set of keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct KeySet {
-    /// Ascending. Between any two intervals there is a key that is not in the set.
+    /// The intervals in ascending order. No two overlap or adjoin.
     intervals: Vec<(Bytes, IntervalEnd)>,
 }
 
@@ -52,8 +52,8 @@ impl KeySet {
         }
     }
 
-    /// Whether all keys of an ordered collection are in the set. `first_from` returns its first key that is not less
-    /// than the given one; it is called at most once for each interval, and once more, however many keys there are.
+    /// Whether all keys of an ordered collection are in the set. `first_from(key)` returns the collection's first key
+    /// that is not less than `key`. It is called at most once per interval plus once, regardless of the number of keys.
     pub(super) fn covers_all<'k>(&self, first_from: impl Fn(&Bytes) -> Option<&'k Bytes>) -> bool {
         let mut next = first_from(&Bytes::new());
         while let Some(key) = next {

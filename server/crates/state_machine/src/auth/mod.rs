@@ -26,7 +26,7 @@ use key_set::KeySet;
 
 /// Name of the user and of the role with all permissions.
 pub const ROOT: &str = "root";
-/// The message of a user's record.
+/// The protobuf message name of a user record.
 const USER: &str = ".authpb.User";
 /// Auth revision of a new store.
 const FIRST_REVISION: u64 = 1;
@@ -44,10 +44,10 @@ pub struct Auth {
 
 /// A user.
 pub struct User {
-    /// The stored hash of the password, in bcrypt's form unless another member stored something else.
+    /// The stored password hash. It is a bcrypt hash, unless another member logged something else.
     hash: Bytes,
     no_password: bool,
-    /// Sorted by name.
+    /// The user's roles, sorted by name.
     roles: Vec<String>,
     is_root: bool,
     reads: KeySet,
@@ -68,7 +68,7 @@ impl std::fmt::Debug for User {
 /// A role.
 #[derive(Debug, Clone, Default)]
 pub struct Role {
-    /// Sorted by key.
+    /// The role's permissions, sorted by key.
     permissions: Vec<Permission>,
 }
 
@@ -126,7 +126,7 @@ impl Auth {
             auth.enabled = enabled.is_some_and(|value| value.first() == Some(&1));
             if let Some(value) = bucket.get(schema::AUTH_REVISION)? {
                 auth.revision = schema::decode_u64(&value).ok_or_else(|| {
-                    let reason = "not a number of eight bytes";
+                    let reason = "not an 8-byte integer";
                     StateMachineError::invalid_record(schema::AUTH, schema::AUTH_REVISION, &reason)
                 })?;
             }
@@ -291,7 +291,8 @@ impl Auth {
         self.check_attached(leases, id, identity, |user| &user.reads)
     }
 
-    /// Succeeds for root without checking the keys, even if its identity has an old auth revision.
+    /// Checks the user's access to the keys attached to a lease. Root passes without a check of the keys, even with an
+    /// old auth revision.
     fn check_attached(
         &self,
         leases: &Leases,
@@ -697,7 +698,7 @@ impl std::fmt::Debug for NewPassword {
 }
 
 impl NewPassword {
-    /// Hashes a plain-text password with the entry's index as the salt: it is unique, and the same on all members.
+    /// Hashes a plain-text password. The salt is the entry's index, which is unique and the same on all members.
     fn into_hash(self, index: u64) -> Result<Bytes, RequestError> {
         match self {
             NewPassword::Hash(hash) => Ok(hash),

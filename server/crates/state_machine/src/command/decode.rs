@@ -72,9 +72,9 @@ impl Command {
         })
     }
 
-    /// Whether the data of a normal entry is an etcd v2 request. Releases up to 3.5 use these to publish member
-    /// attributes and the cluster version. A v2 request has its method in field 2, where newer requests have a message
-    /// that is never used.
+    /// Whether the data of a normal entry is an etcd v2 request. Releases up to 3.5 use v2 requests to publish member
+    /// attributes and the cluster version. Field 2 tells them apart: a v2 request stores its method there, while newer
+    /// requests never set that field.
     pub fn is_v2_request(data: &Bytes) -> bool {
         const METHODS: [&str; 5] = ["PUT", "QGET", "SYNC", "POST", "DELETE"];
         if !may_have_field(data, 2) {

@@ -158,7 +158,7 @@ pub struct TxnRange {
 /// A condition that all keys of a range must meet.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Compare {
-    /// Which keys.
+    /// The keys to compare.
     pub keys: KeyRange,
     /// The comparison operator.
     pub operator: CompareOperator,
@@ -271,7 +271,7 @@ pub enum AuthRequest {
 pub struct Permission {
     /// The kind of access.
     pub kind: PermissionKind,
-    /// The key, or the first one.
+    /// The single key, or the start of the range.
     pub key: Bytes,
     /// The end of the range as encoded in requests; empty for a single key.
     pub range_end: Bytes,

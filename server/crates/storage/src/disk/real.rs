@@ -15,7 +15,7 @@ use super::{Disk, File, LockKind, OpenMode};
 
 /// Mode of every file: only the server's user may read keys and values.
 const FILE_MODE: u32 = 0o600;
-/// Mode of every directory, for the same reason.
+/// Mode of every directory: only the server's user may enter it.
 const DIR_MODE: u32 = 0o700;
 
 /// The machine's file system.

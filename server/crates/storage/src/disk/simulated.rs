@@ -37,9 +37,9 @@ const PAGE_SIZE: usize = 4096;
 /// What happens to unsynced changes in a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PowerLoss {
-    /// All of them are lost.
+    /// All unsynced changes are lost.
     NothingKept,
-    /// All of them survive.
+    /// All unsynced changes survive.
     AllKept,
     /// Each is kept, lost or torn, depending on the seed.
     Random(u64),
@@ -91,7 +91,7 @@ struct Names {
     durable: BTreeMap<String, Node>,
 }
 
-/// A change of names that is not durable yet.
+/// A change of directory entries that is not durable yet.
 struct NameChange {
     node: Node,
     removed: Option<EntryLocation>,
@@ -797,8 +797,8 @@ impl InodeState {
         (pages, size)
     }
 
-    /// For each sector with a surviving write, the number of the newest such write: the moment at which the sector was
-    /// written to disk.
+    /// For each sector with a surviving write, the index of the newest such write. The sector reached the disk just
+    /// after that write.
     fn newest_surviving_writes(&self, policy: &mut LossPolicy) -> BTreeMap<u64, usize> {
         let mut newest_writes = BTreeMap::new();
         for (number, change) in self

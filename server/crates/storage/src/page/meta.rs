@@ -16,20 +16,20 @@ const VERSION: u32 = 2;
 const BODY_SIZE: usize = 64;
 const CHECKED_SIZE: usize = 56;
 
-/// Means that the free list is not stored in the file. That is always so in etcd's files and ours: opening a file finds
-/// the free pages by walking the tree.
+/// The value of `free_list` when the free list is not stored in the file. Neither etcd nor Holdfast stores it: opening
+/// a file finds the free pages by walking the tree.
 pub(crate) const NOT_PERSISTED: PageNumber = PageNumber(u64::MAX);
 
-/// A root of the file. Of the two, the newest valid one counts.
+/// A meta page, which points to the root of the file. The newer valid one of the two meta pages is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Meta {
     /// Page size in bytes.
     pub page_size: u32,
     /// Root page of the root bucket, which holds all buckets.
     pub root: PageNumber,
-    /// Sequence number of that bucket. Unused, but preserved.
+    /// Sequence number of the root bucket. Unused, but preserved.
     pub sequence: u64,
-    /// Page of the free list, or [`NOT_PERSISTED`].
+    /// Page of the free list, or `NOT_PERSISTED`.
     pub free_list: PageNumber,
     /// The first page that was never allocated.
     pub high_water: PageNumber,

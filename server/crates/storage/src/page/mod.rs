@@ -36,7 +36,8 @@ pub const BUCKET_HEADER_SIZE: usize = 16;
 pub const KEY_SIZE_MAX: usize = 32_768;
 /// The format's longest value, in bytes.
 pub const VALUE_SIZE_MAX: usize = (1 << 31) - 2;
-/// The format counts elements in 16 bits; the two highest values have another meaning elsewhere.
+/// Maximum number of elements in a page. The format counts them in 16 bits, and the highest values have a special
+/// meaning elsewhere.
 pub const ELEMENT_COUNT_MAX: usize = 0xFFFE;
 /// Valid page sizes. Operating systems use 4, 16 and 64 KiB.
 pub const PAGE_SIZE_RANGE: std::ops::RangeInclusive<u32> = 1024..=65_536;
@@ -58,7 +59,7 @@ pub enum PageKind {
     Branch,
     /// Keys and values.
     Leaf,
-    /// A root of the file; there are two.
+    /// A meta page, which points to the root of the file; there are two.
     Meta,
     /// The free list.
     FreeList,

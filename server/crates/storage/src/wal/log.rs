@@ -15,7 +15,7 @@ use super::zero_fill::{ZeroFillMode, ZeroFillOptions, ZeroFiller, tmp_name};
 use crate::StorageError;
 use crate::disk::{Disk, OpenMode, parent_dir};
 
-/// Maximum memory that the write buffer keeps between batches. That of a larger batch is freed.
+/// Maximum memory that the write buffer keeps between batches. A larger buffer is freed after its batch.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 
 /// Tuning of a log. Only the segment size affects what is written.
@@ -30,8 +30,8 @@ pub struct Options {
 }
 
 impl Default for Options {
-    /// The options of a member: etcd's segment size and a background thread. The zeros last for a tenth of a second at
-    /// the speed of a fast disk, and are quickly written for an idle member.
+    /// The options of a member: etcd's segment size, and zero filling on a background thread. A fast disk takes a tenth
+    /// of a second to use up the zeros written ahead, and an idle member writes them quickly.
     fn default() -> Options {
         Options {
             segment_size: 64_000_000,
@@ -662,7 +662,8 @@ impl OpenedLog {
 /// Refuses a directory that is not empty: it may have been specified by mistake.
 fn require_empty_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
-    // Created by a new file system, by a member whose data directory this is, or by an interrupted attempt.
+    // Ignore names left by a new file system, by a member that uses this as its data directory, or by an interrupted
+    // attempt to create the log.
     let is_ignorable =
         |name: &str| ["lost+found", "member"].contains(&name) || name.ends_with(".tmp");
     match names.iter().find(|name| !is_ignorable(name)) {

@@ -19,8 +19,8 @@ use super::protobuf::{Fields, Malformed, put_length, put_number};
 /// Bytes of the length field.
 pub(crate) const FRAME_HEAD_SIZE: u64 = 8;
 
-/// A longer frame is damage. etcd accepts at most 512 MiB from a peer, and client requests are limited to about 1.5
-/// MiB. Without a limit a damaged length would determine how much memory is allocated.
+/// Maximum length of a frame; a longer one is damage. etcd accepts at most 512 MiB from a peer, and client requests are
+/// limited to about 1.5 MiB. Without a limit a damaged length would determine how much memory is allocated.
 pub(crate) const FRAME_BYTES_MAX: u64 = 512 << 20;
 
 /// A decoded record.
@@ -121,8 +121,8 @@ impl FrameHead {
         }
     }
 
-    /// `None` if no writer since etcd 3.0 produces such a field. Wrong padding must be rejected: otherwise the
-    /// following frames would be read at the wrong offset and taken for torn writes.
+    /// Decodes a length field; `None` if no writer since etcd 3.0 produces such a field. Wrong padding must be
+    /// rejected: otherwise the following frames would be read at the wrong offset and taken for torn writes.
     pub(crate) fn decode(field: [u8; 8]) -> Option<FrameHead> {
         let [low @ .., _top] = field;
         let length = low
@@ -170,7 +170,7 @@ impl Encoder {
         }
     }
 
-    /// Encodes any record. One of type crc gets the running CRC, not its own value.
+    /// Encodes any record. A CRC record is written with the encoder's running CRC; the value in `record` is ignored.
     pub(crate) fn put_record(&mut self, record: &Record) {
         match record {
             Record::Metadata(metadata) => self.put_metadata(metadata),

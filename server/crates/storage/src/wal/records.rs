@@ -172,7 +172,7 @@ pub(crate) struct Scan {
     frame: FrameHead,
     kind: RecordKind,
     in_segment: u64,
-    /// The member may be in the middle of a write, so apparent damage at the end may be an incomplete write.
+    /// Whether a running member is writing the log. If so, apparent damage at the end may be a write in progress.
     is_running: bool,
 }
 

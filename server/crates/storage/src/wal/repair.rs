@@ -13,10 +13,11 @@ use super::segment::{FrameAt, Segment, SegmentReader};
 use crate::StorageError;
 use crate::disk::{Disk, OpenMode, parent_dir};
 
-/// Maximum number of unsynced bytes in the log: [`super::Log`] syncs before it would exceed this. This limits how far a
-/// power loss reaches, before and after the end of the valid records. Recovery rewrites that many bytes before the end
-/// and examines that many after it. The extra syncs cost little compared with writing the data. etcd has no such limit,
-/// but its batches are smaller.
+/// Maximum number of unsynced bytes in the log: [`super::Log`] syncs before it would exceed this limit. A power loss
+/// can therefore affect only this many bytes on either side of the end of the valid records. Recovery rewrites that
+/// many bytes before the end and examines that many after it.
+///
+/// The extra syncs cost little compared with writing the data. etcd has no such limit, but its batches are smaller.
 pub(super) const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 
 /// Bytes copied at a time.
@@ -74,7 +75,7 @@ fn is_zero(reader: &mut SegmentReader, mut offset: u64) -> Result<bool, StorageE
     Ok(true)
 }
 
-/// Checks a whole page per step, because megabytes are checked at each start.
+/// Whether all bytes are zero. Checks a whole page per step, because megabytes are checked at each start.
 fn all_zero(bytes: &[u8]) -> bool {
     bytes
         .chunks(PAGE_SIZE)

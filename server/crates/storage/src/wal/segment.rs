@@ -16,7 +16,8 @@ const READ_BYTES: u64 = 1 << 20;
 /// The unit that a disk writes atomically. A torn write leaves a sector that is still zero.
 const SECTOR_SIZE: u64 = 512;
 
-/// `<sequence %016x>-<index %016x>.wal`. The index is that of the first entry that the segment may contain.
+/// The name of a segment: `<sequence %016x>-<index %016x>.wal`. `index` is the first entry that the segment may
+/// contain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SegmentName {
     pub(crate) sequence: u64,

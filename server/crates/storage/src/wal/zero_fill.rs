@@ -136,7 +136,7 @@ impl ZeroFiller {
             let thread = thread::Builder::new().name("wal-filling".to_owned());
             let thread = thread.spawn(move || shared.run_until_stopped());
             filler.thread =
-                Some(thread.map_err(StorageError::io("start the filling thread of", path))?);
+                Some(thread.map_err(StorageError::io("start the zero-fill thread for", path))?);
         }
         filler.run_inline()?;
         Ok(filler)
@@ -247,7 +247,8 @@ impl ActiveSegment {
         })
     }
 
-    /// Writing starts when less than half of the target is ahead, and continues until the target is reached.
+    /// Whether more zeros should be written. Filling starts when less than half of the target amount lies ahead of the
+    /// log, and continues until the target is reached.
     fn wants_zeros(&self, options: &ZeroFillOptions) -> bool {
         let target = (self.used + options.ahead).min(options.segment_size);
         let low = (self.used + options.ahead / 2).min(options.segment_size);
@@ -373,7 +374,7 @@ impl Shared {
     fn fill_next(&self, mut prepared: PreparedSegment) -> NextSegment {
         let end = (prepared.zeroed + STEP_BYTES).min(self.options.segment_size);
         if write_zeros(&*prepared.file, &(prepared.zeroed..end)).is_err() {
-            // As above: continue without zeros ahead.
+            // The write failed, so the log will use this segment without zeros ahead.
             prepared.zeroed = self.options.segment_size;
             return NextSegment::Ready(prepared);
         }

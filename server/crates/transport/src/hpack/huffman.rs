@@ -40,7 +40,7 @@ const CODES: [(u32, u8); 257] = [
     (0x7ffffee, 27), (0x7ffffef, 27), (0x7fffff0, 27), (0x3ffffee, 26), (0x3fffffff, 30),
 ];
 
-/// Marks a leaf of the tree; the rest is the byte.
+/// The bit that marks a leaf of the tree. The remaining bits are the leaf's symbol.
 const LEAF: u16 = 0x8000;
 /// The end-of-string symbol.
 const EOS: u16 = 256;
@@ -49,7 +49,7 @@ const NODES: usize = 256;
 /// The maximum number of padding bits (ones) in the last byte.
 const PADDING_BITS_MAX: usize = 7;
 
-/// The tree: from each inner node to the next, for a zero and a one.
+/// The decoding tree: for each inner node, its children for a 0 bit and a 1 bit.
 const TREE: [[u16; 2]; NODES] = {
     let mut tree = [[0; 2]; NODES];
     let mut count = 1;

@@ -107,7 +107,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(200))]
 
-        /// Also when the client resizes the table between blocks.
+        /// Fields round-trip even when the client resizes the table between blocks.
         #[test]
         fn encoded_fields_round_trip(
             blocks in prop::collection::vec(

@@ -22,7 +22,7 @@ impl HeaderField {
     }
 }
 
-/// RFC 7541, appendix A; the first one has the index 1.
+/// The static table of RFC 7541, appendix A. Its first entry has index 1.
 pub(super) const STATIC_TABLE: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),
@@ -142,7 +142,7 @@ impl DynamicTable {
         self.evict();
     }
 
-    /// A field larger than the table empties it.
+    /// Evicts the oldest fields until the table fits its size limit. A field larger than the limit empties the table.
     fn evict(&mut self) {
         while self.size > self.size_max {
             let oldest = self.fields.pop_back().expect("an empty table has no size");

@@ -121,7 +121,7 @@ fn an_unsynced_write_is_kept_lost_or_torn_at_sectors() {
 }
 
 #[test]
-fn a_file_may_grow_without_its_data() {
+fn crash_may_keep_new_file_size_but_lose_its_data() {
     let (disk, file) = disk_with_file();
     file.write_at(&[1; 512], 0).unwrap();
     let found: Vec<_> = losses()
@@ -133,7 +133,7 @@ fn a_file_may_grow_without_its_data() {
 }
 
 #[test]
-fn names_are_durable_only_after_dir_sync() {
+fn dir_entries_are_durable_only_after_dir_sync() {
     let (disk, file) = disk_with_file();
     file.write_at(b"old", 0).unwrap();
     file.sync().unwrap();
@@ -200,7 +200,7 @@ fn renamed_dir_keeps_its_synced_entries() {
 }
 
 #[test]
-fn calls_fail_after_power_loss_and_last_may_persist() {
+fn calls_fail_after_power_loss_but_interrupted_call_may_persist() {
     let (disk, file) = disk_with_file();
     file.set_size(3).unwrap();
     file.sync().unwrap();

@@ -82,7 +82,7 @@ fn truncated_log_opens_with_its_complete_records() {
     }
 }
 
-/// [D11], [D13]: a zeroed sector of the newest batch is a torn write; of an older one it is damage.
+/// [D11], [D13]: a zeroed sector in the newest batch is a torn write; in an older batch it is damage.
 #[test]
 fn zeroed_sector_is_repaired_only_in_the_newest_batch() {
     let (bytes, ends) = log_of(&[2000; 6], |index| index - 1);
@@ -279,7 +279,7 @@ fn segment_name_with_out_of_range_number_is_refused() {
         assert_all_readers_fail(&disk, &name, "an impossibly high number");
         assert!(valid_snapshots(&disk, dir()).is_err());
     }
-    // The same next to a valid segment: the invalid one would be taken for the newest.
+    // The name is also refused next to a valid segment, where it would be taken for the newest segment.
     let valid = "0000000000000000-0000000000000000.wal".to_owned();
     let impossible = "ffffffffffffffff-0000000000000001.wal".to_owned();
     let disk = disk_with(&[(valid, bytes.clone()), (impossible.clone(), bytes)]);

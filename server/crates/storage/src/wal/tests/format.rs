@@ -38,7 +38,7 @@ fn default_segment_size_matches_etcd() {
 
 /// Payloads are encoded as by gogo protobuf: all numbers are included, lists are not packed, empty data is omitted.
 #[test]
-fn payloads_have_all_scalar_fields() {
+fn encoded_payloads_include_zero_valued_fields() {
     let payload = |record: Record| {
         let mut encoder = Encoder::new(0);
         encoder.put_record(&record);
@@ -81,7 +81,7 @@ fn payloads_have_all_scalar_fields() {
 
 /// etcd 3.7 omits zeros, lists may be packed, and later versions may add fields.
 #[test]
-fn payloads_of_other_versions_are_understood() {
+fn payloads_of_other_etcd_versions_are_decoded() {
     let decoded = Entry::decode(&bytes_of("10 02 18 03 22 01 78")).unwrap();
     assert_eq!(decoded, entry(2, 3, &b"x"[..]));
     let expected = ConfState {

@@ -86,8 +86,8 @@ fn a_later_leader_replaces_entries() {
     assert_eq!(recovered.entries[2], entry(2, 3, &b"new"[..]));
 }
 
-/// Found by fuzzing, also present in etcd: a leader replaced entries up to the one that a snapshot then covered, and a
-/// start from that snapshot restored the entries that had followed the old ones.
+/// Regression test for a bug found by fuzzing, which etcd also has. A new leader overwrote entries up to some index,
+/// and a snapshot was taken at that index. A restart from the snapshot then restored the old leader's entries after it.
 #[test]
 fn overwritten_suffix_is_not_replayed_after_snapshot() {
     let disk = new_disk();
@@ -109,7 +109,7 @@ fn overwritten_suffix_is_not_replayed_after_snapshot() {
 }
 
 #[test]
-fn replay_starts_after_a_marked_snapshot() {
+fn replay_starts_after_a_snapshot_recorded_in_the_log() {
     let disk = new_disk();
     let mut log = create(&disk, SMALL).unwrap();
     for index in 1..=30 {
@@ -173,7 +173,7 @@ fn a_snapshot_from_the_leader_may_lie_beyond_the_last_entry() {
 }
 
 #[test]
-fn segments_continue_sequence_index_and_crc() {
+fn new_segment_continues_sequence_number_entry_index_and_crc() {
     let disk = new_disk();
     let mut log = create(&disk, SMALL).unwrap();
     for index in 1..=40 {
@@ -360,8 +360,8 @@ fn background_zero_fill_never_overwrites_records() {
     }
 }
 
-/// A member has entries 1 to 5 of term 1, of which a later leader committed none after 2. It receives that leader's
-/// snapshot at 4. The old entry 5 in its log must not follow the snapshot.
+/// A member has entries 1 to 5 of term 1, but only entries 1 and 2 were committed. It then receives a later leader's
+/// snapshot at index 4. The stale entry 5 in its log must not be replayed after the snapshot.
 #[test]
 fn leader_snapshot_discards_diverged_entries() {
     let disk = new_disk();
@@ -387,7 +387,7 @@ fn leader_snapshot_discards_diverged_entries() {
 
 /// A later leader overwrote entries from an index before the snapshot on. The old entries after the snapshot are gone.
 #[test]
-fn overwrite_before_snapshot_discards_later_entries() {
+fn overwrite_below_snapshot_index_discards_old_entries_above_it() {
     let disk = new_disk();
     let mut log = create(&disk, LARGE).unwrap();
     let entries: Vec<Entry> = (1..=5).map(|index| entry(1, index, "x")).collect();
