@@ -45,9 +45,9 @@ pub(crate) struct ArchiveArguments {
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    place: BackupDirArguments,
+    backup_dir: BackupDirArguments,
     #[command(flatten)]
-    means: TestPaths,
+    test_paths: TestPaths,
 }
 
 struct Archiver<'a> {
@@ -81,7 +81,8 @@ pub(crate) fn run(
     arguments: &ArchiveArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let recorded = maintenance::archive_state(&arguments.means.state_file(paths::ARCHIVE_STATE));
+    let recorded =
+        maintenance::archive_state(&arguments.test_paths.state_file(paths::ARCHIVE_STATE));
     let mut archiver = Archiver {
         global,
         configuration,
@@ -182,7 +183,8 @@ impl Archiver<'_> {
             }
             if is_due {
                 checked = Some(clock::now());
-                let storage = archive::open(&spec.backup, self.arguments.place.dir(spec), &id)?;
+                let storage =
+                    archive::open(&spec.backup, self.arguments.backup_dir.dir(spec), &id)?;
                 let newest = match head.take().filter(|(of, _)| *of == id) {
                     Some((_, head)) => {
                         let later = storage.list_after(head)?.into_iter().chain([head]);
@@ -213,7 +215,7 @@ impl Archiver<'_> {
     /// Records the cluster's incarnation on this host. If the member's data is lost, the record distinguishes this
     /// host's backups from the backups of other clusters.
     fn record_incarnation(&self, position: &LogPosition) {
-        let state = &self.arguments.means.state_dir;
+        let state = &self.arguments.test_paths.state_dir;
         if let Err(error) = catalog::record_incarnation(state, &position.storage_key()) {
             self.warn(&error.to_string());
         }
@@ -238,7 +240,7 @@ impl Archiver<'_> {
             failing_since,
             problem,
         };
-        let path = self.arguments.means.state_file(paths::ARCHIVE_STATE);
+        let path = self.arguments.test_paths.state_file(paths::ARCHIVE_STATE);
         if let Err(error) = maintenance::record_archive_state(&path, &self.state) {
             // A warning is enough: an alert fires when the recorded state becomes stale.
             self.warn(&error.to_string());

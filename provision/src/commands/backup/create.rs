@@ -29,7 +29,7 @@ use crate::spec::{ByteSize, HttpUrl, Remote, Spec};
 #[derive(Debug, Args)]
 pub(crate) struct CreateArguments {
     #[command(flatten)]
-    place: BackupDirArguments,
+    backup_dir: BackupDirArguments,
     /// The client URL of the member to save; defaults to the first one in the configuration, or to a follower if that
     /// member is the leader
     #[arg(long, value_name = "URL")]
@@ -38,7 +38,7 @@ pub(crate) struct CreateArguments {
     #[arg(long)]
     local: bool,
     #[command(flatten)]
-    means: TestPaths,
+    test_paths: TestPaths,
 }
 
 pub(super) fn run(
@@ -47,7 +47,7 @@ pub(super) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let result = create(configuration, arguments, output);
-    let state = &arguments.means.state_dir;
+    let state = &arguments.test_paths.state_dir;
     record_run(state, paths::BACKUP_RUNS, &result, output);
     result
 }
@@ -57,7 +57,7 @@ fn create(
     arguments: &CreateArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.means.state_dir, true)?
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)?
     else {
         return Ok(deferred(PHASE, output));
     };
@@ -85,16 +85,16 @@ pub(crate) fn before_change(
         std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     }
     let arguments = CreateArguments {
-        place: BackupDirArguments { dir: None },
+        backup_dir: BackupDirArguments { dir: None },
         endpoint: None,
         local: true,
-        means: TestPaths {
+        test_paths: TestPaths {
             state_dir: paths::MAINTENANCE_DIR.into(),
             server: server.to_owned(),
         },
     };
     let timeout = configuration.spec.backup.timeout.as_duration();
-    let _lock = wait_for_maintenance_lock(&arguments.means.state_dir, timeout, output)?;
+    let _lock = wait_for_maintenance_lock(&arguments.test_paths.state_dir, timeout, output)?;
     save(&configuration, &arguments, endpoint, output)?;
     Ok(())
 }
@@ -102,25 +102,25 @@ pub(crate) fn before_change(
 /// Makes the base backup of a log archive.
 pub(super) fn base_for_archive(
     configuration: &Configuration,
-    place: &BackupDirArguments,
-    means: &TestPaths,
+    backup_dir: &BackupDirArguments,
+    test_paths: &TestPaths,
     output: &Output,
 ) -> Result<(), CommandError> {
     let arguments = CreateArguments {
-        place: BackupDirArguments {
-            dir: place.dir.clone(),
+        backup_dir: BackupDirArguments {
+            dir: backup_dir.dir.clone(),
         },
         // Back up the local member: a follower may not yet have the entry after which the archive begins.
         endpoint: Some(configuration.spec.local_client()),
         local: false,
-        means: TestPaths {
-            state_dir: means.state_dir.clone(),
-            server: means.server.clone(),
+        test_paths: TestPaths {
+            state_dir: test_paths.state_dir.clone(),
+            server: test_paths.server.clone(),
         },
     };
     let spec = &configuration.spec;
     let timeout = spec.backup.timeout.as_duration();
-    let _lock = wait_for_maintenance_lock(&means.state_dir, timeout, output)?;
+    let _lock = wait_for_maintenance_lock(&test_paths.state_dir, timeout, output)?;
     save(
         configuration,
         &arguments,
@@ -172,10 +172,10 @@ fn save(
     };
     let bar = output.bar(PHASE);
     let backup_job = BackupOptions {
-        dir: arguments.place.dir(spec),
-        tool: &arguments.means.tool(),
+        dir: arguments.backup_dir.dir(spec),
+        tool: &arguments.test_paths.tool(),
         config: &configuration.text,
-        incarnations: &catalog::recorded_incarnations(&arguments.means.state_dir),
+        incarnations: &catalog::recorded_incarnations(&arguments.test_paths.state_dir),
         deadline: Deadline::within(spec.backup.timeout.as_duration()),
         bar: &bar,
     };

@@ -32,9 +32,9 @@ pub(crate) struct DrillArguments {
     #[arg(long)]
     local: bool,
     #[command(flatten)]
-    place: BackupDirArguments,
+    backup_dir: BackupDirArguments,
     #[command(flatten)]
-    means: TestPaths,
+    test_paths: TestPaths,
 }
 
 pub(crate) fn run(
@@ -42,7 +42,7 @@ pub(crate) fn run(
     arguments: &DrillArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.means.state_dir, true)?
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)?
     else {
         return Ok(deferred(PHASE, output));
     };
@@ -64,7 +64,7 @@ pub(crate) fn run(
     if let Err(error) = &result {
         drill.why = error.to_string();
     }
-    let verdict = arguments.means.state_file(paths::DRILL_VERDICT);
+    let verdict = arguments.test_paths.state_file(paths::DRILL_VERDICT);
     maintenance::record_drill(&verdict, &drill)?;
     result?;
     output.result(json!({ "drill": drill }));
@@ -107,7 +107,7 @@ fn test_newest_backup(
     drill: &mut LastDrill,
     output: &Output,
 ) -> Result<(), MaintenanceError> {
-    let dir = arguments.place.dir(spec);
+    let dir = arguments.backup_dir.dir(spec);
     let local_backups = maintenance::list(dir)?;
     let newest = local_backups
         .iter()
@@ -154,7 +154,7 @@ fn test_newest_backup(
             (scratch, snapshot, meta.clone())
         }
     };
-    let tool = arguments.means.tool();
+    let tool = arguments.test_paths.tool();
     let bar = output.bar(PHASE);
     bar.message(&format!(
         "restoring and starting {} in a test member",
@@ -192,8 +192,8 @@ fn test_point_in_time_restore(
     deadline: Deadline,
     output: &Output,
 ) -> Result<Result<Option<u64>, String>, MaintenanceError> {
-    let directories = (arguments.place.dir(spec), spec.data_dir.as_path());
-    let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
+    let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
+    let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
     let id = meta.storage_key();
     let incarnation = recovery.repository.incarnation(&id)?;
     let spans = incarnation.spans();
@@ -226,10 +226,11 @@ fn test_point_in_time_restore(
     if recovery.host.running != Some(id) {
         return Ok(Ok(Some(second)));
     }
-    let found = arguments
-        .means
-        .tool()
-        .key_hash(&restored.snapshot, None, deadline.remaining())?;
+    let found =
+        arguments
+            .test_paths
+            .tool()
+            .key_hash(&restored.snapshot, None, deadline.remaining())?;
     let revision = i64::try_from(restored.replayed.revision).unwrap_or(i64::MAX);
     let mut client = maintenance::connect(&MemberAddress::local(spec))?;
     Ok(match client.hash_kv(revision, deadline.remaining()) {

@@ -30,9 +30,9 @@ pub(crate) struct HistoryArguments {
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
     #[command(flatten)]
-    place: BackupDirArguments,
+    backup_dir: BackupDirArguments,
     #[command(flatten)]
-    means: TestPaths,
+    test_paths: TestPaths,
 }
 
 pub(crate) fn run(
@@ -47,9 +47,9 @@ pub(crate) fn run(
         .map(|time| parse_time("--until", time));
     let until = until.transpose()?;
     // The drill uses the same scratch directory.
-    let _lock = lock_maintenance_or_fail(&arguments.means.state_dir)?;
-    let directories = (arguments.place.dir(spec), spec.data_dir.as_path());
-    let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
+    let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
+    let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
+    let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
     let times = (since, until.unwrap_or(u64::MAX));
     let lineage = recovery.lineage(BackupSelection::default(), |own| {
         route(own, times).is_some()
@@ -68,7 +68,7 @@ pub(crate) fn run(
     }
     let deadline = Deadline::within(spec.backup.timeout.as_duration());
     let fetched = recovery.fetch(&route, deadline)?;
-    let tool = arguments.means.tool();
+    let tool = arguments.test_paths.tool();
     let query = HistoryQuery {
         key: &arguments.key,
         is_prefix: arguments.prefix,

@@ -20,9 +20,9 @@ pub(crate) struct ListArguments {
     #[arg(long)]
     remote: bool,
     #[command(flatten)]
-    place: BackupDirArguments,
+    backup_dir: BackupDirArguments,
     #[command(flatten)]
-    means: TestPaths,
+    test_paths: TestPaths,
 }
 
 pub(crate) fn run(
@@ -30,7 +30,7 @@ pub(crate) fn run(
     arguments: &ListArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let directory = arguments.place.dir(spec);
+    let directory = arguments.backup_dir.dir(spec);
     let row = |time: &str, size: u64, rest: String, is_verified: bool| {
         let size = ByteSize::from_bytes(size).rounded();
         let note = if is_verified { "" } else { "  NOT VERIFIED" };
@@ -59,7 +59,7 @@ pub(crate) fn run(
     let mut spans = Vec::new();
     if spec.backup.archive.enabled || arguments.remote {
         let directories = (directory, spec.data_dir.as_path());
-        let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
+        let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
         for incarnation in &incarnations(&recovery, arguments.remote)? {
             spans.extend(show_spans(incarnation, output));
         }

@@ -23,7 +23,7 @@ use crate::store::StoreError;
 #[derive(Debug, Args)]
 pub(crate) struct PruneArguments {
     #[command(flatten)]
-    place: BackupDirArguments,
+    backup_dir: BackupDirArguments,
     /// Print what would be removed, and remove nothing
     #[arg(long, visible_alias = "dry-run")]
     plan: bool,
@@ -31,7 +31,7 @@ pub(crate) struct PruneArguments {
     #[arg(long)]
     local: bool,
     #[command(flatten)]
-    means: TestPaths,
+    test_paths: TestPaths,
 }
 
 pub(super) fn run(
@@ -39,12 +39,12 @@ pub(super) fn run(
     arguments: &PruneArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let held = try_lock_maintenance(&arguments.means.state_dir, !arguments.plan)?;
+    let held = try_lock_maintenance(&arguments.test_paths.state_dir, !arguments.plan)?;
     if matches!(held, LockAttempt::Busy) {
         return Ok(deferred(PHASE, output));
     }
-    refuse_if_last_backup_failed(&arguments.means)?;
-    let dir = arguments.place.dir(spec);
+    refuse_if_last_backup_failed(&arguments.test_paths)?;
+    let dir = arguments.backup_dir.dir(spec);
     let needed = needed_by_archive(spec, dir, None, output)?;
     let removed = maintenance::prune(dir, spec.backup.retention, &needed, arguments.plan)?;
     // In the remote, only the directory of this host's own cluster is pruned.
@@ -100,8 +100,8 @@ pub(super) fn run(
 }
 
 /// Refuses to prune while backups are failing: no new ones would replace the old.
-fn refuse_if_last_backup_failed(means: &TestPaths) -> Result<(), CommandError> {
-    let runs = maintenance::last_runs(&means.state_file(paths::BACKUP_RUNS))?;
+fn refuse_if_last_backup_failed(test_paths: &TestPaths) -> Result<(), CommandError> {
+    let runs = maintenance::last_runs(&test_paths.state_file(paths::BACKUP_RUNS))?;
     match runs.and_then(|runs| runs.result) {
         Some(code) if code != Exit::Done.code() => {
             Err(MaintenanceError::Refused(format!(

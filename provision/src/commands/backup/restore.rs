@@ -62,9 +62,9 @@ pub(crate) struct RestoreArguments {
     #[arg(long, value_name = "NAME")]
     confirm: Option<String>,
     #[command(flatten)]
-    place: BackupDirArguments,
+    backup_dir: BackupDirArguments,
     #[command(flatten)]
-    means: TestPaths,
+    test_paths: TestPaths,
     #[command(flatten)]
     service: ServiceArguments,
 }
@@ -111,7 +111,7 @@ pub(crate) fn run(
         Some(refusal) if !arguments.plan => return Err(refusal.into()),
         running => running,
     };
-    let _lock = lock_maintenance_or_fail(&arguments.means.state_dir)?;
+    let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
     let deadline = Deadline::within(RESTORE_TIMEOUT);
     let selected = select_snapshot(&spec, arguments, &local_member, deadline, output)?;
     let own = OwnUrls::from_spec(&spec)?;
@@ -126,7 +126,7 @@ pub(crate) fn run(
             .is_some_and(|(name, _)| name == own.name)
     });
     let mut peers = local_member
-        .known_peers(&arguments.means.tool())
+        .known_peers(&arguments.test_paths.tool())
         // Unreadable data may be the reason for the restore.
         .unwrap_or_else(|_| {
             spec.cluster
@@ -193,7 +193,7 @@ pub(crate) fn run(
         token: &token,
         bump: (arguments.bump_revision > 0).then_some(arguments.bump_revision),
     };
-    let tool = arguments.means.tool();
+    let tool = arguments.test_paths.tool();
     let bar = output.bar(PHASE);
     bar.message("restoring the backup");
     let replaced =
@@ -298,7 +298,7 @@ fn select_snapshot(
     deadline: Deadline,
     output: &Output,
 ) -> Result<SelectedSnapshot, CommandError> {
-    let tool = arguments.means.tool();
+    let tool = arguments.test_paths.tool();
     if let Some(file) = &arguments.file {
         let meta = tool.snapshot_status(file, deadline.remaining());
         let status = meta.map_err(MaintenanceError::Tool)?;
@@ -311,7 +311,7 @@ fn select_snapshot(
             _scratch: None,
         });
     }
-    let dir = arguments.place.dir(spec);
+    let dir = arguments.backup_dir.dir(spec);
     if arguments.remote {
         remote_of(spec)?;
     }
@@ -324,7 +324,7 @@ fn select_snapshot(
         let recovery = Recovery::open(
             spec,
             (dir, local_member.data_dir()),
-            &arguments.means,
+            &arguments.test_paths,
             output,
         )?;
         let selection = BackupSelection {
@@ -362,8 +362,11 @@ fn select_snapshot(
         ByteSize::from_bytes(backup.size).rounded()
     ));
     let meta = maintenance::verify(dir, &backup.name, &tool, deadline)?;
-    let host =
-        catalog::HostIdentity::new(None, local_member.data_dir(), &arguments.means.state_dir);
+    let host = catalog::HostIdentity::new(
+        None,
+        local_member.data_dir(),
+        &arguments.test_paths.state_dir,
+    );
     if host
         .incarnation
         .is_some_and(|own| meta.incarnation != Some(format!("{own:016x}")))
@@ -468,8 +471,8 @@ fn record_lineage(
         return;
     }
     let record = || {
-        let directories = (arguments.place.dir(spec), local_member.data_dir());
-        let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
+        let directories = (arguments.backup_dir.dir(spec), local_member.data_dir());
+        let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
         let own = recovery.repository.lineage(&recovery.host)?;
         let ids = if own.has_data()
             || own
@@ -481,7 +484,7 @@ fn record_lineage(
             Vec::from_iter(selected.origin.clone())
         };
         ids.iter()
-            .try_for_each(|id| catalog::record_incarnation(&arguments.means.state_dir, id))
+            .try_for_each(|id| catalog::record_incarnation(&arguments.test_paths.state_dir, id))
     };
     if let Err(error) = record() {
         let text = format!("another restore of the previous cluster may need --cluster: {error}");

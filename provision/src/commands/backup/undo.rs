@@ -40,9 +40,9 @@ pub(crate) struct UndoArguments {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    place: BackupDirArguments,
+    backup_dir: BackupDirArguments,
     #[command(flatten)]
-    means: TestPaths,
+    test_paths: TestPaths,
 }
 
 pub(crate) fn run(
@@ -52,9 +52,9 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     let second = parse_time("--to", &arguments.to)?;
     // The drill uses the same scratch directory.
-    let _lock = lock_maintenance_or_fail(&arguments.means.state_dir)?;
-    let directories = (arguments.place.dir(spec), spec.data_dir.as_path());
-    let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
+    let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
+    let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
+    let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
     // Unlike a restore, this never falls back to another cluster.
     let own = recovery.host.running.as_deref().ok_or_else(|| {
         MaintenanceError::Refused(format!("no member responds at {}", spec.local_client()))
@@ -85,7 +85,7 @@ pub(crate) fn run(
             .plan_revision
             .map(|it| format!("--plan-revision={it}")),
     );
-    let (tool, member) = (arguments.means.tool(), MemberAddress::local(spec));
+    let (tool, member) = (arguments.test_paths.tool(), MemberAddress::local(spec));
     let code = tool.undo(&member, &restored.snapshot, &flags, &arguments.key);
     Ok(match code.map_err(MaintenanceError::Tool)? {
         Some(0) => Exit::Done,

@@ -28,9 +28,9 @@ pub(crate) struct VerifyArguments {
     #[arg(long)]
     remote: bool,
     #[command(flatten)]
-    place: BackupDirArguments,
+    backup_dir: BackupDirArguments,
     #[command(flatten)]
-    means: TestPaths,
+    test_paths: TestPaths,
 }
 
 pub(super) fn run(
@@ -38,13 +38,13 @@ pub(super) fn run(
     arguments: &VerifyArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.means.state_dir, true)?
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)?
     else {
         return Ok(deferred(PHASE, output));
     };
-    let dir = arguments.place.dir(spec);
+    let dir = arguments.backup_dir.dir(spec);
     let deadline = Deadline::within(spec.backup.timeout.as_duration());
-    let tool = arguments.means.tool();
+    let tool = arguments.test_paths.tool();
     let results = if arguments.remote {
         let remote = RemoteBackups::open(remote_of(spec)?, output.bar(PHASE))?;
         let available = remote.list(None)?;

@@ -38,9 +38,9 @@ pub(crate) struct RecoverArguments {
     #[arg(long, value_name = "NAME")]
     confirm: Option<String>,
     #[command(flatten)]
-    place: BackupDirArguments,
+    backup_dir: BackupDirArguments,
     #[command(flatten)]
-    means: TestPaths,
+    test_paths: TestPaths,
     #[command(flatten)]
     service: ServiceArguments,
 }
@@ -67,14 +67,14 @@ pub(crate) fn run(
     if arguments.look {
         return inspect(&member, arguments, deadline, output);
     }
-    let peers = member.known_peers(&arguments.means.tool())?;
+    let peers = member.known_peers(&arguments.test_paths.tool())?;
     split_brain_check::refuse_if_cluster_is_running(&spec, peers, None, output)?;
-    let copies = arguments.place.dir(&spec);
+    let copies = arguments.backup_dir.dir(&spec);
     show_plan(&spec, &member, &copies.display().to_string(), output);
     if arguments.plan {
         return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
-    let _lock = lock_maintenance_or_fail(&arguments.means.state_dir)?;
+    let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
     let given = arguments.confirm.as_deref();
     confirm(
         spec.token.as_str(),
@@ -88,7 +88,7 @@ pub(crate) fn run(
         data: member.data_dir(),
         wal: member.wal_dir(),
     };
-    let tool = arguments.means.tool();
+    let tool = arguments.test_paths.tool();
     let bar = output.bar(PHASE);
     bar.message("copying the member's data, and checking the copy");
     let (copy, before) = maintenance::copy_aside(dirs, copies, &tool, deadline)?;
@@ -103,7 +103,7 @@ pub(crate) fn run(
     let name = OwnUrls::from_spec(&spec)?.name;
     let log = copy.join("log");
     bar.message("removing the other members from the member's data");
-    let state = &arguments.means.state_dir;
+    let state = &arguments.test_paths.state_dir;
     let ended = HostIdentity::new(None, member.data_dir(), state).incarnation;
     let status = maintenance::force_new_cluster(dirs, &name, before, &log, &tool, deadline)?;
     // Record the incarnation that has just ended: its log archive may have writes that this member missed.
@@ -152,7 +152,7 @@ fn inspect(
             json!({ "term": status.term, "applied": status.applied_index, "revision": status.revision }),
         ),
         None => {
-            let tool = arguments.means.tool();
+            let tool = arguments.test_paths.tool();
             let checked = tool
                 .check(member.data_dir(), member.wal_dir(), deadline.remaining())
                 .map_err(MaintenanceError::Tool)?;

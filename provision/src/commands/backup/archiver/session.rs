@@ -58,7 +58,7 @@ pub(super) fn run(
     position: &LogPosition,
 ) -> Result<(), CommandError> {
     let spec = &archiver.configuration.spec;
-    let directory = archiver.arguments.place.dir(spec);
+    let directory = archiver.arguments.backup_dir.dir(spec);
     let storage = archive::open(&spec.backup, directory, &position.storage_key())?;
     let mut session = ArchiveSession {
         archiver,
@@ -129,7 +129,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         end: u64,
     ) -> Result<Option<(u64, BackupMeta)>, MaintenanceError> {
         let spec = &self.archiver.configuration.spec;
-        let directory = self.archiver.arguments.place.dir(spec);
+        let directory = self.archiver.arguments.backup_dir.dir(spec);
         let repository =
             BackupRepository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
         let keep = spec.backup.archive.keep.as_duration().as_secs();
@@ -359,12 +359,12 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.upkeep_due = clock::now() + (keep / 2).min(UPKEEP_INTERVAL_MAX);
         let position = self.member.position().map_err(MaintenanceError::from)?;
         let since = position.now.saturating_sub(keep.as_secs());
-        let directory = arguments.place.dir(spec);
+        let directory = arguments.backup_dir.dir(spec);
         let repository = BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?;
         let host = HostIdentity::new(
             Some(&position),
             spec.data_dir.as_path(),
-            &arguments.means.state_dir,
+            &arguments.test_paths.state_dir,
         );
         let mut lineage = repository.lineage(&host)?;
         // An archive in a bucket must not depend on this host's disk.
@@ -396,22 +396,26 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             .as_ref()
             .is_none_or(|(at, _)| at.elapsed() >= BACKUP_RETRY)
         {
-            *failed =
-                match base_for_archive(configuration, &arguments.place, &arguments.means, output) {
-                    Ok(()) => None,
-                    // A member error may be transient, so do not delay the next attempt.
-                    Err(error @ CommandError::Member(MemberError::Unreachable { .. })) => {
-                        return Err(error);
-                    }
-                    Err(error @ CommandError::Maintenance(MaintenanceError::Member(_))) => {
-                        return Err(error);
-                    }
-                    Err(error) if arguments.once => return Err(error),
-                    Err(error) => Some((
-                        clock::now(),
-                        format!("the backup that the archive needs has failed: {error}"),
-                    )),
-                };
+            *failed = match base_for_archive(
+                configuration,
+                &arguments.backup_dir,
+                &arguments.test_paths,
+                output,
+            ) {
+                Ok(()) => None,
+                // A member error may be transient, so do not delay the next attempt.
+                Err(error @ CommandError::Member(MemberError::Unreachable { .. })) => {
+                    return Err(error);
+                }
+                Err(error @ CommandError::Maintenance(MaintenanceError::Member(_))) => {
+                    return Err(error);
+                }
+                Err(error) if arguments.once => return Err(error),
+                Err(error) => Some((
+                    clock::now(),
+                    format!("the backup that the archive needs has failed: {error}"),
+                )),
+            };
         }
         if failed.is_some() {
             self.upkeep_due = self.upkeep_due.min(clock::now() + IDLE_INTERVAL);
@@ -423,7 +427,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     /// failure of the archive.
     fn remove_obsolete(&mut self) {
         let spec = &self.archiver.configuration.spec;
-        let directory = self.archiver.arguments.place.dir(spec);
+        let directory = self.archiver.arguments.backup_dir.dir(spec);
         let count = if spec.backup.remote.is_some() {
             REMOVALS_MAX
         } else {
