@@ -25,7 +25,6 @@ use super::*;
 use crate::clock::Deadline;
 use crate::host::{KeyHash, server_tool_built as built};
 use crate::member::{MemberAddress, MemberClient};
-use crate::progress::ProgressLine;
 use crate::spec::Retention;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
