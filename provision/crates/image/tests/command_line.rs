@@ -33,7 +33,7 @@ fn accepts_direct_and_forwarded_arguments() {
 #[test]
 fn exit_codes_match_provision() {
     for (arguments, code, expected) in [
-        (&["--help"][..], 0, "Bake an image"),
+        (&["--help"][..], 0, "Build an image"),
         (&["bake"], 3, "unrecognized subcommand"),
         (
             &["test", "/nowhere/image", "--etcdctl", "/bin/true"],
