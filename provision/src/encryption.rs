@@ -1,7 +1,7 @@
 //! Encryption of backups that leave the host, in the format of [age](https://age-encryption.org).
 //!
-//! A host needs only the recipients' public keys to write a backup, so an intruder on the host cannot read old ones.
-//! Without provision, `age --decrypt --identity FILE` decrypts them.
+//! A host needs only the recipients' public keys to write a backup, so an intruder on the host cannot read old backups.
+//! The backups can also be decrypted without provision, with `age --decrypt --identity FILE`.
 
 use std::io::{Read, Write};
 
@@ -29,7 +29,8 @@ pub(crate) fn parse_recipient(text: &str) -> Result<Recipient, String> {
     text.parse().map_err(|error: &str| error.to_owned())
 }
 
-/// Encrypts everything written to the result for `recipients` and passes it on to `output`. Call `finish` at the end.
+/// Returns a writer that encrypts its input for `recipients` and writes the ciphertext to `output`. Call `finish` on
+/// the writer after the last write.
 ///
 /// # Errors
 /// When the header cannot be written.

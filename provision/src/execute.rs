@@ -25,7 +25,7 @@ pub(crate) struct ExecutedStep<'a> {
     pub(crate) elapsed: Duration,
 }
 
-/// Why a run stopped, and what remains of it.
+/// Why a run stopped, and which of its changes remain on the host.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApplyError {
     /// All changes of the run were rolled back.
@@ -35,7 +35,7 @@ pub(crate) enum ApplyError {
         cause: HostError,
         kept: Vec<String>,
     },
-    /// Some changes remain.
+    /// Some changes of the run were not rolled back and remain on the host.
     #[error(transparent)]
     PartlyDone(Box<PartlyDone>),
     /// The state file cannot be read or written.
@@ -99,7 +99,7 @@ enum Undo {
 /// Calls `report` after every step.
 ///
 /// # Errors
-/// When a step fails: [`ApplyError`] describes what remains.
+/// When a step fails. The [`ApplyError`] describes which changes remain on the host.
 pub(crate) fn execute(
     host: &mut dyn Host,
     desired: &DesiredState,
@@ -133,7 +133,8 @@ pub(crate) fn execute(
         let has_started = plan.steps.iter().any(|step| step.phase() >= Phase::Start);
         if !has_started {
             undo_all(host, undos);
-            // If restoring the state fails too, the record of the unfinished run still identifies our files.
+            // This error can be ignored: the state file then keeps the record of the unfinished run, which identifies
+            // the files that the run wrote.
             let _ = restore_state(host, &before);
         }
         error.into()
@@ -159,7 +160,7 @@ fn record_intent(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(),
     let mut undos = Vec::new();
     let written = make_state_dir(host, &mut undos).and_then(|()| write_state(host, &state));
     written.map_err(|error| {
-        // Nothing else was changed; a remaining empty directory does no harm.
+        // Only directories have been created so far. An empty directory does no harm, so a failed rollback is ignored.
         undo_all(host, undos);
         error.into()
     })
@@ -167,7 +168,8 @@ fn record_intent(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(),
 
 fn make_state_dir(host: &mut dyn Host, undos: &mut Vec<Undo>) -> Result<(), HostError> {
     if host.entry(paths::PROVISION_DIR)? == Entry::Missing {
-        // The service group does not exist yet; the plan's own step sets the final access.
+        // The service group does not exist yet, so the directory's owner and mode are provisional. A step of the plan
+        // sets the final values.
         make_parents(host, paths::PROVISION_DIR, undos)?;
         undos.push(Undo::RemoveDir {
             path: paths::PROVISION_DIR.to_owned(),
@@ -194,7 +196,7 @@ pub(crate) fn record_cluster(
     Ok(())
 }
 
-/// Restores the state file from before [`record_intent`].
+/// Restores the state file to the content that it had before [`record_intent`].
 fn restore_state(host: &mut dyn Host, before: &State) -> Result<(), HostError> {
     if *before != State::default() {
         return write_state(host, before);
@@ -203,7 +205,7 @@ fn restore_state(host: &mut dyn Host, before: &State) -> Result<(), HostError> {
     host.remove_empty_dir(paths::PROVISION_DIR)
 }
 
-/// Records the written files.
+/// Records in the state file which files the run has written.
 fn finish(
     host: &mut dyn Host,
     desired: &DesiredState,
@@ -348,7 +350,8 @@ fn handle_failure(
     let StepFailure { step, cause, index } = failure;
     if step.phase() < Phase::Start {
         let failed = undo_all(host, undos);
-        // If the state cannot be written, its unfinished run still identifies our files.
+        // If the state file cannot be restored, it keeps the record of the unfinished run, which identifies the files
+        // that the run wrote.
         let state_kept = restore_state(host, before).is_err();
         if failed.is_empty() && !state_kept {
             let made_user = plan.steps[..index].contains(&Step::CreateAccounts);
@@ -374,13 +377,14 @@ fn handle_failure(
             hint: "These changes could not be rolled back. Correct the cause and run the command again: it resumes here",
         }));
     }
-    // The server may not have been started.
+    // The server may not have been started with the new inputs, so keep the previously recorded inputs.
     let inputs = before.server_started_with.clone();
     let hint = match finish(host, desired, plan, before, inputs) {
         Ok(()) => {
             "Correct the cause (journalctl -u holdfast), then run: provision bootstrap. It resumes here"
         }
-        // The unfinished run that was recorded before identifies our files.
+        // The state file still has the record of the unfinished run, so the next run recognises the files that this run
+        // wrote.
         Err(_) => {
             "The completed steps could not be recorded. Correct the cause, then run: provision bootstrap"
         }
@@ -394,7 +398,7 @@ fn handle_failure(
     }))
 }
 
-/// Rolls back in reverse order; returns the changes that remain.
+/// Rolls the steps back in reverse order. Returns the changes that could not be rolled back.
 fn undo_all(host: &mut dyn Host, undos: Vec<Undo>) -> Vec<String> {
     let mut failed = Vec::new();
     let reload = undos.iter().any(|undo| matches!(undo, Undo::ReloadManager));

@@ -1,4 +1,4 @@
-//! The present state of the target, as far as the plan needs it.
+//! The present state of the host or directory tree being provisioned, as far as the plan depends on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::state::{Stage, State, StateError};
 pub(crate) struct Facts {
     pub(crate) target: Target,
     pub(crate) can_set_owners: bool,
-    /// Every path that the configuration or an earlier run names.
+    /// What exists at each path that the configuration or an earlier run names.
     pub(crate) entries: BTreeMap<String, Entry>,
     pub(crate) service_ids: Option<ServiceIds>,
     pub(crate) units: BTreeMap<String, UnitFacts>,
@@ -56,7 +56,8 @@ impl Facts {
         {
             units.insert(name.to_owned(), host.unit(name)?);
         }
-        // A host that joins as a new member does not take its old data along.
+        // A host that joins as a new member is meant to start without its old data, so that data does not count as
+        // abandoned.
         let record = state.cluster.as_ref();
         let abandoned_data_dir = if record.is_some_and(|record| record.stage == Stage::Joining) {
             None
@@ -87,7 +88,7 @@ impl Facts {
         wanted.is_none_or(|file| file.content.as_bytes() != content)
     }
 
-    /// The systemd state of a unit; the default for one that was not gathered.
+    /// The systemd state of a unit. Returns the default value if the unit's state was not gathered.
     pub(crate) fn unit(&self, name: &str) -> UnitFacts {
         self.units.get(name).copied().unwrap_or_default()
     }
@@ -125,7 +126,7 @@ pub(crate) fn unit_name(path: &str) -> Option<&str> {
     path.strip_prefix(paths::UNIT_DIR)?.strip_prefix('/')
 }
 
-/// The state that earlier runs recorded; the default before the first run.
+/// The state that earlier runs recorded. Returns the default state before the first run.
 ///
 /// # Errors
 /// When the file cannot be read or is damaged.

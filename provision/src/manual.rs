@@ -1,4 +1,4 @@
-//! The manual pages and completion scripts, from the definition of the command line.
+//! Generates the manual pages and completion scripts from the definition of the command line.
 
 use clap_complete::Shell;
 use clap_mangen::Man;
@@ -28,7 +28,7 @@ pub(crate) fn completion_text(program: &clap::Command, shell: CompletionShell) -
 /// All manual pages with their file names; the main page comes first.
 pub(crate) fn pages(program: &clap::Command) -> Vec<(String, String)> {
     let mut program = program.clone().disable_help_subcommand(true);
-    // Passes the global options on to every command.
+    // `build` propagates the global options to every subcommand.
     program.build();
     let mut pages = Vec::new();
     add_pages(&program, PROGRAM, &mut pages);

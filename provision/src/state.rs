@@ -1,11 +1,11 @@
-//! The provisioner's persistent state: `state.json` on the target.
+//! The provisioner's persistent state, which is stored in `state.json` on the provisioned host.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// The format of the file; increases when a key changes its meaning.
+/// The version of the file format. Increase it when a key changes its meaning.
 const STATE_SCHEMA: u32 = 1;
 
 /// The files that earlier runs wrote, and those that an unfinished run was about to write.
@@ -16,7 +16,7 @@ pub(crate) struct State {
     pub(crate) files: BTreeMap<String, Sha256Hex>,
     /// The hash of everything that the running server was started with.
     pub(crate) server_started_with: Option<Sha256Hex>,
-    /// A run that started and did not finish: any part of it may be on the host.
+    /// A run that started and did not finish. Any of its changes may have been made on the host.
     pub(crate) unfinished: Option<UnfinishedRun>,
     /// This host's cluster membership; absent for a single member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -31,7 +31,7 @@ pub(crate) struct ClusterRecord {
     pub(crate) cluster_id: Option<String>,
     /// The member ID, in the same format as `cluster_id`.
     pub(crate) member_id: Option<String>,
-    /// All members at the time this one started.
+    /// All members of the cluster at the time this host's member started.
     pub(crate) members: Vec<RecordedMember>,
 }
 
@@ -46,11 +46,11 @@ pub(crate) struct RecordedMember {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Stage {
-    /// May start as one of the first members of a new cluster.
+    /// The host may start as one of the first members of a new cluster.
     Founding,
-    /// Added to the cluster as a learner.
+    /// The host has been added to the cluster as a learner.
     Joining,
-    /// Has been a member. If its data is lost, it must not start again as an empty member.
+    /// The host has been a member. If its data is lost, it must not start again as an empty member.
     Member,
 }
 
@@ -83,7 +83,7 @@ impl Sha256Hex {
 /// Why the recorded state cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StateError {
-    /// Not written by provision, or damaged.
+    /// The file is damaged, or was not written by provision.
     #[error(
         "{path} is not a state file of provision ({cause}); move it away to start over: every file that differs from the configuration then counts as edited by hand"
     )]
@@ -91,7 +91,7 @@ pub(crate) enum StateError {
         path: &'static str,
         cause: serde_json::Error,
     },
-    /// Written by a later version.
+    /// The file was written by a later version of provision.
     #[error(
         "{path} has schema {found}, but this version of provision reads {STATE_SCHEMA}; use the newer version"
     )]
@@ -114,7 +114,7 @@ impl State {
     /// Parses the content of `path`.
     ///
     /// # Errors
-    /// When it is damaged or from a later version.
+    /// When the file is damaged or was written by a later version.
     pub(crate) fn from_bytes(path: &'static str, bytes: &[u8]) -> Result<State, StateError> {
         let state: State =
             serde_json::from_slice(bytes).map_err(|cause| StateError::Damaged { path, cause })?;

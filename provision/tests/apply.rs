@@ -14,7 +14,7 @@ const ACCOUNTS: [&str; 5] = [
     "etc/.pwd.lock",
 ];
 
-/// The minimum of a Debian tree that systemd's tools need.
+/// Creates the smallest Debian directory tree that systemd's tools accept.
 fn tree() -> tempfile::TempDir {
     let tree = tempfile::tempdir().expect("temporary directory");
     for dir in [
@@ -30,8 +30,8 @@ fn tree() -> tempfile::TempDir {
     tree
 }
 
-/// The mode and content (or link target) of everything below `tree`, except the account files: a rollback keeps the
-/// accounts, as the message says.
+/// The mode and content (or link target) of everything below `tree`. The account files are left out, because a rollback
+/// keeps the accounts, as its error message says.
 fn content(tree: &Path) -> BTreeMap<String, (u32, Vec<u8>)> {
     let mut found = BTreeMap::new();
     let mut dirs = vec![tree.to_owned()];
@@ -171,7 +171,7 @@ fn full_disk_rolls_back_and_rerun_succeeds() {
         }
         failures += 1;
         assert_eq!(code, 1, "{pages} pages: {output}");
-        // systemd-sysusers does not report the cause.
+        // systemd-sysusers does not report why it failed, so an error that only names the tool is accepted too.
         let names_cause = output.contains("No space left") || output.contains("systemd-sysusers");
         assert!(names_cause, "{pages} pages: {output}");
         assert_eq!(content(to.path()), before, "{pages} pages: {output}");

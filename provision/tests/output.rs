@@ -33,7 +33,7 @@ fn command_fails_if_stdout_is_full_but_not_if_pipe_is_closed() {
     let tree = tempfile::tempdir().expect("temporary directory");
     let root = tree.path().to_str().expect("UTF-8");
     let config = format!("{root}/provision.toml");
-    // As long as this socket lives, its port refuses connections.
+    // The socket reserves a port without listening, so connections to the port are refused while the socket exists.
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     let any = "127.0.0.1:0".parse().expect("an address");
     socket.bind(any).expect("a free port");
@@ -57,7 +57,7 @@ fn command_fails_if_stdout_is_full_but_not_if_pipe_is_closed() {
         &["apply", "--plan", "--root", root],
         &["report", "--no-checks", "--out", "-", "--config", &config],
         &["render", "--show-origin", "--out", root],
-        // An error keeps its own exit code.
+        // A command that fails for another reason keeps the exit code of that failure.
         &["--json", "--config", "/nowhere", "plan"],
     ];
     for arguments in commands {

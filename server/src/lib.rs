@@ -20,5 +20,5 @@ mod threads;
 
 pub use sys::{console, tools};
 
-// For the fuzz tests.
+// Exported for the fuzz tests.
 pub use http::gateway_frame;

@@ -19,8 +19,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Interval between purges: half of the time for which mimalloc keeps free memory.
 const PURGE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Makes mimalloc return free memory to the kernel. It purges only during allocations or when a thread exits, so a
-/// member that is idle after a burst would keep hundreds of megabytes. Calling `mi_collect` would need unsafe code.
+/// Makes mimalloc return free memory to the kernel. mimalloc purges only during allocations or when a thread exits, so
+/// a member that is idle after a burst would keep hundreds of megabytes. This function therefore starts a short-lived
+/// thread periodically; calling `mi_collect` would need unsafe code.
 fn purge_free_memory() {
     loop {
         thread::sleep(PURGE_INTERVAL);
@@ -37,7 +38,7 @@ fn main() -> ExitCode {
     let main = thread::Builder::new().stack_size(state_machine::TXN_STACK_BYTES);
     match main.spawn(run).map(thread::JoinHandle::join) {
         Ok(Ok(code)) => code,
-        // The panic has been reported.
+        // The panic message has already been printed, so only the exit code is left to set.
         Ok(Err(_)) => ExitCode::from(101),
         Err(error) => {
             print_error(&format!("holdfast: cannot start a thread: {error}"));
@@ -69,7 +70,7 @@ fn run() -> ExitCode {
     let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();
     match Config::from_process(&arguments, &environment) {
         Ok(Invocation::Serve(config)) => {
-            // Without this thread the member only keeps free memory for longer.
+            // A failure to start this thread is ignored: the member then only keeps free memory for longer.
             let _ = thread::Builder::new()
                 .name("purge".to_owned())
                 .spawn(purge_free_memory);

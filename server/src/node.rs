@@ -350,7 +350,8 @@ impl Node {
             ..
         } = self;
         let mut threads = threads.into_iter();
-        // The channels of a failed thread are closed; its failure is returned below.
+        // If a thread has failed, its channels are closed. Channel errors are ignored, because the thread's failure is
+        // returned below.
         let (waiting, truncated) = oneshot::channel();
         let _ = apply.send(ApplyInput::TruncateLog(waiting));
         let _ = truncated.blocking_recv();
@@ -453,7 +454,7 @@ fn kept_files(config: &Config, disk: &Arc<dyn Disk>) -> RetentionOptions {
     }
 }
 
-/// Starts a thread that reports its failure, if it has one.
+/// Starts a thread. If the thread fails or panics, the failure is sent to `failures`.
 fn spawn(
     name: &'static str,
     failures: &UnboundedSender<NodeFailure>,
@@ -461,19 +462,19 @@ fn spawn(
 ) -> Result<JoinHandle<()>, StartError> {
     let failures = failures.clone();
     let run = move || {
-        // The thread's state is not used again after a panic.
+        // The thread's state is not used again after a panic, so `AssertUnwindSafe` is correct.
         let result = std::panic::catch_unwind(AssertUnwindSafe(work));
         let failure = match result {
             Ok(Ok(())) => return,
             Ok(Err(failure)) => failure,
             Err(_) => NodeFailure::Panic { thread: name },
         };
-        // The receiver is dropped only when the member has stopped.
+        // The receiver is dropped only when the member has stopped, so a send error can be ignored.
         let _ = failures.send(failure);
     };
     std::thread::Builder::new()
         .name(name.to_owned())
-        // Only touched stack pages use memory.
+        // A large stack is cheap, because only the pages that are touched use memory.
         .stack_size(state_machine::TXN_STACK_BYTES)
         .spawn(run)
         .map_err(|source: io::Error| {

@@ -15,7 +15,7 @@ const CLIENTS: [Option<&str>; 3] = [None, Some("stranger"), Some("client")];
 /// The host in the URL that the clients connect to.
 const HOSTS: [&str; 2] = ["127.0.0.1", "[::1]"];
 
-/// A server started with such a configuration.
+/// A server started with one of the tools' configurations.
 struct ConfiguredServer {
     member: Member,
     port: u16,
@@ -73,7 +73,7 @@ fn has_ipv6() -> bool {
     has
 }
 
-/// Checks that both servers admit exactly the expected clients.
+/// Checks that both etcd and our server admit exactly the expected clients.
 async fn compare(
     what: &str,
     etcd: EtcdVersion,
@@ -171,8 +171,8 @@ async fn etcd_sample_config_admits_same_clients_as_etcd() {
     }
 }
 
-/// The flags of kubeadm's static pod, both the current ones and the ones for etcd 3.5; Kubernetes 1.34 to 1.37 use no
-/// others.
+/// Tests the flags of kubeadm's static pod, both the current flags and those for etcd 3.5. Kubernetes 1.34 to 1.37 use
+/// no other flags.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubeadm_flags_admit_same_clients_as_etcd() {
     if !has_ipv6() {

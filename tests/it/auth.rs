@@ -69,7 +69,7 @@ enum AuthCall<'a> {
     PutOn(&'a str, i64),
     Delete(&'a str, &'a str),
     DeletePrevious(&'a str),
-    /// If the key exists, gets one key and puts another; otherwise deletes one.
+    /// A transaction. If the key `compare` exists, it gets one key and puts another; otherwise it deletes a key.
     Txn {
         compare: &'a str,
         get: &'a str,
@@ -736,8 +736,8 @@ async fn role_permissions_are_enforced() {
     }
 }
 
-/// [AU-9], [AU-18], [KV-41]: as in etcd 3.7. The etcd release in the other tests lets any user compact, and requires
-/// root for calls that any user may make.
+/// [AU-9], [AU-18], [KV-41]: Holdfast behaves like etcd 3.7. The etcd release in the other tests differs: it lets any
+/// user compact, and requires root for calls that 3.7 allows to any user.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn maintenance_permissions_match_etcd_3_7() {
     let (_member, client, root) = start_with_auth(Product::Holdfast).await;
@@ -908,7 +908,7 @@ async fn leases_expire_after_restore_with_auth_enabled() {
     for name in ["a", "b"] {
         wait_for_expiry(ours, &client, &root, name).await;
     }
-    // The backup contained the keys.
+    // Read at an old revision to check that the backup did contain the keys.
     let before = RangeRequest {
         key: key("a"),
         range_end: key("c"),

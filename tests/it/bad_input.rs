@@ -155,7 +155,7 @@ async fn header_and_byte_floods_are_rejected() {
     member.client().put("a", "2").await.expect("a put");
 }
 
-/// [KV-45]: a message filled with ranges, none of which is executed.
+/// [KV-45]: the request is a transaction filled with ranges, none of which is executed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_of_very_many_ranges_is_refused() {
     let member = Member::start(Product::subject()).await;

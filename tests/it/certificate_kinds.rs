@@ -32,7 +32,8 @@ fn self_signed(certificates: &Certificates, name: &str, key: &[&str]) {
     certificates.openssl(&arguments);
 }
 
-/// A certificate with these extensions; without any, it has X.509 version 1.
+/// Creates a certificate with these extensions, signed by `authority`. A certificate without extensions has X.509
+/// version 1.
 fn signed(certificates: &Certificates, name: &str, authority: &str, extensions: &str, days: &str) {
     let (key_file, request) = (format!("{name}.key"), format!("{name}.csr"));
     let (file, subject) = (format!("{name}.crt"), format!("/CN={name}"));
@@ -166,7 +167,7 @@ async fn all_server_key_types_are_supported() {
     }
 }
 
-/// A data directory with etcd's generated certificate and its P-521 key, which stay in use.
+/// If a data directory holds the certificate that etcd generated and its P-521 key, the server keeps using both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_auto_tls_certificate_is_reused() {
     let url = format!("https://127.0.0.1:{}", free_port());

@@ -22,7 +22,8 @@ async fn write_and_wait(member: &Member) -> (i64, i64) {
     let client = member.client();
     retry(async || client.put("key", "value").await).await;
     let revision = client.status().await.header.expect("a header").revision;
-    // Other members apply the write a moment later, which matters for entries without a timestamp.
+    // Give the other members time to apply the write, because an entry without a timestamp is dated by when it is
+    // applied.
     tokio::time::sleep(Duration::from_millis(200)).await;
     let now = UNIX_EPOCH.elapsed().expect("a clock after 1970");
     let next = Duration::from_secs(now.as_secs() + 1);

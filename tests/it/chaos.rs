@@ -41,7 +41,7 @@ const HOLDFAST: Product = Product::Holdfast;
 const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
 const ETCD_3_6: Product = Product::Etcd(EtcdVersion::V3_6);
 const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
-/// Enough for a dozen faults. `make soak` runs longer.
+/// The default duration of a test, which is enough for a dozen faults. `make soak` runs longer.
 const SECONDS_DEFAULT: u64 = 45;
 const USERS: u64 = 6;
 /// The number of calls for each key that are also checked by a search for a linearizable order.
@@ -65,7 +65,7 @@ struct ChaosPlan<'p> {
     /// The etcd release that temporarily runs on the members' directories, or replaces the members.
     other: Option<EtcdVersion>,
     seed: u64,
-    /// The possible faults; a repeated entry is more likely.
+    /// The possible faults. A fault that is listed more than once is chosen more often.
     faults: &'p [InjectedFault],
     /// Whether each fault happens once, in this order, instead of at random.
     in_order: bool,
@@ -353,8 +353,8 @@ fn first_difference(
     Some((reported.get(index).cloned(), expected.get(index).cloned()))
 }
 
-/// Waits until all leases have expired, after the last keepalive, and their keys are deleted. Returns the revision
-/// after that.
+/// Waits until all leases have expired after their last keepalive, and their keys are deleted. Returns the revision
+/// after the deletions.
 async fn wait_for_lease_expiry(client: &Client, token: &str) -> i64 {
     let all = Keys::range("\0", "\u{7f}");
     let none_is_left = async || {

@@ -14,7 +14,7 @@ fn run_etcdctl(version: EtcdVersion, endpoint: &str, line: &str, input: &str) ->
     let mut child = Command::new(etcd_program(version, "etcdctl"))
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", endpoint])
-        // Long timeouts, so that a loaded machine causes no difference.
+        // Use long timeouts, so that a loaded machine does not change the output.
         .args(["--dial-timeout=60s", "--command-timeout=60s"])
         .args(line.split(' '))
         .stdin(Stdio::piped())
@@ -29,14 +29,14 @@ fn run_etcdctl(version: EtcdVersion, endpoint: &str, line: &str, input: &str) ->
     let output = child.wait_with_output().expect("etcdctl ends");
     let text = [output.stdout, output.stderr].concat();
     let text = String::from_utf8_lossy(&text).into_owned();
-    // Lines of etcdctl's own log contain times and memory addresses.
+    // Lines of etcdctl's own log contain times and memory addresses, so they are filtered out.
     let lines = text.split_inclusive('\n');
     lines
         .filter(|line| !line.starts_with("{\"level\""))
         .collect()
 }
 
-/// Replaces values that always differ between two servers: ids, addresses, sizes and times.
+/// Replaces the values that always differ between two servers' outputs: ids, addresses, sizes and times.
 fn normalize(text: &str, member: &Member) -> String {
     let mut plain = text.replace(&member.endpoint(), "ENDPOINT");
     for times in ["took = ", "took: "] {
@@ -59,7 +59,7 @@ fn normalize(text: &str, member: &Member) -> String {
         let is_id = letters.len() > 8 && letters.chars().all(|c| c.is_ascii_hexdigit());
         shown.push_str(if is_id { "ID " } else { word });
     }
-    // Ids with leading zeros are printed with spaces instead.
+    // etcdctl prints the leading zeros of an id as spaces, so the extra space is removed.
     let shown = shown.replace("  ID ", " ID ");
     let lines = shown.split_inclusive('\n');
     lines.map(sort_members).collect()
@@ -75,7 +75,7 @@ fn sort_members(line: &str) -> String {
     format!("members {members:?}\n")
 }
 
-/// Runs every command of etcdctl against both servers and compares the output.
+/// Runs every command of etcdctl against etcd and against the server under test, and compares the output.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_output_matches_etcd() {
     for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
@@ -284,7 +284,8 @@ async fn promtool_accepts_the_metrics() {
     drop(pipe);
     let output = child.wait_with_output().expect("promtool ends");
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    // Some of etcd's metric names violate Prometheus' conventions; they are kept.
+    // Some of etcd's metric names violate Prometheus' conventions. Holdfast keeps those names, so promtool's complaints
+    // about them are ignored.
     let errors: Vec<&str> = printed
         .lines()
         .filter(|line| !line.contains("should not have") && !line.contains("should have"))

@@ -35,7 +35,7 @@ async fn leases_can_be_renewed_through_every_member() {
             ..Default::default()
         };
         clients[1].kv.clone().put(put).await.expect("a put");
-        // Longer than the TTL.
+        // Keep renewing the lease for longer than its TTL.
         for round in 0..8 {
             let client = &clients[round % 3];
             let renewals = tokio_stream::iter([LeaseKeepAliveRequest { id: 77 }]);
@@ -88,7 +88,8 @@ async fn etcdctl_cluster_commands_work() {
         .map(|member| member.endpoint())
         .collect();
     let all = endpoints.join(",");
-    // A new connection between members counts as healthy only after some seconds.
+    // A new connection between members counts as healthy only after some seconds, so first retry adding a learner until
+    // the cluster accepts membership changes.
     let mut calls = cluster.members[0].client().cluster;
     let probe = MemberAddRequest {
         peer_urls: vec!["http://127.0.0.1:3".to_owned()],
@@ -101,7 +102,8 @@ async fn etcdctl_cluster_commands_work() {
     for version in [EtcdVersion::V3_4, EtcdVersion::V3_5] {
         let run = |line: &str| etcdctl(version, &endpoints[0], line.split(' '));
         let json = |line: &str| -> Value {
-            // With --cluster, etcdctl 3.4 sends a server name that HTTP/2 forbids, and h2 rejects it.
+            // With --cluster, etcdctl 3.4 sends a server name that HTTP/2 forbids and h2 rejects, so that version gets
+            // a list of all endpoints instead.
             let text = match version {
                 EtcdVersion::V3_4 => etcdctl(version, &all, format!("{line} -w json").split(' ')),
                 _ => run(&format!("{line} --cluster -w json")),
@@ -184,7 +186,7 @@ async fn etcdctl_locks_elects_and_mirrors_with_a_cluster() {
     let endpoints: Vec<String> = cluster.members.iter().map(Member::endpoint).collect();
     let client = cluster.members[0].client();
 
-    // 1. A client that waits for a lock through another member gets it when the first one releases it.
+    // 1. A client that waits for a lock through another member gets the lock when the first client releases it.
     let mut holder = EtcdctlProcess::etcdctl(VERSION, &endpoints[0], ["lock", "door"]);
     assert!(holder.line().starts_with("door/"));
     let mut waiter = EtcdctlProcess::etcdctl(VERSION, &endpoints[1], ["lock", "door"]);
@@ -229,7 +231,7 @@ async fn etcdctl_locks_elects_and_mirrors_with_a_cluster() {
     }
 }
 
-/// The speed depends on the machine, so the tool may report that it is too low.
+/// The speed depends on the machine, so the test allows `etcdctl check perf` to report that the speed is too low.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_check_perf_runs_and_cleans_up() {
     let cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;

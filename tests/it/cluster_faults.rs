@@ -22,7 +22,7 @@ const VICTIM: usize = 0;
 const OTHERS: [usize; 2] = [1, 2];
 /// Enough space for the database to grow once or twice, but not for a segment of the log.
 const FREE_BYTES: u64 = 8 << 20;
-/// Far more than is written while a member starts, even on a slow machine.
+/// The size of the member's disk. It is far more than a member writes while it starts, even on a slow machine.
 const DISK_MEBIBYTES: u64 = 4096;
 const WRITERS: usize = 8;
 const VALUE_BYTES: usize = 40_000;
@@ -105,7 +105,8 @@ async fn a_leader_with_a_slow_disk_loses_nothing() {
 }
 
 async fn check_slow_disk(leader: usize) {
-    /// Much longer than any commit of the other members, but shorter than the election timeout.
+    /// The duration of a sync on the slow disk. It is much longer than any commit of the other members, but shorter
+    /// than the election timeout.
     const SYNC: Duration = Duration::from_millis(300);
     let made = LossyFileSystem::new();
     let Some(disk) = FileSystem::or_skip(made, "a slow disk in a cluster") else {
@@ -129,8 +130,8 @@ async fn check_slow_disk(leader: usize) {
     assert_eq!(found.len(), written.len());
 }
 
-/// [E8] Clocks that are a day ahead or behind, and then change: leases expire neither early nor late, there is no
-/// election, and all members serve.
+/// [E8] The members' clocks are a day ahead or behind, and then change. Leases must expire neither early nor late,
+/// there must be no election, and all members must keep serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wall_clock_jumps_do_not_affect_leases_or_leader() {
     /// The shortest TTL that the timeouts below allow.
@@ -144,7 +145,7 @@ async fn wall_clock_jumps_do_not_affect_leases_or_leader() {
         clocks: Some(&clocks),
         ..ClusterOptions::default()
     };
-    // Longer than the pauses of a loaded machine.
+    // The election timeout is longer than the pauses of a loaded machine, so that such a pause causes no election.
     let long_timeouts = ["--heartbeat-interval", "100", "--election-timeout", "5000"];
     let cluster = Cluster::start_in(&THREE, &long_timeouts, options).await;
     let clients = cluster.clients();
@@ -184,8 +185,8 @@ async fn wall_clock_jumps_do_not_affect_leases_or_leader() {
     cluster.wait_for_same_hash().await;
 }
 
-/// Checks the clocks: members log the same event one after the other, in descending order of their clocks, so the
-/// timestamps must descend.
+/// Checks that the members' clocks are offset as `days` says. The members log the same event one after the other,
+/// starting with the member whose clock is furthest ahead, so the timestamps must descend.
 async fn assert_clock_order(members: &[Member], days: [i64; 3]) {
     let mut order: Vec<usize> = (0..days.len()).collect();
     order.sort_by_key(|member| -days[*member]);

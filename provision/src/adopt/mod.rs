@@ -1,4 +1,4 @@
-//! Converts the settings of a running etcd into a provision.toml. Pure.
+//! Converts the settings of a running etcd into a provision.toml. The conversion has no side effects.
 //!
 //! The settings come from the process itself, so this works with any unit, manifest or environment file.
 
@@ -14,7 +14,8 @@ use crate::spec::{API_SERVER_CLIENT, LeafRole, is_unreserved_flag};
 #[cfg(test)]
 mod tests;
 
-/// Settings that are replaced by certificate files.
+/// The flags with which etcd generates its own certificates. They are not carried over, because the new configuration
+/// uses certificate files.
 const AUTO_TLS_FLAGS: [&str; 2] = ["auto-tls", "peer-auto-tls"];
 /// Prefix of settings that matter only at the first start, before the members know each other.
 const DISCOVERY_PREFIX: &str = "discovery";
@@ -92,7 +93,7 @@ impl Settings {
     /// The URL for queries: the first client URL that etcd listens on.
     ///
     /// # Errors
-    /// When there is none.
+    /// When etcd has no client URL.
     pub(crate) fn first_client_url(&self) -> Result<String, String> {
         let first = self.client_urls().into_iter().next();
         first.ok_or_else(|| "it has no client URL".to_owned())
@@ -101,7 +102,7 @@ impl Settings {
     /// The TLS files with which a client can connect to this etcd's members; `None` without TLS.
     ///
     /// # Errors
-    /// When other programs cannot use its certificates.
+    /// When other programs cannot use this etcd's certificates.
     pub(crate) fn tls(&self) -> Result<Option<TlsFiles>, String> {
         let uses_auto_tls =
             |prefix: &str| self.is_on(&format!("{prefix}auto-tls")) && self.pair(prefix).is_none();
@@ -114,7 +115,7 @@ impl Settings {
         let authorities = self
             .ca_file()
             .ok_or("it has certificates but no trusted-ca-file, so clients cannot verify it")?;
-        // Kubeadm creates a certificate for health checks.
+        // kubeadm creates a client certificate for health checks, so use that certificate if it exists.
         let dir = first.0.parent().unwrap_or(Path::new("/"));
         let health_check_cert = dir.join("healthcheck-client.crt");
         let pair = match health_check_cert.exists() {
@@ -225,7 +226,7 @@ impl Settings {
         Ok(config)
     }
 
-    /// Keeps the certificate requirements of etcd.
+    /// Adds the TLS settings, with the same certificate requirements that etcd had.
     fn add_tls(&self, members: &[PeerMember], table: &mut TomlBuilder) -> Result<(), String> {
         let mut client_urls = self.client_urls();
         client_urls.extend(self.urls("advertise-client-urls", ""));
@@ -240,8 +241,8 @@ impl Settings {
             return Err("it has https:// URLs but no certificate files".to_owned());
         }
         table.add("tls", "mode", text("files"));
-        // As in etcd: with a trusted CA every client must present a certificate, but only client-cert-auth makes its
-        // common name a user name.
+        // Follow etcd's rules: if a trusted CA is set, every client must present a certificate, but the certificate's
+        // common name is used as a user name only with client-cert-auth.
         let cn_is_user = self.is_on("client-cert-auth");
         let requires_cert = cn_is_user || self.get("trusted-ca-file").is_some();
         table.add("tls", "client_auth", requires_cert);

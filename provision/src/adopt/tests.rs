@@ -142,7 +142,7 @@ fn settings_without_equivalent_are_rejected() {
         let error = config_for(arguments, &[]).expect_err(why);
         assert!(error.contains(why), "{error}");
     }
-    // The notation of Chef's cookbook.
+    // Chef's cookbook writes the flags in this notation.
     config_for(&["-auto-tls=false", "-peer-auto-tls=false"], &[]).expect("the settings are off");
 }
 
@@ -175,7 +175,7 @@ fn client_certificate_requirements_are_preserved() {
     ] {
         assert_eq!(client_auth(&[authorities, on], &[]), (true, true), "{on}");
     }
-    // The notation of Jinja.
+    // Jinja templates write booleans with a capital letter.
     let variable = [("ETCD_CLIENT_CERT_AUTH", "True")];
     assert_eq!(client_auth(&[authorities], &variable), (true, true));
     let peer_ca_flag = "--peer-trusted-ca-file=/pki/peer-ca.crt";

@@ -20,8 +20,8 @@ pub(crate) struct Percentiles {
     pub(crate) p99_us: u64,
 }
 
-/// Reads the baseline report. Returns `None` if there is none yet or the file is damaged: the next check as root writes
-/// another.
+/// Reads the baseline report. Returns `None` if there is no baseline yet or the file is damaged. The next check that
+/// runs as root then writes a new baseline.
 pub(crate) fn baseline(file: &Path) -> Option<Baseline> {
     let bytes = std::fs::read(file).ok()?;
     let report: SavedReport = serde_json::from_slice(&bytes).ok()?;

@@ -20,7 +20,7 @@ pub(crate) struct Certificates {
 /// Reads `tls.dir`.
 ///
 /// # Errors
-/// When the caller has no permission.
+/// When the caller has no permission to read the directory.
 pub(super) fn certificates(spec: &Spec) -> Result<Certificates, String> {
     let dir = CertDir::for_host(&spec.tls);
     if let Err(error) = std::fs::read_dir(dir.path())
@@ -32,7 +32,8 @@ pub(super) fn certificates(spec: &Spec) -> Result<Certificates, String> {
     let roles = [LeafRole::Server, LeafRole::Peer, LeafRole::Client];
     let pairs = roles.map(|role| [dir.certificate_path(role), dir.key_path(role)]);
     let files = pairs.into_iter().flatten().chain([dir.bundle_path()]);
-    // If the service cannot enter the directory, the plan corrects the directory's owner.
+    // If the service cannot enter the directory, its files are not reported as unreadable, because the plan corrects
+    // the directory's owner.
     let can_enter = service_can_read(dir.path()) != Some(false);
     Ok(Certificates {
         rows: pki::certificate_statuses(&dir, spec, &pki::host_name(), clock::unix_seconds()),

@@ -43,7 +43,8 @@ pub(crate) fn clock_offset() -> Option<f64> {
     offset_from_chrony(&query.stdout)
 }
 
-/// `System time     : 0.000012 seconds slow of NTP time`
+/// Parses the clock offset from a line of chronyc's output such as `System time     : 0.000012 seconds slow of NTP
+/// time`.
 fn offset_from_chrony(output: &str) -> Option<f64> {
     let line = output
         .lines()

@@ -18,11 +18,11 @@ pub(crate) enum DataState {
     NotADatabase,
     /// The directory contains unrelated files.
     Foreign(String),
-    /// No permission to read it.
+    /// The caller has no permission to read the directory.
     Unreadable,
 }
 
-/// Examines `data_dir`; `wal_dir` is the log's directory if it has its own.
+/// Examines `data_dir`. `wal_dir` is given if the log is in a separate directory.
 pub(crate) fn data_state(data_dir: &Path, wal_dir: Option<&Path>) -> DataState {
     let entries = match std::fs::read_dir(data_dir) {
         Ok(entries) => entries,

@@ -32,13 +32,13 @@ pub(crate) struct Mount {
 /// Kinds of file systems, by their suitability for a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Filesystem {
-    /// ext4, xfs: overwritten in place.
+    /// The file system overwrites pages in place (ext4, xfs).
     InPlace(&'static str),
-    /// btrfs, zfs: every write relocates the page.
+    /// The file system relocates a page on every write (btrfs, zfs).
     CopyOnWrite(&'static str),
-    /// Lost on reboot.
+    /// The file system is in memory, so its content is lost on reboot.
     Memory(&'static str),
-    /// On another machine.
+    /// The file system is stored on another machine.
     Network(&'static str),
     /// A container's layers.
     Overlay,
@@ -69,9 +69,9 @@ pub(crate) struct Scheduler {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LeafKind {
     LocalSsd,
-    /// The local disk of a cloud instance: fast, but erased at a stop.
+    /// The local disk of a cloud instance. It is fast, but is erased when the instance stops.
     LocalEphemeral,
-    /// For example a virtual disk: a guest cannot see what is behind it.
+    /// The hardware is unknown, for example because a guest cannot see what backs its virtual disk.
     Unknown,
     LocalRotational,
     Remote,
@@ -175,7 +175,7 @@ fn mount_of(mountinfo: &str, dir: &Path, device: (u64, u64)) -> Option<Mount> {
         .max_by_key(|mount| mount.dir.components().count())
 }
 
-/// `36 35 98:0 /root /mnt rw,noatime master:1 - ext3 /dev/root rw,errors=continue`
+/// Parses a line of mountinfo such as `36 35 98:0 /root /mnt rw,noatime master:1 - ext3 /dev/root rw,errors=continue`.
 fn parse_mount(line: &str) -> Option<Mount> {
     let (left, right) = line.split_once(" - ")?;
     let mut left = left.split(' ').skip(2);
@@ -190,7 +190,7 @@ fn parse_mount(line: &str) -> Option<Mount> {
     })
 }
 
-/// Blanks and backslashes in mountinfo are written as `\040`.
+/// Decodes the octal escapes, such as `\040`, with which mountinfo writes blanks and backslashes.
 fn unescape(text: &str) -> String {
     text.replace("\\040", " ")
         .replace("\\011", "\t")
@@ -204,7 +204,8 @@ fn device_number(source: &str, sys: &Path) -> Option<(u64, u64)> {
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-/// Azure's agent links the disk that is erased when the machine moves to another host.
+/// Marks Azure's temporary disk, which is erased when the machine moves to another host. Azure's agent creates a
+/// symlink to that disk.
 fn mark_temporary_disk(dev: &Path, leaves: &mut [LeafDevice]) {
     let Ok(disk) = dev.join("disk/azure/resource").canonicalize() else {
         return;
@@ -258,7 +259,8 @@ fn descend(sys: &Path, dir: &Path, stack: &DeviceStack, found: &mut Vec<LeafDevi
         dir
     };
     let layer = layer(disk);
-    // Multipath: several paths to one disk in a storage network.
+    // A multipath device is a single disk in a storage network that is reached over several paths, so it counts as a
+    // leaf.
     if stack.depth_left == 0 || layer == Some(MULTIPATH) {
         found.push(leaf(disk, layer, stack));
         return;
@@ -324,7 +326,7 @@ fn leaf(disk: &Path, layer: Option<&'static str>, stack: &DeviceStack) -> LeafDe
     }
 }
 
-/// `none [mq-deadline] kyber bfq`
+/// Reads the disk's I/O schedulers from a line such as `none [mq-deadline] kyber bfq`.
 fn scheduler(disk: &Path) -> Option<Scheduler> {
     let text = std::fs::read_to_string(disk.join("queue/scheduler")).ok()?;
     let available: Vec<String> = text
@@ -333,7 +335,7 @@ fn scheduler(disk: &Path) -> Option<Scheduler> {
         .collect();
     let active = match text.split_once('[') {
         Some((_, rest)) => rest.split(']').next()?.to_owned(),
-        // Without a choice there are no brackets.
+        // If only one scheduler is available, the kernel prints it without brackets.
         None => available.first()?.clone(),
     };
     Some(Scheduler { active, available })

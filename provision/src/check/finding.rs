@@ -12,7 +12,7 @@ pub(crate) enum Verdict {
     Fail,
     /// Overridden by the operator.
     Skip,
-    /// It could not be determined.
+    /// The check could not determine a result.
     Unknown,
 }
 
@@ -23,7 +23,7 @@ pub(crate) struct Finding {
     pub(crate) verdict: Verdict,
     /// The measured value.
     pub(crate) value: String,
-    /// The value that it was compared with.
+    /// The threshold that the measured value was compared with.
     pub(crate) threshold: String,
     /// What to do; empty if there is nothing to do.
     pub(crate) advice: String,

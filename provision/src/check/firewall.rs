@@ -14,9 +14,9 @@ const UFW_SETTINGS: &str = "/etc/ufw/ufw.conf";
 pub(crate) enum Firewall {
     /// Neither firewalld nor ufw is active.
     Absent,
-    /// It is active, and blocks these ports for all sources.
+    /// The firewall is active, and blocks these ports for all sources.
     Active(FirewallManager, Vec<u16>),
-    /// It is active, but its rules cannot be read.
+    /// The firewall is active, but its rules cannot be read.
     Unreadable(FirewallManager),
 }
 
@@ -97,7 +97,8 @@ fn ports(spec: &Spec) -> BTreeSet<u16> {
     outside.map(HttpUrl::port).collect()
 }
 
-/// `zone` is the output of `firewall-cmd --list-all`; `service` returns the definition of a service.
+/// Whether firewalld opens `port`. `zone` is the output of `firewall-cmd --list-all`, and `service` returns the
+/// definition of a service.
 fn firewalld_opens(zone: &str, service: impl Fn(&str) -> String, port: u16) -> bool {
     let value = |text: &str, name: &str| {
         let mut lines = text.lines().map(str::trim);
@@ -116,7 +117,7 @@ fn firewalld_opens(zone: &str, service: impl Fn(&str) -> String, port: u16) -> b
             .any(|name| has_port(&service(name)))
 }
 
-/// `status` is the output of `ufw status verbose`.
+/// Whether ufw opens `port`. `status` is the output of `ufw status verbose`.
 fn ufw_opens(status: &str, port: u16) -> bool {
     let rules = status.lines().filter_map(|line| {
         let (to, _) = line.split_once(" ALLOW").or(line.split_once(" LIMIT"))?;
@@ -126,7 +127,7 @@ fn ufw_opens(status: &str, port: u16) -> bool {
     status.contains("Default: allow (incoming)") || rules.next().is_some()
 }
 
-/// Whether `2379/tcp`, `80,443/tcp`, `3000:3010/tcp` or `3000-3010/tcp` has this port.
+/// Whether a port specification such as `2379/tcp`, `80,443/tcp`, `3000:3010/tcp` or `3000-3010/tcp` includes `port`.
 fn covers(ports: &str, port: u16) -> bool {
     let (ports, protocol) = ports.split_once('/').unwrap_or((ports, "tcp"));
     let number = |text: &str| text.parse::<u16>().ok();

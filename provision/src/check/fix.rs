@@ -1,8 +1,8 @@
 //! The fixes of `check --fix`: kernel settings in `/proc` and `/sys`, and systemd's time service. The previous values
 //! are recorded before anything is written, so that all fixes can be undone.
 //!
-//! Deliberately not included: swap (a host that is short of memory would run out of it), file systems, firewalls,
-//! anything that belongs to other software.
+//! Some things are deliberately never changed: swap (without swap, a host that is short of memory would run out of
+//! memory), file systems, firewalls, and anything that belongs to other software.
 
 use std::fmt;
 use std::io::Write;
@@ -155,8 +155,9 @@ pub(crate) fn recorded_fixes(root: &Path) -> Result<Vec<Fix>, HostError> {
     }
 }
 
-/// Applies the fixes: records the previous values, writes the settings for every boot, then the current ones. `root`
-/// is `/` except in tests. After an interruption, the next run completes the work.
+/// Applies the fixes in three steps: records the previous values, writes the file that sets the new values at every
+/// boot, then sets the values in the running kernel. `root` is `/` except in tests. After an interruption, the next run
+/// completes the work.
 ///
 /// # Errors
 /// When a file cannot be written.
@@ -242,7 +243,7 @@ fn tmpfiles_config(fixes: &[Fix]) -> String {
 
 fn write_setting(root: &Path, file: &str, value: &str) -> Result<(), HostError> {
     let path = under_root(root, file);
-    // Kernel files cannot be created.
+    // Files in `/proc` and `/sys` cannot be created, so only open an existing file.
     std::fs::OpenOptions::new()
         .write(true)
         .truncate(true)
@@ -389,7 +390,8 @@ mod tests {
             proposed_fixes("", clock(true, false)),
             ["timedatectl set-ntp true"]
         );
-        // It is enabled but not synchronised yet, or there is no service to enable.
+        // No fix is proposed if the time service is enabled but not synchronised yet, or if there is no service to
+        // enable.
         assert_eq!(proposed_fixes("", clock(true, true)), [""; 0]);
         assert_eq!(proposed_fixes("", clock(false, false)), [""; 0]);
     }
@@ -429,7 +431,7 @@ mod tests {
             "{lines}"
         );
 
-        // A second fix with another value keeps the original one for the undo.
+        // A second fix of the same setting keeps the originally recorded value for the undo.
         apply_fixes(root, &[setting("/sys/a", "madvise", "never")]).expect("mended");
         assert_eq!(read("a"), "never");
         // The operator changed the setting.

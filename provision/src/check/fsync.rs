@@ -10,7 +10,8 @@ use nix::fcntl::OFlag;
 
 use crate::clock;
 
-/// A single run is not reliable: other load on the disk changes the result tenfold.
+/// The number of measurement rounds. A single round is not reliable, because other load on the disk can change the
+/// result tenfold.
 const ROUNDS: usize = 3;
 /// The average size of an append to etcd's log, which etcd's own disk benchmark uses.
 const WRITE_BYTES: usize = 2300;
@@ -38,7 +39,8 @@ pub(crate) struct FsyncRound {
     pub(crate) total: Duration,
 }
 
-/// Measures in `path`, or in its deepest existing ancestor. Uses `O_TMPFILE`, so no file is left behind.
+/// Measures synced log writes in `path`, or in its deepest existing ancestor. Uses `O_TMPFILE`, so no file is left
+/// behind.
 ///
 /// # Errors
 /// When no file can be created there.
@@ -47,7 +49,7 @@ pub(crate) fn probe(path: &Path) -> std::io::Result<Vec<FsyncRound>> {
     (0..ROUNDS).map(|_| round(&file)).collect()
 }
 
-/// Like [`probe`], for commits.
+/// Like [`probe`], but measures the write pattern of database commits.
 ///
 /// # Errors
 /// When no file can be created there.

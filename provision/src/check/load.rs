@@ -13,7 +13,7 @@ use crate::spec::{ByteSize, HttpUrl};
 /// Time between the two samples that give the current rate.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Short, because the member runs on this host.
+/// Timeout for reading the member's metrics. It is short, because the member runs on this host.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size limit of a `/metrics` response, which normally has about 100 KiB.
 const PAGE_BYTES_MAX: usize = 4 << 20;
@@ -115,7 +115,7 @@ mod tests {
         assert_eq!((load.clients, load.in_use), (7, ByteSize::from_mib(1)));
         let load = load_from_samples(&page(0), &page(920), 1.0, 1100.0, 7);
         assert!((load.requests_per_second - 920.0).abs() < 1e-9, "{load:?}");
-        // If the clock is before the start time, there is no average since the start.
+        // If the clock shows a time before the member's start, no average since the start can be computed.
         let load = load_from_samples(&page(0), &page(0), 1.0, 10.0, 0);
         assert!(load.requests_per_second.abs() < 1e-9);
     }

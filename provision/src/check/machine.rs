@@ -24,7 +24,7 @@ pub(crate) struct Machine {
     /// The frequency governor of each CPU, keyed by its sysfs file; empty if the governor is not configurable.
     pub(crate) governors: BTreeMap<String, String>,
     pub(crate) virtualization: Option<Virtualization>,
-    /// The limit of the cgroup, if there is one.
+    /// The memory limit of the cgroup, if there is one.
     pub(crate) memory_limit: Option<ByteSize>,
     /// The state of systemd's time service.
     pub(crate) time_service: Option<TimeService>,
@@ -87,7 +87,7 @@ fn memory_limit(text: &str) -> Option<ByteSize> {
 
 fn virtualization() -> Option<Virtualization> {
     let detect = |kind: &str| {
-        // The exit code is 1 if the output is "none".
+        // systemd-detect-virt exits with code 1 when it prints "none", so that code is not a failure.
         let result = ChildCommand::new("systemd-detect-virt")
             .arg(kind)
             .run()
@@ -138,7 +138,7 @@ fn swaps(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The word in brackets: `always [madvise] never`.
+/// Extracts the bracketed word from a text such as `always [madvise] never`.
 fn bracketed_value(text: &str) -> Option<String> {
     let (_, rest) = text.split_once('[')?;
     Some(rest.split_once(']')?.0.to_owned())
@@ -160,7 +160,7 @@ fn systemd() -> Option<u32> {
     systemd_version(&result.stdout)
 }
 
-/// `systemd 252 (252.38-1~deb12u1)`
+/// Parses the version number from a line such as `systemd 252 (252.38-1~deb12u1)`.
 fn systemd_version(output: &str) -> Option<u32> {
     output
         .strip_prefix("systemd ")?

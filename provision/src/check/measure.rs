@@ -126,7 +126,7 @@ pub(crate) fn taken_port(spec: &Spec) -> Option<String> {
     })
 }
 
-/// The load of our server. Another process that uses its port is not queried.
+/// The load of the server on this host. If another process holds the server's port, that process is not queried.
 fn own_server_load(spec: &Spec, ports: Option<&[Port]>, proc: &Path) -> Option<MemberLoad> {
     let plain = spec.listen.metrics.iter().map(HttpUrl::for_local_connect);
     let endpoint = plain

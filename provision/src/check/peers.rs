@@ -1,8 +1,8 @@
 //! Measures the network to the other members: reachability, round trips, packet loss and MTU, and the difference of the
 //! clocks.
 //!
-//! The other members need not run yet: a host that refuses a connection is reachable. Only the clock needs a running
-//! member.
+//! The other members need not be running yet, because a host that refuses a connection counts as reachable. Only the
+//! clock comparison needs a running member.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
@@ -17,7 +17,8 @@ const SAMPLES: u32 = 100;
 const EXTRA_SAMPLES: u32 = 200;
 /// A host that does not respond to this many initial handshakes is unreachable.
 const UNANSWERED_MAX: u32 = 3;
-/// TCP retransmits after a second; a response to the retransmission would hide a loss.
+/// Timeout for one handshake. It is below the one second after which TCP retransmits, because a response to the
+/// retransmission would hide a lost packet.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(950);
 const PAUSE: Duration = Duration::from_millis(10);
 /// Time limit for all handshakes with one member.
@@ -26,9 +27,9 @@ const SAMPLING_LIMIT: Duration = Duration::from_secs(8);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the response to one datagram.
 const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(400);
-/// IPv4 and UDP headers.
+/// The combined size of the IPv4 and UDP headers.
 const DATAGRAM_HEADERS: usize = 28;
-/// The MTU of the loopback link is larger than a datagram can be.
+/// The maximum payload of a UDP datagram. The limit is needed because the MTU of the loopback link is larger.
 const DATAGRAM_BYTES_MAX: usize = 65_507;
 const CLOCK_SAMPLES_MAX: usize = 25;
 const CLOCK_PAUSE: Duration = Duration::from_millis(60);
@@ -79,7 +80,7 @@ impl Handshakes {
 /// The maximum packet size on the path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PathMtu {
-    /// The MTU of our own link.
+    /// The path supports the full MTU of this host's link.
     Full(usize),
     Lower {
         link: usize,
@@ -98,7 +99,7 @@ pub(crate) struct ClockBounds {
 }
 
 impl ClockBounds {
-    /// The minimum difference, regardless of which clock is ahead.
+    /// The smallest clock difference that the bounds allow, whichever of the two clocks is ahead.
     pub(crate) fn min_offset(self) -> f64 {
         self.lower.max(-self.upper).max(0.0)
     }
@@ -107,7 +108,8 @@ impl ClockBounds {
         f64::midpoint(self.lower, self.upper)
     }
 
-    /// The intersection; `None` if the bounds contradict each other, as when a clock is set meanwhile.
+    /// The intersection of two bounds. Returns `None` if the bounds contradict each other, which happens when a clock
+    /// is set between two samples.
     fn intersect(self, other: ClockBounds) -> Option<ClockBounds> {
         let both = ClockBounds {
             lower: self.lower.max(other.lower),
@@ -249,7 +251,8 @@ fn path_mtu(address: SocketAddr) -> PathMtu {
                 } else if send(&socket, 32)? != DatagramOutcome::Arrived {
                     PathMtu::Unknown("UDP probes get no response".to_owned())
                 } else if send(&socket, full)? == DatagramOutcome::Arrived {
-                    // Hosts rate-limit ICMP errors, and the first one was suppressed.
+                    // The second full-sized probe got a response. Hosts rate-limit ICMP errors, so the response to the
+                    // first probe was only suppressed.
                     PathMtu::Full(link)
                 } else {
                     PathMtu::BlackHole(link)
@@ -270,7 +273,7 @@ fn known_mtu(socket: &UdpSocket) -> std::io::Result<usize> {
     Ok(usize::try_from(mtu).unwrap_or(0))
 }
 
-/// Linux sets "don't fragment" on datagrams up to the known path MTU.
+/// Sends a datagram of `bytes` bytes. Linux sets "don't fragment" on datagrams up to the known path MTU.
 fn send(socket: &UdpSocket, bytes: usize) -> std::io::Result<DatagramOutcome> {
     let too_large =
         |error: &std::io::Error| error.raw_os_error() == Some(nix::errno::Errno::EMSGSIZE as i32);
@@ -278,7 +281,7 @@ fn send(socket: &UdpSocket, bytes: usize) -> std::io::Result<DatagramOutcome> {
         .send(&vec![0; bytes])
         .and_then(|_| socket.recv(&mut [0; 16]));
     match result {
-        // Any response means that it arrived.
+        // Any response means that the datagram arrived.
         Ok(_) => Ok(DatagramOutcome::Arrived),
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(DatagramOutcome::Arrived),
         Err(error) if too_large(&error) => Ok(DatagramOutcome::TooLarge),
@@ -322,7 +325,8 @@ fn clock_bounds(mut probe: impl FnMut() -> Option<ClockSample>) -> Option<ClockB
     Some(known)
 }
 
-/// The member's clock showed `sample.seconds` at some time between our two readings.
+/// Derives bounds on the clock offset from one sample. The member's clock showed `sample.seconds` at some time between
+/// the two readings of our clock.
 fn bounds(sample: &ClockSample) -> ClockBounds {
     let seconds = sample.seconds as f64;
     ClockBounds {
@@ -377,7 +381,7 @@ mod tests {
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let Ok(mut stream) = stream else { return };
-                // Handshakes send no request.
+                // The handshake probes send no request, so respond only if data arrives.
                 if stream.read(&mut [0; 512]).is_ok_and(|read| read > 0) {
                     let time = std::time::UNIX_EPOCH + clock::unix_time() + ahead;
                     let date = httpdate::fmt_http_date(time);
@@ -411,7 +415,8 @@ mod tests {
             seconds,
             after: Duration::from_millis(after),
         };
-        // Ours 10.950, theirs still 10; ours 11.010, theirs 11: at most about 60 ms apart.
+        // The member's clock still shows 10 when ours shows 10.950, and shows 11 when ours shows 11.010. So the clocks
+        // are at most about 60 ms apart.
         let mut samples = vec![sample(11_000, 11, 11_010), sample(10_940, 10, 10_950)];
         let bounds = clock_bounds(|| samples.pop()).expect("bounds");
         assert!(
@@ -419,12 +424,12 @@ mod tests {
             "{bounds:?}"
         );
         assert!(bounds.midpoint().abs() < 0.05);
-        // Ours 10.5, theirs 12: at least 1.5 ahead.
+        // The member's clock shows 12 when ours shows 10.5, so it is at least 1.5 seconds ahead.
         let ahead = super::bounds(&sample(10_490, 12, 10_500));
         assert!((ahead.min_offset() - 1.5).abs() < 1e-9, "{ahead:?}");
         let behind = super::bounds(&sample(10_500, 8, 10_510));
         assert!((behind.min_offset() - 1.5).abs() < 1e-9, "{behind:?}");
-        // A clock that is stepped between two responses.
+        // If a clock is stepped between two responses, the bounds do not intersect.
         assert_eq!(ahead.intersect(behind), None);
     }
 

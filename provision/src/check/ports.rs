@@ -5,7 +5,7 @@ use std::path::Path;
 
 /// `st` of a listening socket in `/proc/net/tcp`.
 const LISTENING: &str = "0A";
-/// `st` of a connection.
+/// The `st` value of an established connection in `/proc/net/tcp`.
 const ESTABLISHED: &str = "01";
 
 /// One port that the server will listen on.
@@ -35,7 +35,8 @@ pub(crate) fn ports(numbers: &BTreeSet<u16>, proc: &Path) -> Option<Vec<Port>> {
     let port = |number: &u16| {
         let holders = listeners.iter().filter(|(port, _)| port == number);
         let holders: Vec<PortUse> = holders.map(|(_, inode)| holder(proc, *inode)).collect();
-        // Other processes may listen on the same port of another address.
+        // Other processes may listen on the same port at another address, so the port counts as ours if any of the
+        // listeners is the server.
         let usage = if holders.contains(&PortUse::Ours) {
             PortUse::Ours
         } else {
@@ -154,7 +155,7 @@ mod tests {
             let _accepted = listener.accept().expect("accept");
             (before, established(proc, address.port()))
         };
-        // Another test may still connect to a port that has become free.
+        // Another test may still connect to a port that has become free and distort the count, so try several times.
         assert!((0..5).any(|_| counted() == (0, 1)));
     }
 }

@@ -58,7 +58,7 @@ pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
     ));
 }
 
-/// Which report later ones are compared with.
+/// Selects the baseline, which is the report that later reports are compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BaselineChoice {
     /// The existing baseline.
@@ -85,7 +85,7 @@ pub(crate) fn save_report(
     )
 }
 
-/// The path of the report that later ones are compared with.
+/// The path of the baseline, which is the report that later reports are compared with.
 pub(crate) fn baseline_file() -> PathBuf {
     Path::new(paths::PREFLIGHT_DIR).join(BASELINE)
 }
@@ -159,7 +159,7 @@ pub(crate) struct SavedFinding {
 /// The newest report in `dir`, if there is one.
 ///
 /// # Errors
-/// When it cannot be read or is damaged.
+/// When the report cannot be read or is damaged.
 pub(crate) fn newest_report(dir: &Path) -> Result<Option<SavedReport>, HostError> {
     if !dir.exists() {
         return Ok(None);

@@ -33,7 +33,7 @@ pub(crate) fn srv_targets(domain: &str) -> Result<Vec<SrvTarget>, String> {
         let mut targets = Vec::new();
         let mut failed = Ok(());
         for service in SERVICES {
-            // The trailing dot excludes search domains.
+            // The trailing dot keeps the resolver from appending search domains.
             match resolver.srv_lookup(format!("{service}.{domain}.")).await {
                 Ok(found) => targets.extend(found.answers().iter().filter_map(|record| {
                     let RData::SRV(srv) = &record.data else {
@@ -49,7 +49,8 @@ pub(crate) fn srv_targets(domain: &str) -> Result<Vec<SrvTarget>, String> {
                 Err(error) => failed = Err(error.to_string()),
             }
         }
-        // Some name servers return an error for a missing record.
+        // Some name servers return an error for a missing record, so a failed lookup is an error only if no targets
+        // were found at all.
         if targets.is_empty() {
             failed?;
         }

@@ -1,9 +1,9 @@
 //! Decides whether this host may start as one of the initial members of a new cluster.
 //!
-//! A cluster of the listed members may already exist and only be unreachable. A quorum of them created it, so any
-//! quorum includes one member that had data. Hence a host waits until a quorum of the listed hosts, including itself,
-//! report that they have no data: each through [`super::ReadyListener`], or through a server that has just started
-//! with the same list and has not seen this member yet.
+//! A cluster of the listed members may already exist and only be unreachable. A quorum of the members created that
+//! cluster, so any quorum includes at least one member that had data. Hence a host waits until a quorum of the listed
+//! hosts, including itself, report that they have no data. A host reports this either through [`super::ReadyListener`],
+//! or through a server that has just started with the same member list and has not seen this member yet.
 //!
 //! This cannot detect that a quorum of hosts lost both their disk and their records at the same time while the others
 //! are down. Setting `cluster.expect` to the number of all members closes this gap, at the price of waiting for all
@@ -24,7 +24,7 @@ pub(crate) struct BootstrapSpec<'a> {
     pub(crate) cluster_id: u64,
 }
 
-/// The decision.
+/// The decision whether this host may start now or has to wait.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum BootstrapDecision {
     /// Start: this many hosts are ready, including this one.
@@ -105,7 +105,7 @@ pub(crate) fn unknown_members(listed: &[ListedMember], members: &[PeerMember]) -
     unknown.map(|listed| listed.name.to_string()).collect()
 }
 
-/// Decides from the responses of the other listed members.
+/// Decides whether this host may start, from the responses of the other listed members.
 ///
 /// # Errors
 /// When a cluster already exists, or the hosts are configured for different clusters.
@@ -161,7 +161,8 @@ fn check_never_started(
     let name = own_name.to_owned();
     let is_same_cluster = cluster == bootstrap.cluster_id;
     if members.is_empty() && is_same_cluster {
-        // That server has just started and has not read its own log yet.
+        // The other server has just started and has not read its own log yet, so it does not prevent this member from
+        // starting.
         return Ok(());
     }
     let has_own_peer_url = |member: &&PeerMember| member.peer_urls.contains(&own_peer);

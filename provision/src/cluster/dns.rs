@@ -10,7 +10,7 @@ use crate::spec::{AdvertisedUrl, ListedMember, MemberName, Spec};
 /// The members that DNS lists, in the form of the configuration, including this host under its own name.
 ///
 /// # Errors
-/// When no name server responds, or this host is not among them.
+/// When no name server responds, or the records do not list this host.
 pub(crate) fn listed_by_dns(spec: &Spec, domain: &str) -> Result<Vec<ListedMember>, ClusterError> {
     let targets = srv_targets(domain).map_err(|why| {
         ClusterError::Unavailable(format!("the DNS lookup for {domain} failed: {why}"))
@@ -33,8 +33,9 @@ pub(crate) fn listed_by_dns(spec: &Spec, domain: &str) -> Result<Vec<ListedMembe
     })
 }
 
-/// Derives the members from the records; fails with the list of records if `own` is not among them. A member is named
-/// after the first label of its host name if that is unique and valid. Its real name is known once it serves.
+/// Derives the members from the SRV records. If `own` is not among the records, fails with an error that lists them. A
+/// member is named after the first label of its host name if that label is unique and valid. The member's real name
+/// becomes known once it serves.
 fn members(
     targets: &[SrvTarget],
     scheme: &str,

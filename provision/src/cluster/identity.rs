@@ -52,7 +52,7 @@ mod tests {
             peer: "http://127.0.0.1:21002".parse().expect("url"),
         };
         let token = ClusterToken::try_from("tok1".to_owned()).expect("token");
-        // Taken from etcd 3.5.30.
+        // The expected id was taken from etcd 3.5.30.
         assert_eq!(initial_cluster_id(&[member], &token), 0x2d73_8815_55f9_6ed9);
     }
 }

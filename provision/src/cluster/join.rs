@@ -68,7 +68,7 @@ pub(crate) enum JoinStep {
     Start {
         id: u64,
     },
-    /// Wait until it has caught up, and promote it to a voting member.
+    /// Wait until the learner has caught up, and promote it to a voting member.
     Promote {
         id: u64,
     },
@@ -83,7 +83,7 @@ pub(crate) enum JoinStep {
 pub(crate) trait JoinEnvironment {
     /// The present state.
     fn observe(&mut self) -> Result<JoinState, ClusterError>;
-    /// Takes one step, completely or in part.
+    /// Executes one step. The step may be completed only in part.
     fn execute(&mut self, step: &JoinStep) -> Result<(), ClusterError>;
 }
 
@@ -106,10 +106,10 @@ pub(crate) fn join_cluster(
     )))
 }
 
-/// All remaining steps, if nothing else changes meanwhile.
+/// Returns all remaining steps, assuming that nothing else changes meanwhile.
 ///
 /// # Errors
-/// When one of them is not safe.
+/// When one of the steps is not safe.
 pub(crate) fn plan_steps(state: &JoinState, mode: JoinMode) -> Result<Vec<JoinStep>, ClusterError> {
     let mut state = state.clone();
     let mut steps = Vec::new();
@@ -198,7 +198,8 @@ fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, ClusterError
     })
 }
 
-/// A former single-node cluster may advertise a peer URL that only its own host can reach.
+/// Refuses to join from another host if a member has only loopback peer URLs. A former single-node cluster may
+/// advertise such a URL, which only its own host can reach.
 fn refuse_unreachable(state: &JoinState) -> Result<(), ClusterError> {
     let is_local = |url: &String| url.parse().is_ok_and(|url: HttpUrl| url.is_loopback());
     let only_local = |member: &&PeerMember| {

@@ -43,7 +43,7 @@ pub(crate) enum ClusterError {
     /// Other work on the cluster is in progress.
     #[error("not now: {0}")]
     Busy(String),
-    /// The plan has conflicts, which were shown.
+    /// The plan has conflicts, which have already been printed.
     #[error(
         "some files conflict with the configuration, see above; nothing was started. Resolve the conflicts and run the command again: it resumes from here"
     )]

@@ -17,12 +17,13 @@ use crate::spec::HttpUrl;
 
 /// How often to check for new connections.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Members send their request at once. Connections are served one at a time.
+/// Timeout for reading a request. It is short, because members send their request at once and connections are served
+/// one at a time.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(800);
-/// A request has one line and a few headers.
+/// The size limit of a request, which normally has one line and a few headers.
 const REQUEST_BYTES_MAX: usize = 4096;
 
-/// Reports the readiness of this host until it is dropped.
+/// A listener that reports the readiness of this host until the listener is dropped.
 #[derive(Debug)]
 pub(crate) struct ReadyListener {
     stop: Arc<AtomicBool>,
@@ -50,7 +51,7 @@ impl ReadyListener {
             threads.push(std::thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     match listener.accept() {
-                        // An error means that the client has disconnected.
+                        // An error means that the client has disconnected, so the error is ignored.
                         Ok((socket, _)) => drop(serve_connection(socket, tls.as_ref(), &body)),
                         Err(_) => std::thread::sleep(POLL_INTERVAL),
                     }
@@ -65,7 +66,7 @@ impl Drop for ReadyListener {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // The address must be free when the server starts.
+            // Wait for the listener thread to exit, because the address must be free when the server starts.
             let _ = thread.join();
         }
     }

@@ -103,7 +103,8 @@ fn bootstrap_waits_for_a_quorum_of_empty_hosts() {
         (ready("b"), no_response(), 2),
         (no_response(), ready("c"), 2),
         (ready("b"), ready("c"), 3),
-        // Another initial member has started already: before and after it has read its own log.
+        // Another initial member has already started. The cases cover that member before and after it has read its own
+        // log.
         (running_member(vec![]), no_response(), 2),
         (
             running_member(
@@ -137,7 +138,7 @@ fn single_member_data_does_not_match_listed_cluster() {
     };
     let alone = [entry("a", "http://a:2380".to_owned())];
     assert_eq!(unknown_members(listed(&spec), &alone), ["b", "c"]);
-    // One member was added since, and another has not published its name yet.
+    // One member was added after the cluster was created, and another member has not published its name yet.
     let all = [
         entry("a", peer("a")),
         entry("", peer("b")),
@@ -262,7 +263,7 @@ struct FakeEnvironment {
     members: Vec<PeerMember>,
     healthy: BTreeSet<u64>,
     next_id: u64,
-    /// The run ends after this many changes of the cluster or the data.
+    /// The run is interrupted after this many changes to the cluster or the data.
     changes_left: Option<usize>,
     /// The steps taken so far.
     taken: Vec<String>,
@@ -370,7 +371,7 @@ impl FakeEnvironment {
     fn observable_state(&self) -> impl PartialEq + std::fmt::Debug {
         let mut members = self.members.clone();
         for member in &mut members {
-            // A member that was added twice has another id.
+            // A member that was added a second time gets a different id, so ids are not compared.
             member.id = 0;
         }
         let (_, enabled) = self.host.durable();
@@ -477,7 +478,8 @@ fn three() -> Vec<PeerMember> {
     ]
 }
 
-/// Runs to the end, then again with an interruption after each change, and expects the same final state every time.
+/// Runs all steps without interruption, then again with an interruption after each change, and expects the same final
+/// state every time.
 fn check_resumable(start: &FakeEnvironment, mode: JoinMode, archives: usize) {
     let mut whole = start.clone();
     let planned = plan_steps(&whole.observe().expect("a look"), mode).expect("a way");
@@ -554,7 +556,7 @@ fn join_reuses_manually_added_member() {
 
 #[test]
 fn replace_resumes_after_any_interruption() {
-    // 1. Disk and records are new.
+    // 1. The host has lost both its data and its membership record.
     check_resumable(&FakeEnvironment::new(three()), JoinMode::Replace, 0);
     // 2. Only the data is lost.
     let mut recorded = FakeEnvironment::new(three());
@@ -660,7 +662,7 @@ fn replace_refuses_healthy_member_or_missing_quorum() {
         Exit::RefusedForSafety,
         "only voting member",
     );
-    // Two members, one of them lost: there is no quorum to remove it.
+    // One of two members is lost, so there is no quorum to remove the lost member.
     alone.members = vec![member(1, "a", true), member(3, "c", true)];
     alone.healthy = BTreeSet::from([1]);
     assert_refused(&alone, replace, Exit::Unhealthy, "1 of 2");

@@ -1,7 +1,8 @@
 //! The texts of `provision explain NAME`: why a thing exists, how it is measured, what to do.
 //!
-//! Checks are explained in their records, exit codes by exhaustive matches, so the compiler reports a missing one. The
-//! explanations of settings are the comments of the configuration that `init-config` prints.
+//! The explanation of a check is part of the check's record, and exit codes are explained in exhaustive matches, so a
+//! missing explanation is a compile error. The explanations of settings are the comments of the configuration that
+//! `init-config` prints.
 
 mod checks;
 mod exits;
@@ -65,7 +66,7 @@ pub(crate) fn explain(name: &str) -> Result<Explanation, ExplainError> {
     })
 }
 
-/// Every name with a short description.
+/// Lists every name that can be explained, each with a short description.
 ///
 /// # Errors
 /// When the configuration's template cannot be rendered.

@@ -11,7 +11,7 @@ pub(super) struct Setting {
     pub(super) name: String,
     pub(super) comment: String,
     value: String,
-    /// The value is an example: the key is not set by default.
+    /// Whether the value is only an example, because the key is not set by default.
     is_example: bool,
 }
 
@@ -101,7 +101,8 @@ fn settings(text: &str) -> Vec<Setting> {
     settings
 }
 
-/// `quota = "2GiB"`, but not a sentence that contains an equals sign.
+/// Splits a line such as `quota = "2GiB"` into key and value. Returns `None` for a sentence that merely contains an
+/// equals sign.
 fn key_and_value(line: &str) -> Option<(&str, &str)> {
     let (key, value) = line.split_once(" = ")?;
     let is_key = !key.is_empty()
@@ -115,7 +116,8 @@ fn key_and_value(line: &str) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
 
-    /// The keys that the parser knows in `section`, taken from its error for an unknown key.
+    /// The keys that the parser accepts in `section`. They are taken from the parser's error message for an unknown
+    /// key.
     fn known_keys(section: &str) -> Option<Vec<String>> {
         let text = match section {
             "" => "zzzzzzzzzzzzzzzzzzzzzzzz = 1\n".to_owned(),

@@ -13,7 +13,8 @@ pub(crate) fn service_can_read(path: &Path) -> Option<bool> {
     can_read(paths::SERVICE_ACCOUNT, path)
 }
 
-/// Tests the access as that user, because groups, parent directories and ACLs matter as well.
+/// Tests read access while running as the user `account`. The file's mode is not enough to decide, because groups,
+/// parent directories and ACLs matter as well.
 fn can_read(account: &str, path: &Path) -> Option<bool> {
     if !Uid::effective().is_root() {
         return None;

@@ -1,6 +1,6 @@
-//! The binary that the server's unit runs. The binary of the package or image is never overwritten: another version is
-//! stored separately, and a drop-in of the unit selects it. So a rollback is possible before a new version is tried,
-//! also on hosts with a read-only `/usr`.
+//! Selects the binary that the server's unit runs. The binary of the package or image is never overwritten: another
+//! version is stored separately, and a drop-in of the unit selects that version. The previous binary therefore stays
+//! available for a rollback, even on hosts with a read-only `/usr`.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use crate::paths;
 use crate::paths::SERVER_UNIT;
 use crate::state::Sha256Hex;
 
-/// Exists if SELinux is enforcing or permissive.
+/// This file exists if SELinux is enforcing or permissive.
 const SELINUX: &str = "/sys/fs/selinux/enforce";
 
 /// A version of the server binary.
@@ -34,7 +34,7 @@ impl ServerBinary {
     /// Reads the binary at `path`, which must run on this host.
     ///
     /// # Errors
-    /// When it cannot be read or does not report its version.
+    /// When the binary cannot be read or does not report its version.
     pub(crate) fn from_path(path: &Path) -> Result<ServerBinary, HostError> {
         let content = std::fs::read(path).map_err(file_error("read", path.display()))?;
         let child =
@@ -87,8 +87,8 @@ impl ServerBinary {
         ServerBinary::from_path(&to)
     }
 
-    /// Returns the binary at a path that a unit can use: the package's or image's own path, or a copy of any other
-    /// binary.
+    /// Returns this binary at a path that a unit can use. The binary of the package or image stays where it is; any
+    /// other binary is copied.
     ///
     /// # Errors
     /// As [`ServerBinary::store_copy`].
@@ -100,7 +100,7 @@ impl ServerBinary {
         }
     }
 
-    /// Selects it permanently for the unit, and ends a trial.
+    /// Makes the server's unit run this binary permanently, and ends any trial.
     ///
     /// # Errors
     /// When a drop-in cannot be changed, or systemd cannot reload.
@@ -114,8 +114,8 @@ impl ServerBinary {
         systemd::reload()
     }
 
-    /// Selects it for the unit until the next boot. If the trial is interrupted, the host boots with the previous
-    /// binary.
+    /// Makes the server's unit run this binary until the next boot. If the trial is interrupted, the host boots with
+    /// the previous binary.
     ///
     /// # Errors
     /// When the drop-in cannot be written, or systemd cannot reload.
@@ -161,7 +161,7 @@ fn drop_in(program: &Path) -> String {
 /// Removes the stored binaries that are not in `kept`.
 ///
 /// # Errors
-/// When the directory cannot be read, or one cannot be removed.
+/// When the directory cannot be read, or a binary cannot be removed.
 pub(crate) fn remove_binaries_except(kept: &[&Path]) -> Result<(), HostError> {
     let dir = Path::new(paths::PROGRAMS_DIR);
     let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;

@@ -11,11 +11,11 @@ pub(super) use provision_base::builder::{PACKAGE, PROGRAM};
 
 use super::{HostError, file_error};
 
-/// Replaces this process (`exec`) with the builder next to this binary, or else the one in PATH, so that output, exit
-/// code and signal handling are the builder's.
+/// Replaces this process (`exec`) with the image builder, so that the builder controls the output, the exit code and
+/// signal handling. Looks for the builder next to this binary first, then in PATH.
 ///
 /// # Errors
-/// When there is none; otherwise this does not return.
+/// When no builder is found. On success, this function does not return.
 pub(crate) fn exec_builder(arguments: &[OsString]) -> Result<std::convert::Infallible, HostError> {
     let own = std::env::current_exe().map_err(file_error("find", "this program"))?;
     let beside = own.with_file_name(PROGRAM);

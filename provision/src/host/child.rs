@@ -13,9 +13,10 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::clock;
 
-/// Captured bytes per stream; the rest is read and discarded.
+/// The maximum number of bytes captured from each output stream. The rest is read and discarded.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
-/// systemd's tools finish in well under a second; a busy host may need a hundred times as long.
+/// The default time limit for a child process. systemd's tools normally finish in well under a second, but may need a
+/// hundred times as long on a busy host.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A builder for a child process.
@@ -44,26 +45,26 @@ pub(crate) struct CommandOutput {
 /// Why a program failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChildError {
-    /// It is not installed.
+    /// The program is not installed.
     #[error("{program} is not installed; install the Debian package {package}")]
     Missing {
         program: Cow<'static, str>,
         package: &'static str,
     },
-    /// It could not be started.
+    /// The program could not be started.
     #[error("cannot run {program}: {source}")]
     SpawnFailed {
         program: Cow<'static, str>,
         source: std::io::Error,
     },
-    /// It returned an error.
+    /// The program exited with an error.
     #[error("{command} failed with {status}: {message}")]
     Failed {
         command: String,
         status: String,
         message: String,
     },
-    /// It timed out.
+    /// The program exceeded its time limit.
     #[error("{command} did not finish within {} s", .limit.as_secs())]
     TimedOut { command: String, limit: Duration },
 }
@@ -87,13 +88,13 @@ impl ChildCommand {
         self
     }
 
-    /// Sets its standard input.
+    /// Sets the child's standard input.
     pub(crate) fn input(mut self, input: &'static str) -> ChildCommand {
         self.input = input;
         self
     }
 
-    /// Removes variables with `prefix` from its environment.
+    /// Removes the variables whose names start with `prefix` from the child's environment.
     pub(crate) fn without_variables(mut self, prefix: &'static str) -> ChildCommand {
         self.hidden_prefix = Some(prefix);
         self
@@ -105,7 +106,7 @@ impl ChildCommand {
         self
     }
 
-    /// Sets its working directory.
+    /// Sets the child's working directory.
     pub(crate) fn dir(mut self, dir: &Path) -> ChildCommand {
         self.dir = Some(dir.to_owned());
         self
@@ -127,7 +128,7 @@ impl ChildCommand {
     /// Runs the command and requires exit code 0.
     ///
     /// # Errors
-    /// When it cannot be started, times out, or returns another exit code than 0.
+    /// When the command cannot be started, times out, or exits with a code other than 0.
     pub(crate) fn run_checked(self) -> Result<CommandOutput, ChildError> {
         let result = self.run()?;
         if result.code == Some(0) {
@@ -140,7 +141,7 @@ impl ChildCommand {
     /// Runs the command and accepts any exit code.
     ///
     /// # Errors
-    /// When it cannot be started or times out.
+    /// When the command cannot be started or times out.
     pub(crate) fn run(self) -> Result<CommandOutput, ChildError> {
         let command = self.command_line();
         let mut prepared = Command::new(&*self.program);
@@ -175,7 +176,7 @@ impl ChildCommand {
                 },
             })?;
         if let Some(mut pipe) = child.stdin.take() {
-            // If it exits without reading all input, its exit code says why.
+            // A write error is ignored: if the child exits without reading all input, its exit code gives the reason.
             let _ = pipe.write_all(self.input.as_bytes());
         }
         let output = child
@@ -187,7 +188,7 @@ impl ChildCommand {
             .take()
             .map(|pipe| std::thread::spawn(move || read_bounded(pipe)));
         let Some(status) = clock::wait_for(self.timeout, || child.try_wait().ok().flatten()) else {
-            // If it exits right now, there is nothing to kill.
+            // The child may have just exited, so an error from `kill` is ignored.
             let _ = child.kill();
             let _ = child.wait();
             return Err(ChildError::TimedOut {
@@ -242,7 +243,8 @@ impl CommandOutput {
     }
 }
 
-/// From here on, SIGTERM and SIGINT set the returned flag, and end the process only after `timeout`.
+/// Installs handlers for SIGTERM and SIGINT. Either signal then sets the returned flag, and ends the process only after
+/// `timeout`.
 ///
 /// # Errors
 /// When the handlers cannot be installed.
@@ -285,7 +287,8 @@ pub(super) fn hide_variables(command: &mut Command, prefix: &str) {
 fn read_bounded(mut pipe: impl Read) -> String {
     let mut bytes = Vec::new();
     let limit = u64::try_from(OUTPUT_BYTES_MAX).unwrap_or(u64::MAX);
-    // A read error truncates the captured output; the exit code decides.
+    // A read error only truncates the captured output, so it is ignored. The exit code determines whether the command
+    // succeeded.
     let _ = (&mut pipe).take(limit).read_to_end(&mut bytes);
     let _ = std::io::copy(&mut pipe, &mut std::io::sink());
     String::from_utf8_lossy(&bytes).into_owned()

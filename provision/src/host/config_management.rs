@@ -1,4 +1,5 @@
-//! Detects configuration management tools that would restart an adopted etcd, or chown its data back.
+//! Detects configuration management tools that would restart an adopted etcd, or restore the previous owner of its
+//! data.
 
 use std::path::Path;
 
@@ -8,9 +9,9 @@ use super::{ChildCommand, Supervisor};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConfigManager {
     pub(crate) name: &'static str,
-    /// The file or marker that indicates its presence.
+    /// The file or marker that shows that the tool is in use.
     evidence: &'static str,
-    /// What to change in its configuration.
+    /// What the operator should change in the tool's configuration.
     pub(crate) advice: &'static str,
 }
 

@@ -21,7 +21,7 @@ const GROW_FILE_SYSTEM: &str = "/usr/lib/systemd/systemd-growfs";
 /// Mounts the configured data disk, if there is one.
 ///
 /// # Errors
-/// When the disk is missing and must not be formatted. The server must not start without it.
+/// When the disk is missing and formatting is not allowed. The server must not start without the disk.
 pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
     let Some(disk) = &spec.data_disk else {
         return Ok(());
@@ -120,7 +120,8 @@ fn format_blank_disk(disk: &DataDisk) -> Result<(), HostError> {
 
 /// Whether the device has no signature that `blkid` knows, and starts with zeros.
 fn is_blank(device: &Path) -> Result<bool, HostError> {
-    // The partition's entry in the partition table says nothing about its contents.
+    // A partition's entry in the partition table says nothing about the partition's contents, so `blkid` is told to
+    // ignore the entry.
     let probe = ChildCommand::new("blkid")
         .args(["-p", "--no-part-details"])
         .arg(device)
@@ -147,7 +148,7 @@ mod tests {
         let file = File::create(&disk).expect("it can be made");
         file.set_len(size).expect("it can grow");
         assert!(is_blank(&disk).expect("it can be read"));
-        // An unknown header.
+        // A disk with an unrecognised header is not blank.
         std::fs::write(&disk, "secret").expect("it can be written");
         assert!(!is_blank(&disk).expect("it can be read"));
         let file = File::create(&disk).expect("it can be made anew");

@@ -17,15 +17,16 @@ use crate::paths;
 
 /// The static pod manifest that kubeadm writes for kubelet.
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
-/// A drop-in that blocks a unit: its condition is never true.
+/// A drop-in that keeps a unit from starting, by adding a condition that is never true.
 const BLOCKING_DROP_IN: &str = "\
 # Written by provision adopt: holdfast.service runs on this etcd's data. To return to etcd: provision adopt --back
 [Unit]
 ConditionPathExists=!/
 ";
-/// A path that kubelet does not watch.
+/// The path to which the manifest is moved to stop etcd. Kubelet does not watch this path.
 const MANIFEST_ASIDE: &str = "/etc/kubernetes/etcd.yaml.before-holdfast";
-/// Kubelet checks the manifests every 20 seconds, and the member has 30 seconds to stop.
+/// How long to wait for etcd to exit. Kubelet checks the manifests every 20 seconds, and then gives the member 30
+/// seconds to stop.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// An etcd that runs on this host.
@@ -41,7 +42,7 @@ pub(crate) struct RunningEtcd {
 pub(crate) enum Supervisor {
     Unit(String),
     StaticPod,
-    /// None: it was started manually or by a script.
+    /// There is no supervisor: etcd was started manually or by a script.
     Hand(Box<ManualProcess>),
 }
 
@@ -58,7 +59,7 @@ impl RunningEtcd {
     /// All running etcd processes.
     ///
     /// # Errors
-    /// When the processes cannot be read, and when one runs in a container.
+    /// When the processes cannot be read, or an etcd runs in a container.
     pub(crate) fn all() -> Result<Vec<RunningEtcd>, HostError> {
         let entries = std::fs::read_dir("/proc").map_err(file_error("read", "/proc"))?;
         let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
@@ -118,10 +119,10 @@ impl RunningEtcd {
         })
     }
 
-    /// Stops it and disables it at boot.
+    /// Stops this etcd and keeps it from starting at boot.
     ///
     /// # Errors
-    /// When it cannot be stopped or disabled.
+    /// When etcd cannot be stopped or disabled.
     pub(crate) fn stop_and_disable(&self) -> Result<(), HostError> {
         self.supervisor.stop_and_disable(Some(self.pid))
     }
@@ -129,7 +130,7 @@ impl RunningEtcd {
 
 fn wait_for_exit(pid: u32, timeout_message: &str) -> Result<(), HostError> {
     let arguments = format!("/proc/{pid}/cmdline");
-    // Its parent process may be late to reap it; a zombie has no arguments.
+    // The parent may be slow to reap the process, so a zombie also counts as gone. A zombie has an empty command line.
     let is_gone = || std::fs::read(&arguments).map_or(true, |arguments| arguments.is_empty());
     clock::wait_for(EXIT_TIMEOUT, || is_gone().then_some(())).ok_or_else(|| {
         HostError::NotServing(format!(
@@ -140,10 +141,10 @@ fn wait_for_exit(pid: u32, timeout_message: &str) -> Result<(), HostError> {
 }
 
 impl Supervisor {
-    /// Stops the etcd and disables it at boot; `pid` is its process, if it runs.
+    /// Stops etcd and keeps it from starting at boot. `pid` is etcd's process ID, if etcd is running.
     ///
     /// # Errors
-    /// When it cannot be stopped or disabled.
+    /// When etcd cannot be stopped or disabled.
     pub(crate) fn stop_and_disable(&self, pid: Option<u32>) -> Result<(), HostError> {
         match (self, pid) {
             (Supervisor::Unit(unit), _) => {
@@ -160,7 +161,7 @@ impl Supervisor {
             }
             (Supervisor::Hand(_), None) => Ok(()),
             (Supervisor::Hand(_), Some(pid)) => {
-                // It may have exited since.
+                // The process may have exited in the meantime, so an error is ignored.
                 let _ = kill(
                     Pid::from_raw(i32::try_from(pid).unwrap_or(i32::MAX)),
                     Signal::SIGTERM,
@@ -170,7 +171,7 @@ impl Supervisor {
         }
     }
 
-    /// Whether systemd no longer tries to start it.
+    /// Whether systemd has given up trying to start etcd.
     pub(crate) fn has_given_up(&self) -> bool {
         match self {
             Supervisor::Unit(unit) => {
@@ -183,7 +184,7 @@ impl Supervisor {
     /// Starts the etcd again.
     ///
     /// # Errors
-    /// When it cannot be started.
+    /// When etcd cannot be started.
     pub(crate) fn restore(&self) -> Result<(), HostError> {
         match self {
             Supervisor::Unit(unit) => {
@@ -294,7 +295,7 @@ fn unblock_unit(unit: &str) -> Result<(), HostError> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         removed => removed.map_err(file_error("remove", path.display()))?,
     }
-    // The directory may contain other drop-ins.
+    // Removal fails if the directory contains other drop-ins, so the error is ignored.
     let _ = std::fs::remove_dir(path.parent().expect("it is in the unit's directory"));
     Ok(())
 }

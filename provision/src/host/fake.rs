@@ -1,4 +1,4 @@
-//! A target in memory that can simulate a power failure before any change.
+//! An in-memory host for tests, which can simulate a power failure before any change.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ const SERVICE: ServiceIds = ServiceIds {
     group: 991,
 };
 
-/// A target in memory.
+/// An in-memory host or directory tree.
 #[derive(Clone, Debug)]
 pub(crate) struct FakeHost {
     target: Target,
@@ -35,7 +35,7 @@ pub(crate) struct FakeHost {
 }
 
 impl FakeHost {
-    /// A new Debian host, or its tree.
+    /// Creates a newly installed Debian system, either as a live host or as a directory tree.
     pub(crate) fn fresh(target: Target) -> FakeHost {
         let attributes = FileAttributes {
             user: 0,

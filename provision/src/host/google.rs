@@ -1,4 +1,5 @@
-//! Reads the first-boot seed from Google Compute Engine's metadata service: Debian's images there have no cloud-init.
+//! Reads the first-boot seed from Google Compute Engine's metadata service, because Debian's images for that platform
+//! have no cloud-init.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,10 +12,10 @@ use crate::net::{HttpEndpoint, HttpRequest};
 /// The DMI product name, which identifies the platform.
 const PRODUCT: &str = "/sys/class/dmi/id/product_name";
 const GCE_PRODUCT_NAME: &str = "Google Compute Engine";
-/// Exists in containers, which must not use their host's metadata.
+/// This file exists inside a container. A container must not use its host's metadata.
 const CONTAINER: &str = "/run/systemd/container";
 const ADDRESS: (&str, u16) = ("169.254.169.254", 80);
-/// Short, because the service runs on the instance's hypervisor.
+/// The timeout for a metadata request. It is short because the metadata service runs on the instance's hypervisor.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The paths of the instance name and of its custom metadata.
@@ -37,7 +38,7 @@ pub(crate) struct GoogleSeed {
 /// Reads this instance's metadata; `None` outside Google Compute Engine.
 ///
 /// # Errors
-/// When the metadata service does not respond, as before the network is up.
+/// When the metadata service does not respond, for example because the network is not up yet.
 pub(crate) fn read_google_seed() -> Result<Option<GoogleSeed>, HostError> {
     let product = std::fs::read_to_string(Path::new(PRODUCT)).unwrap_or_default();
     if product.trim() == GCE_PRODUCT_NAME && !Path::new(CONTAINER).exists() {

@@ -7,8 +7,8 @@ const FILE: &str = "/etc/hostname";
 /// The host name in our images, before a host gets its own.
 const IMAGE_HOST_NAME: &str = "holdfast";
 
-/// Sets the host name if it is still that of the image and `name` is a valid host name. A name that the operator set
-/// stays.
+/// Sets the host name to `name`, if the host still has the image's default name and `name` is a valid host name. A name
+/// that the operator has set is kept.
 ///
 /// # Errors
 /// When the name cannot be set.

@@ -53,7 +53,8 @@ fn check_port(port: u16) -> Result<String, String> {
     Err("no process listens".to_owned())
 }
 
-/// `/proc/net/tcp` has `sl local_address rem_address st …`, ports in hexadecimal, 0A for a listener.
+/// Whether `table` lists a socket that listens on `port`. The table has the format of `/proc/net/tcp`: the columns are
+/// `sl local_address rem_address st …`, ports are hexadecimal, and state 0A means listening.
 fn listens(table: &str, port: u16) -> bool {
     table.lines().skip(1).any(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{HostError, Ownership, file_error};
 
-/// Permission to write the file is permission to take the lock.
+/// The mode of the lock file. Anyone who may write to the file can take the lock.
 const LOCK_MODE: u32 = 0o640;
 
 /// A held lock; released when dropped.

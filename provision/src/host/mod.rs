@@ -1,7 +1,8 @@
-//! The target: how to query it, and the only ways to change it.
+//! The target, which is the host or directory tree being provisioned. This module defines how to query the target, and
+//! the only ways to change it.
 //!
-//! [`Host`] has two implementations: [`RealHost`] (a live machine, or a directory tree) and the fake of the tests.
-//! Every change is one call, so that a test can simulate a power failure between any two.
+//! [`Host`] has two implementations: [`RealHost`] (a live machine, or a directory tree) and a fake for tests. Every
+//! change is one call, so that a test can simulate a power failure between any two changes.
 
 mod account;
 mod binaries;
@@ -68,7 +69,8 @@ use crate::render::Access;
 pub(crate) enum Target {
     /// The machine that we run on, booted with systemd.
     Live,
-    /// A directory tree, such as an image that is being built: files and links only, nothing is started.
+    /// A directory tree, such as an image that is being built. Only files and links are changed, and no unit is
+    /// started.
     Tree(PathBuf),
 }
 
@@ -83,7 +85,7 @@ pub(crate) enum Entry {
     Dir {
         attributes: FileAttributes,
     },
-    /// A link, a device, a socket.
+    /// Any other kind of entry, such as a link, a device or a socket.
     Other {
         kind: String,
     },
@@ -108,11 +110,11 @@ pub(crate) struct ServiceIds {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UnitFacts {
     pub(crate) enabled: bool,
-    /// Running or starting.
+    /// Whether the unit is running or starting.
     pub(crate) active: bool,
-    /// Running, and has reported that it is ready.
+    /// Whether the unit is running and has reported that it is ready.
     pub(crate) ready: bool,
-    /// Its file has changed since systemd loaded it.
+    /// Whether the unit file has changed since systemd loaded it.
     pub(crate) needs_reload: bool,
 }
 
@@ -138,7 +140,7 @@ impl UnitAction {
         }
     }
 
-    /// Whether it changes which units start at boot.
+    /// Whether the action changes which units start at boot.
     pub(crate) fn is_enablement(self) -> bool {
         matches!(self, UnitAction::Enable | UnitAction::Disable)
     }
@@ -157,7 +159,7 @@ pub(crate) trait Host {
     fn service_ids(&self) -> Result<Option<ServiceIds>, HostError>;
     /// The state of a unit. In a tree no unit is ever active.
     fn unit(&self, name: &str) -> Result<UnitFacts, HostError>;
-    /// Whether owners can be set: an unprivileged user cannot do that in a tree.
+    /// Whether this process can set the owners of files. An unprivileged user cannot set them in a directory tree.
     fn can_set_owners(&self) -> bool;
 
     /// Replaces a file atomically and durably.
@@ -202,7 +204,7 @@ pub(crate) trait Host {
     ) -> Result<(), HostError>;
 }
 
-/// Why a query or a change of the target failed.
+/// Why a query or a change of the host or directory tree failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HostError {
     /// An I/O error.
@@ -212,7 +214,7 @@ pub(crate) enum HostError {
         path: String,
         source: std::io::Error,
     },
-    /// A path of the target leads out of its tree.
+    /// A path leads outside the directory tree that is being provisioned.
     #[error("a symbolic link in {path} leads out of the tree {root}; make the link relative")]
     LeavesTree { path: String, root: String },
     /// The service account does not exist, although it was created.

@@ -7,10 +7,10 @@ use super::{ChildCommand, HostError, file_error};
 
 /// Block devices in sysfs.
 const BLOCK_DEVICES: &str = "/sys/class/block";
-/// The kernel's unit of sizes, regardless of the disk's sector size.
+/// The unit in which the kernel reports sizes, regardless of the disk's actual sector size.
 const SECTOR_BYTES: u64 = 512;
-/// The minimum free space after a partition that is worth growing into. Smaller gaps are normal: alignment, and the
-/// backup partition table.
+/// The minimum free space after a partition that is worth growing into. Smaller gaps are normal, because of alignment
+/// and the backup partition table.
 const FREE_BYTES_MIN: u64 = 2 << 20;
 
 /// The last partition of a disk, with free space after it.
@@ -33,7 +33,8 @@ pub(super) fn grow_partition(device: &Path) -> Result<bool, HostError> {
     };
     let disk = Path::new("/dev").join(disk);
     let number = number.to_string();
-    // The kernel does not reread the table while its partitions are in use; partx reports the new size to it.
+    // The kernel does not reread the partition table while partitions are in use, so partx tells the kernel the new
+    // size.
     ChildCommand::new("sfdisk")
         .args(["--quiet", "--no-reread", "--force", "-N", &number])
         .arg(&disk)
@@ -115,10 +116,10 @@ mod tests {
         };
         assert_eq!(grows(&[(1, 1, 49)], "vdb1"), Some(1));
         assert_eq!(grows(&[(1, 1, 98)], "vdb1"), None);
-        // The numbers need not follow the order on disk.
+        // Partition numbers need not follow the order of the partitions on disk.
         assert_eq!(grows(&[(1, 50, 20), (2, 1, 49)], "vdb1"), Some(1));
         assert_eq!(grows(&[(1, 50, 20), (2, 1, 49)], "vdb2"), None);
-        // The whole disk.
+        // A whole disk is not a partition, so there is nothing to grow.
         assert_eq!(grows(&[], ""), None);
     }
 }

@@ -1,4 +1,4 @@
-//! A live machine, or a directory tree: the same operations below another root.
+//! Operations on a live machine or a directory tree. A tree uses the same operations below a different root directory.
 
 use std::io::Read;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -17,13 +17,13 @@ use crate::paths;
 use crate::paths::SERVER_UNIT;
 use crate::render::{Access, Account};
 
-/// Largest file that is compared; our files have a few KiB.
+/// The size limit for files whose content is compared. The provisioner's own files are only a few KiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// The directory in which units are verified before they are installed.
 const VERIFY_DIR: &str = "/run/provision/verify";
 /// Progress is reported only if the server takes longer than this to start.
 const QUIET_START: Duration = Duration::from_secs(2);
-/// Time limit for a response of another member; a running one responds immediately.
+/// How long to wait for a response from another member. A running member responds immediately.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Polling interval for a starting server.
 const SERVING_POLL: Duration = Duration::from_millis(200);
@@ -33,7 +33,7 @@ const SERVING_POLL: Duration = Duration::from_millis(200);
 pub(crate) struct RealHost {
     target: Target,
     is_root: bool,
-    /// The output for the progress of a starting server, and the other members that it needs.
+    /// Where to report the progress of a starting server, and the addresses of the other members that the server needs.
     progress: Option<(Output, Vec<MemberAddress>)>,
     /// The PID of the server process that a restart replaces. The old process keeps responding until it is replaced.
     replaced_pid: Option<u32>,
@@ -123,7 +123,8 @@ impl RealHost {
                     });
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                    // A dangling link is not a missing directory: writing would follow it.
+                    // A write would follow a dangling link, so the link is rejected instead of being treated as a
+                    // missing directory.
                     if dir.is_symlink() {
                         let root = root.display().to_string();
                         return Err(HostError::LeavesTree {
@@ -221,7 +222,8 @@ impl Host for RealHost {
     }
 
     fn can_set_owners(&self) -> bool {
-        // On a live machine the first privileged operation of an unprivileged user fails with a clear error.
+        // A live machine always returns true: if the user is unprivileged, the first privileged operation fails with a
+        // clear error.
         self.is_root || self.target == Target::Live
     }
 
@@ -352,7 +354,8 @@ impl Host for RealHost {
 }
 
 impl RealHost {
-    /// The service account's id in a passwd(5) or group(5) file: name, password, id.
+    /// Reads the service account's id from a passwd(5) or group(5) file. In both formats, a line starts with the name,
+    /// the password and the id.
     fn id_in(&self, path: &str) -> Result<Option<u32>, HostError> {
         let Entry::File { content, .. } = self.entry(path)? else {
             return Ok(None);

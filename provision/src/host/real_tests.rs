@@ -115,7 +115,7 @@ fn a_link_that_leads_out_of_the_tree_is_refused() {
         std::fs::read_dir(outside.path()).expect("outside").count(),
         0
     );
-    // Debian's own links stay inside.
+    // Debian's own links point inside the tree, so they are allowed.
     std::os::unix::fs::symlink("usr/lib", tree.path().join("lib")).expect("link");
     host.replace_file("/lib/x.conf", b"x", PUBLIC)
         .expect("inside");

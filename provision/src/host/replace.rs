@@ -15,8 +15,8 @@ pub(crate) struct Ownership {
 }
 
 impl Ownership {
-    /// Ownership by the owner of the parent directory of `path`, such as the user of the timers: that user must be able to
-    /// replace files that root wrote there.
+    /// Returns an ownership with the same owner as the parent directory of `path`. That owner, such as the user that
+    /// the timers run as, must be able to replace files that root wrote in the directory.
     ///
     /// # Errors
     /// When the owner of the directory cannot be read.
@@ -33,7 +33,7 @@ impl Ownership {
 /// Writes a temporary file, syncs it, renames it, and syncs the directory.
 ///
 /// # Errors
-/// When any of these fails; the old file then stays unchanged.
+/// When any of these steps fails. The old file then stays unchanged.
 pub(crate) fn replace_file(
     path: &Path,
     content: &[u8],
@@ -41,7 +41,7 @@ pub(crate) fn replace_file(
 ) -> Result<(), HostError> {
     let temporary = temporary_path(path);
     let shown = path.display();
-    // A leftover of an interrupted run.
+    // An interrupted run may have left the temporary file behind, so remove it first.
     match std::fs::remove_file(&temporary) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             return Err(file_error("remove", temporary.display())(error));
@@ -50,7 +50,7 @@ pub(crate) fn replace_file(
     }
     let written = write_new(&temporary, content, ownership);
     if let Err(error) = written.and_then(|()| std::fs::rename(&temporary, path)) {
-        // The first error is returned; the next run removes a leftover.
+        // A failed cleanup is ignored in favour of the original error. The next run removes any leftover file.
         let _ = std::fs::remove_file(&temporary);
         return Err(file_error("write", shown)(error));
     }
@@ -58,7 +58,7 @@ pub(crate) fn replace_file(
 }
 
 fn write_new(path: &Path, content: &[u8], ownership: Ownership) -> std::io::Result<()> {
-    // Other users must not read it before owner and mode are set.
+    // Other users must not be able to read the file before its owner and mode are set.
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)

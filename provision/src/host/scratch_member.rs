@@ -18,7 +18,7 @@ use crate::spec::HttpUrl;
 
 /// Time limit for a clean shutdown; after that the server is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Log lines that an error shows.
+/// The number of log lines to include in an error message.
 const LOG_LINES_SHOWN: usize = 5;
 
 /// How to start the server.
@@ -28,13 +28,13 @@ pub(crate) struct ScratchOptions<'a> {
     pub(crate) data_dir: &'a Path,
     pub(crate) wal_dir: Option<&'a Path>,
     pub(crate) name: &'a str,
-    /// The file for its log.
+    /// The file to which the server's log is written.
     pub(crate) log: &'a Path,
     /// The user and group to run as; `None` for the user and group of this process.
     pub(crate) ids: Option<(u32, u32)>,
-    /// The peer port on loopback; otherwise any free port.
+    /// The peer port on loopback; `None` for any free port.
     pub(crate) peer_port: Option<u16>,
-    /// Starts a new cluster of this member alone from its existing data.
+    /// Whether to start a new single-member cluster from the member's existing data.
     pub(crate) force_new_cluster: bool,
 }
 
@@ -50,7 +50,7 @@ impl ScratchMember {
     /// Starts a server without waiting until it responds.
     ///
     /// # Errors
-    /// When it cannot be started.
+    /// When the server cannot be started.
     pub(crate) fn start(options: &ScratchOptions<'_>) -> Result<ScratchMember, HostError> {
         let program = options.tool.program();
         let shown = program.display();
@@ -86,7 +86,8 @@ impl ScratchMember {
             flags.push(("force-new-cluster", "true"));
         }
         let mut command = if options.force_new_cluster {
-            // It runs on the member's own data and must not continue if this process is killed.
+            // The server runs on the member's real data and must not outlive this process, so it gets SIGTERM if this
+            // process is killed.
             let mut command = Command::new("setpriv");
             command.args(["--pdeathsig", "TERM"]).arg(program);
             command
@@ -94,7 +95,8 @@ impl ScratchMember {
             Command::new(program)
         };
         hide_variables(&mut command, "ETCD");
-        // It must not report readiness for the service that this process may be part of.
+        // This process may be part of a systemd service. The temporary server must not report readiness on behalf of
+        // that service.
         command
             .env_remove("NOTIFY_SOCKET")
             .env_remove("WATCHDOG_USEC");
@@ -115,18 +117,18 @@ impl ScratchMember {
         })
     }
 
-    /// Its client URL.
+    /// The server's client URL.
     pub(crate) fn client(&self) -> &HttpUrl {
         &self.client
     }
 
-    /// Why it exited unexpectedly, if it did.
+    /// Why the server exited unexpectedly; `None` if it is still running.
     pub(crate) fn exit_reason(&mut self) -> Option<String> {
         let status = self.process.try_wait().ok().flatten()?;
         Some(format!("it exited with {status}; {}", self.log_tail()))
     }
 
-    /// The last lines of its log.
+    /// The last lines of the server's log.
     pub(crate) fn log_tail(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -135,7 +137,7 @@ impl ScratchMember {
         format!("its last log lines: {}", lines[from..].join(" | "))
     }
 
-    /// Stops it and waits. Returns whether it shut down cleanly.
+    /// Stops the server and waits for it to exit. Returns whether the shutdown was clean.
     pub(crate) fn stop(mut self) -> bool {
         self.terminate().is_some_and(|status| status.success())
     }
@@ -144,7 +146,7 @@ impl ScratchMember {
         if let Ok(pid) = i32::try_from(self.process.id())
             && self.process.try_wait().ok().flatten().is_none()
         {
-            // It may exit right now.
+            // The server may have just exited, so an error is ignored.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
         let status = clock::wait_for(STOP_TIMEOUT, || self.process.try_wait().ok().flatten());

@@ -7,8 +7,8 @@ use crate::spec::SecretSource;
 
 /// The directories in which systemd looks for credentials.
 const STORES: [&str; 2] = ["/run/credstore", "/etc/credstore"];
-/// The units load `/etc/credstore/NAME` a second time, by its path, as `NAME@etc`: systemd before 251 does not search
-/// the stores. No configured name contains `@`.
+/// systemd before 251 does not search the credential stores, so the units also load `/etc/credstore/NAME` by its path,
+/// under the name `NAME@etc`. No configured name contains `@`.
 const BY_PATH_SUFFIX: &str = "@etc";
 /// The value that the units set for `NAME@etc` if the file does not exist.
 const PLACEHOLDER: &[u8] = b"-";
@@ -16,7 +16,7 @@ const PLACEHOLDER: &[u8] = b"-";
 /// Reads a secret.
 ///
 /// # Errors
-/// When it does not exist or cannot be read.
+/// When the secret does not exist or cannot be read.
 pub(crate) fn read_secret(source: &SecretSource) -> Result<String, HostError> {
     let path = match source {
         SecretSource::File(path) => path.as_path().to_owned(),
@@ -28,8 +28,8 @@ pub(crate) fn read_secret(source: &SecretSource) -> Result<String, HostError> {
     std::fs::read_to_string(&path).map_err(file_error("read the secret", path.display()))
 }
 
-/// A unit gets the directory of its credentials through its environment. For commands in a terminal, the same file in
-/// systemd's credential store is used.
+/// Finds the file of the credential `name`. A unit gets the directory of its credentials through its environment. A
+/// command that runs in a terminal reads the file from systemd's credential store instead.
 fn credential_path(name: &str, unit_dir: Option<&Path>) -> Result<PathBuf, HostError> {
     let by_name = unit_dir.map(|directory| directory.join(name));
     let by_path = unit_dir

@@ -5,20 +5,20 @@ use std::path::{Path, PathBuf};
 
 use super::{ChildCommand, HostError, file_error};
 
-/// The label, as tools for ISO images and for FAT write it.
+/// The file system label, in the spellings that tools for ISO images and for FAT write.
 const LABELS: [&str; 2] = ["cidata", "CIDATA"];
 const MOUNT_POINT: &str = "/run/provision/seed";
-/// Largest file that is accepted.
+/// The size limit for a file on the seed disk.
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
 /// The contents of the files `names` on the seed disk, in the same order; `None` without a seed disk.
 ///
 /// # Errors
-/// When it cannot be mounted or read.
+/// When the seed disk cannot be mounted or read.
 pub(crate) fn read_seed<const COUNT: usize>(
     names: [&str; COUNT],
 ) -> Result<Option<[Option<String>; COUNT]>, HostError> {
-    // The links to disks may not exist yet during boot.
+    // During boot, the links to disks may not exist yet, so wait for udev first.
     let _ = ChildCommand::new("udevadm")
         .args(["settle", "--timeout=30"])
         .run();

@@ -1,6 +1,7 @@
 //! The tools that come with the server: `holdfast snapshot`, `check`, `hashkv`.
 //!
-//! This way the binary that has to start from a backup or data directory also verifies it.
+//! Using these tools ensures that a backup or data directory is verified by the same binary that later has to start
+//! from it.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -144,7 +145,7 @@ impl ServerTool {
     /// Opens a backup, verifies its hash and pages, and hashes and counts its pairs.
     ///
     /// # Errors
-    /// When it is damaged, or the tool cannot be run.
+    /// When the backup is damaged, or the tool cannot be run.
     pub(crate) fn snapshot_status(
         &self,
         file: &Path,
@@ -153,10 +154,10 @@ impl ServerTool {
         self.json(&["snapshot", "status", "-w", "json"], file, timeout)
     }
 
-    /// Hashes the keys of a database file or backup, up to a revision or to the newest one.
+    /// Hashes the keys of a database file or backup, up to the given revision or else up to the newest revision.
     ///
     /// # Errors
-    /// When it is damaged, or the tool cannot be run.
+    /// When the file is damaged, or the tool cannot be run.
     pub(crate) fn key_hash(
         &self,
         file: &Path,
@@ -195,7 +196,7 @@ impl ServerTool {
     /// Reads every page, record and checksum of a stopped member's data.
     ///
     /// # Errors
-    /// When it is damaged, or the tool cannot be run.
+    /// When the data is damaged, or the tool cannot be run.
     pub(crate) fn check(
         &self,
         data_dir: &Path,
@@ -288,8 +289,8 @@ impl ServerTool {
         Ok(child.args(["--", query.key]).run_checked()?.stdout)
     }
 
-    /// Runs `holdfast undo --from-snapshot` on the operator's terminal and with their `ETCDCTL_USER`. Returns its exit
-    /// code.
+    /// Runs `holdfast undo --from-snapshot` on the operator's terminal, with the operator's `ETCDCTL_USER`. Returns the
+    /// tool's exit code.
     ///
     /// # Errors
     /// When the tool cannot be run.
@@ -313,7 +314,7 @@ impl ServerTool {
             .code())
     }
 
-    /// The peer URLs of all members in a stopped member's data, including its own.
+    /// The peer URLs of all members listed in a stopped member's data, including the stopped member itself.
     ///
     /// # Errors
     /// When the data cannot be read, or the tool cannot be run.
@@ -333,7 +334,7 @@ impl ServerTool {
         })
     }
 
-    /// Creates a data directory from a backup. It appears complete or not at all.
+    /// Creates a data directory from a backup. The directory is created either completely or not at all.
     ///
     /// # Errors
     /// When the backup is damaged, the disk is full, or the tool cannot be run.
@@ -385,7 +386,8 @@ impl ServerTool {
 
     fn child(&self, timeout: Duration) -> ChildCommand {
         let program = self.program.to_string_lossy().into_owned();
-        // The tools would read the server's environment as their own flags.
+        // The tools would interpret the server's environment variables as their own flags, so those variables are
+        // hidden.
         ChildCommand::new(program)
             .without_variables("ETCD")
             .limit(timeout)

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::{HostError, file_error, sync_parent};
 
-/// Part of the names of entries that were moved aside.
+/// The marker that is inserted into the name of a file or directory when it is moved aside.
 const SET_ASIDE_MARKER: &str = ".removed-";
 
 /// Whether a name in a mounted directory belongs to an entry that was moved aside.

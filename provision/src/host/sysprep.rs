@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use super::{ChildCommand, HostError, file_error};
 use crate::paths::{FIRST_BOOT_UNIT, SERVER_UNIT};
 
-/// Created by the image builder on a tmpfs, so it vanishes at shutdown. Nothing is removed unless it exists.
+/// The image builder creates this file on a tmpfs, so the file vanishes at shutdown. Sysprep removes nothing unless the
+/// file exists.
 const BAKE_MARKER: &str = "/run/provision/bake";
 
 /// Services to stop, if installed, because they would rewrite their state at shutdown.
@@ -46,7 +47,7 @@ const PRIVATE_TMP_PREFIX: &str = "systemd-private-";
 /// Removes instance-specific state from the guest being baked.
 ///
 /// # Errors
-/// When a removal fails, or the host is not being baked; in that case nothing is removed.
+/// When a removal fails, or the host is not being baked. In the latter case nothing is removed.
 pub(crate) fn generalize_guest() -> Result<(), HostError> {
     if !Path::new(BAKE_MARKER).exists() {
         return Err(HostError::NotBaked(BAKE_MARKER));
@@ -107,7 +108,7 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
     // override the enabled units.
     let machine_id = Path::new("/etc/machine-id");
     fs::write(machine_id, "").map_err(file_error("write", machine_id.display()))?;
-    // Freed blocks become holes in the image.
+    // Trim the file system, so that freed blocks become holes in the image file.
     ChildCommand::new("fstrim").arg("/").run_checked()?;
     Ok(())
 }

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use super::{ChildCommand, HostError, Target, UnitAction, UnitFacts, file_error};
 
-/// Exists if the machine was booted with systemd.
+/// This directory exists if the machine was booted with systemd.
 const RUNNING_MARKER: &str = "/run/systemd/system";
-/// Sets kernel settings; not in any PATH.
+/// The program that applies kernel settings. It is not in any PATH, so the full path is needed.
 const SYSCTL_PROGRAM: &str = "/usr/lib/systemd/systemd-sysctl";
 
 pub(super) fn is_running() -> bool {
@@ -71,7 +71,8 @@ pub(super) fn run_unit_action(
 ) -> Result<(), HostError> {
     let child = systemctl(target);
     let child = match action {
-        // The caller waits for readiness, with a time limit and the unit's status.
+        // systemctl need not block: the caller waits for readiness itself, with a time limit and by checking the unit's
+        // status.
         UnitAction::Start | UnitAction::Restart => child.arg("--no-block"),
         UnitAction::Enable | UnitAction::Disable => child.arg("--no-reload"),
         UnitAction::Stop => child,
@@ -91,8 +92,8 @@ pub(super) fn reload() -> Result<(), HostError> {
     Ok(())
 }
 
-/// Passes only the file name, which is looked up in the target's sysusers.d directories: a full path would be opened
-/// outside the tree.
+/// Creates the accounts that a sysusers.d file declares. Only the file name is passed to systemd-sysusers, which looks
+/// it up in the target's sysusers.d directories. A full path would be opened outside the target's tree.
 pub(super) fn create_accounts(target: &Target, sysusers_file: &str) -> Result<(), HostError> {
     let name = sysusers_file.rsplit('/').next().unwrap_or(sysusers_file);
     let child = ChildCommand::new("systemd-sysusers");
@@ -117,7 +118,7 @@ pub(super) fn set_kernel_settings(sysctl_file: &str) -> Result<(), HostError> {
 
 /// Verifies the units together, in a temporary directory.
 pub(super) fn verify(dir: &Path, units: &[(String, String)]) -> Result<(), HostError> {
-    // A leftover of an interrupted run; if it cannot be removed, the next call fails.
+    // An interrupted run may have left the directory behind. If the removal fails, the next call reports an error.
     let _ = std::fs::remove_dir_all(dir);
     std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     let result = analyze_units(dir, units);
@@ -195,7 +196,8 @@ pub(crate) fn unit_failure(name: &str) -> Option<String> {
     })
 }
 
-/// A failed unit may already be restarting.
+/// Describes how a unit failed; `None` if it did not fail. A unit that is already restarting after a failure also
+/// counts as failed.
 fn describe_failure(state: &ServerState) -> Option<String> {
     let word = match (state.active_state.as_str(), state.result.as_str()) {
         (_, "" | "success") => return None,
@@ -221,7 +223,7 @@ fn last_line(name: &str) -> Option<String> {
     (!line.is_empty()).then(|| message(line))
 }
 
-/// The message of a log line in JSON.
+/// Extracts the message from a JSON log line.
 fn message(line: &str) -> String {
     let parsed = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
     let words = ["msg", "message", "error"].map(|key| parsed[key].as_str());

@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{HostError, file_error, sync_parent};
 
-/// Deeper than any member's data directory.
+/// The recursion limit, which exceeds the depth of any member's data directory.
 const DEPTH_MAX: usize = 16;
 
-/// Copies a directory with all its files, and syncs them. The copy gets the owner and mode of this process; a restore must
-/// set them again.
+/// Copies a directory with all its files, and syncs them. The copy is owned by this process's user and its directories
+/// get the default mode, so a restore must set the owner and modes again.
 ///
 /// # Errors
 /// When a file cannot be read or written; `to` is then incomplete.
@@ -126,7 +126,7 @@ fn entries(dir: &Path, depth: usize) -> Result<Vec<PathBuf>, HostError> {
 /// Exchanges `new` and `old` atomically; if `old` does not exist, renames `new` to `old`.
 ///
 /// # Errors
-/// When the file system returns an error; neither path has then moved.
+/// When the file system returns an error. In that case neither path has moved.
 pub(crate) fn exchange(new: &Path, old: &Path) -> Result<(), HostError> {
     let done = match old.try_exists() {
         Ok(true) => renameat2(AT_FDCWD, new, AT_FDCWD, old, RenameFlags::RENAME_EXCHANGE)

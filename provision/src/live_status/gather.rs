@@ -11,8 +11,8 @@ use crate::maintenance;
 use crate::monitoring::first_to_expire;
 use crate::spec::{AbsolutePath, LeafRole, Spec};
 
-/// Gathers everything once. `units` are the units of this host, and whether each should run; `next` returns when a
-/// timer elapses.
+/// Gathers the complete status once. `units` lists the units of this host, and whether each should be running. `next`
+/// looks up the time at which a timer will next elapse.
 ///
 /// # Errors
 /// When systemd does not respond.

@@ -56,7 +56,7 @@ impl ClusterQuery<'_> {
             .map_err(|it| short_error(&it))
     }
 
-    /// The member list from the first peer that provides it; otherwise each peer's error.
+    /// Returns the member list from the first peer that provides one. If no peer does, returns each peer's error.
     fn members_from_peers(self) -> Result<Vec<PeerMember>, Vec<MemberOverview>> {
         let probed = parallel_map(self.peers, |peer| {
             let address = peer_address(self.spec, peer.clone());
@@ -93,7 +93,8 @@ impl ClusterQuery<'_> {
         found
     }
 
-    /// A member may have several client URLs, some of which this host cannot reach.
+    /// Returns the member's status from the first client URL that responds. A member may have several client URLs, some
+    /// of which this host cannot reach.
     fn first_status(self, member: &PeerMember) -> Result<(MemberStatus, Duration), String> {
         let mut why = "it has no client URL".to_owned();
         let started = clock::now();
@@ -128,7 +129,8 @@ fn parallel_map<T: Sync, R: Send>(all: &[T], query: impl Fn(&T) -> R + Sync) -> 
     })
 }
 
-/// Every member that responds reports the alarms of the whole cluster.
+/// Extracts the cluster's alarms from the responses. Every member that responds reports the alarms of the whole
+/// cluster.
 fn alarms(members: &[MemberOverview]) -> Result<Vec<Alarm>, String> {
     let responses = members.iter().flat_map(|member| &member.response);
     let statuses: Vec<&MemberStatus> = responses.map(|(status, _)| status).collect();
@@ -146,7 +148,7 @@ fn unreachable_member(name: String, why: String) -> MemberOverview {
     MemberOverview { name, response }
 }
 
-/// Shortens an error: the address is shown next to it.
+/// Formats an error without the member's address, because the address is already shown next to the error.
 fn short_error(error: &MemberError) -> String {
     match error {
         MemberError::Unreachable { cause, .. } => cause.clone(),

@@ -24,7 +24,7 @@ pub(crate) struct Overview {
     pub(crate) units: Vec<UnitOverview>,
     pub(crate) backup: BackupOverview,
     pub(crate) certificates: Vec<CertificateOverview>,
-    /// The quota in this host's configuration, for members that do not report theirs.
+    /// The storage quota in this host's configuration. It is assumed for members that do not report their own quota.
     pub(crate) quota: ByteSize,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct UnitOverview {
     pub(crate) name: String,
     pub(crate) is_active: bool,
     pub(crate) should_be_active: bool,
-    /// The reason of a failure, and the last line of its log.
+    /// Why the unit failed, and the last line of the unit's log.
     pub(crate) failure: Option<String>,
     /// When a timer elapses next, as systemd prints it.
     pub(crate) next: Option<String>,
@@ -66,8 +66,8 @@ pub(crate) struct CertificateOverview {
 }
 
 impl Overview {
-    /// Every member responds and follows the same leader, no alarm is raised, and the units are in the expected
-    /// state.
+    /// Whether the cluster is healthy: every member responds and follows the same leader, no alarm is raised, and the
+    /// units are in the expected state.
     pub(crate) fn is_healthy(&self) -> bool {
         let mut leaders = self.members.iter().map(|member| {
             let (status, _) = member.response.as_ref().ok()?;

@@ -23,7 +23,7 @@ const CERTIFICATE_BAD: i64 = 7;
 /// The number of entries that a member may lag behind without a warning; under load there is always some lag.
 const LAG_WARN: u64 = 1000;
 
-/// The rating of a value; the caller assigns the colours.
+/// How alarming a value is. The caller maps each severity to a colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Severity {
     Plain,
@@ -45,7 +45,7 @@ impl Severity {
     }
 }
 
-/// Formats everything for a terminal. `paint` colours a text with an ANSI code, or returns it unchanged.
+/// Formats the overview for a terminal. `paint` colours a text with an ANSI code, or returns the text unchanged.
 pub(crate) fn render_table(
     overview: &Overview,
     paint: &dyn Fn(&str, &str) -> String,
@@ -181,7 +181,7 @@ fn member_lines(
     } else {
         vec![format!("{:<LABEL_WIDTH$}{row}", member.name)]
     };
-    // Alarms are shown on their own line, and a missing leader in the role.
+    // Alarms have their own line, and the role column shows a missing leader, so these errors are not repeated here.
     let is_shown_elsewhere =
         |error: &&String| error.contains("alarm:") || error.contains("no leader");
     for error in status
@@ -200,7 +200,7 @@ pub(crate) fn responding_summary(members: &[MemberOverview]) -> String {
     format!("{} of {} members answer", answering.count(), members.len())
 }
 
-/// Formats everything as one line, with the worst value of each kind.
+/// Formats the overview as one line, which shows only the worst value of each kind.
 pub(crate) fn render_line(overview: &Overview) -> String {
     let responses = || {
         overview
@@ -258,7 +258,7 @@ pub(crate) fn render_line(overview: &Overview) -> String {
     )
 }
 
-/// Formats everything as JSON.
+/// Formats the overview as JSON.
 pub(crate) fn render_json(overview: &Overview) -> Value {
     let applied = applied_max(overview);
     let member = |member: &MemberOverview| match &member.response {
@@ -560,7 +560,7 @@ certificate     server: 90 days left";
             &|overview| overview.alarms = Err("gone".to_owned()),
             "unknown",
         );
-        // Two leaders: the members disagree.
+        // The members disagree about which of them is the leader.
         check(
             &|overview| {
                 overview.members[1] = member(

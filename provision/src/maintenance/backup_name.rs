@@ -33,8 +33,9 @@ pub(super) fn parse_compact(text: &str) -> Option<u64> {
 }
 
 impl BackupName {
-    /// Sort key: oldest first, but backups with a time in the future come before all others. They were made while the
-    /// clock was wrong, and would otherwise stay the newest until that time.
+    /// A key that sorts backups oldest first, except that backups dated in the future come before all others. Such
+    /// backups were made while the clock was wrong, and would otherwise count as the newest until the clock reaches
+    /// their date.
     pub(crate) fn sort_key(self, now: u64) -> impl Ord {
         (self.unix_seconds <= now + CLOCK_SKEW_MAX, self)
     }

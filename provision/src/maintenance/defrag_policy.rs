@@ -1,4 +1,4 @@
-//! Decides whether defragmentation is worth its pause now. Pure.
+//! Decides whether a defragmentation is currently worth the pause that it causes. Does no I/O.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use super::LastDefrag;
 use crate::member::{Alarm, MemberStatus};
 use crate::spec::{ByteSize, Defrag, TimeSpan};
 
-/// Copying rate assumed for the first run: a slow SSD, including reading and writing.
+/// The copy rate assumed for the first run. It is that of a slow SSD, and covers both reading and writing.
 const DEFAULT_COPY_RATE: ByteSize = ByteSize::from_mib(100);
 /// Safety margin of a forecast, in percent.
 const FORECAST_MARGIN_PERCENT: u32 = 20;
 /// Once the database reaches this percentage of the quota, neither `min_interval` nor `max_pause` defers a run: a
 /// database that rejects writes is worse than a pause.
 const NEAR_QUOTA_PERCENT: u64 = 80;
-/// The copy needs space for the data in use, plus this margin, in percent.
+/// The free space that the database copy needs, as a percentage of the data in use. The excess is a safety margin.
 const COPY_SPACE_PERCENT: u64 = 120;
 
 /// Everything that the decision depends on.
@@ -32,7 +32,8 @@ pub(crate) struct DefragInputs<'a> {
     pub(crate) unix_seconds: u64,
     /// Whether the file that disables defragmentation exists.
     pub(crate) disabled: bool,
-    /// An operator asked for the run: thresholds, interval and pause do not apply.
+    /// Whether an operator requested the run. If so, the thresholds, the minimum interval and the pause limit do not
+    /// apply.
     pub(crate) forced: bool,
 }
 
@@ -44,9 +45,9 @@ pub(crate) enum DefragDecision {
         /// How long the member is expected to pause.
         forecast: Duration,
     },
-    /// Not worth it.
+    /// Defragmentation would not gain enough to be worthwhile.
     Skip { why: String },
-    /// Worth it, but not now.
+    /// Defragmentation is worthwhile, but must wait for a later run.
     Defer { why: String },
     /// The member is unhealthy and must not be defragmented.
     Unhealthy { why: String },
@@ -293,8 +294,8 @@ mod tests {
         );
         check(status(1200, 600), "forecast: 7.2s", |c| c.forced = true);
         check(status(1700, 600), "Run", |_| {});
-        // The forecast uses the copy rate of the last run: at 100 MiB/s the decision is the same, at ten times that
-        // rate it changes.
+        // The forecast uses the copy rate of the last run. A rate of 100 MiB/s gives the same decision as the default
+        // rate, and a rate ten times as high changes the decision.
         check(status(1200, 600), "Run", |c| {
             c.last = last(7 * 86_400).map(|last| LastDefrag {
                 took_ms: 100,
@@ -348,7 +349,7 @@ mod tests {
             c.disabled = true;
             c.forced = true;
         });
-        // NOSPACE is the reason to defragment.
+        // A NOSPACE alarm does not prevent the run, because defragmentation is the way to recover from that alarm.
         check(status(200, 100), "Run", |c| c.alarms = &[Alarm::NoSpace]);
     }
 }

@@ -19,9 +19,10 @@ use crate::host::{
 use crate::member::{MemberAddress, MemberClient, MemberStatus};
 use crate::spec::ByteSize;
 
-/// Name and token of the test member, which never has contact with others.
+/// The name and cluster token of the test member, which never contacts other members.
 const NAME: &str = "drill";
-/// A single member elects itself within two election timeouts; a slow disk may need a hundred times that.
+/// How long the test member may take to start. A single member normally elects itself within two election timeouts, but
+/// may need a hundred times as long on a slow disk.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The result of a completed drill.
@@ -32,7 +33,7 @@ pub(crate) struct LastDrill {
     pub(crate) backup: String,
     /// Whether a member started from the backup and had the expected content.
     pub(crate) passed: bool,
-    /// The reason for a failure; empty if it passed.
+    /// Why the drill failed; empty if the drill passed.
     pub(crate) why: String,
     /// Where the backup was stored: `this host`, or the URL of the remote.
     #[serde(default)]
@@ -51,7 +52,7 @@ pub(crate) struct LastDrill {
     pub(crate) second: Option<u64>,
 }
 
-/// The last drill; `None` before the first.
+/// Reads the result of the last drill; `None` if no drill has run yet.
 pub(crate) fn last_drill(path: &Path) -> Result<Option<LastDrill>, MaintenanceError> {
     read_history(path)
 }
@@ -72,7 +73,7 @@ pub(crate) struct RestoredContent {
     pub(crate) key_hash: KeyHash,
 }
 
-/// A directory for the test member; emptied before and after.
+/// A directory for the test member. It is emptied before and after the drill.
 #[derive(Debug)]
 pub(crate) struct ScratchDir(PathBuf);
 
@@ -80,7 +81,7 @@ impl ScratchDir {
     /// Creates the directory and checks that `size` fits into it.
     ///
     /// # Errors
-    /// When it cannot be created, or there is not enough space.
+    /// When the directory cannot be created, or there is not enough space.
     pub(crate) fn create(path: PathBuf, size: ByteSize) -> Result<ScratchDir, MaintenanceError> {
         ScratchDir::clear(&path)?;
         std::fs::create_dir(&path).map_err(file_error("create", path.display()))?;
@@ -107,13 +108,13 @@ impl ScratchDir {
 
 impl Drop for ScratchDir {
     fn drop(&mut self) {
-        // If this fails, the next drill or backup removes the rest.
+        // If the removal fails, the next drill or backup removes the remaining files.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
-/// Restores `snapshot` into `scratch`, starts a member on it, and compares its content with `meta`. The inner result
-/// is the verdict.
+/// Restores `snapshot` into `scratch`, starts a member on the restored data, and compares the member's content with
+/// `meta`. The inner result says whether the backup passed the drill.
 ///
 /// # Errors
 /// When the drill could not be run.
@@ -171,7 +172,8 @@ pub(crate) fn drill(
     if !member.stop() {
         return Ok(Err("the restored member did not exit cleanly".to_owned()));
     }
-    // Leases may have expired meanwhile, but the history up to the backup is unchanged.
+    // Leases may have expired since the backup, so hash only the history up to the backup's revision, which is
+    // unchanged.
     let database = data_dir.join("member/snap/db");
     let upto = Some(meta.key_hash.revision);
     let key_hash = match tool.key_hash(&database, upto, deadline.remaining()) {
@@ -213,7 +215,7 @@ fn compare_served(
     }
 }
 
-/// Waits until a test member is its own leader; otherwise returns the reason.
+/// Waits until a test member has elected itself leader. The error says why the member did not become leader.
 pub(crate) fn wait_for_leadership(
     member: &mut ScratchMember,
     timeout: Duration,

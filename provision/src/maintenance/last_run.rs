@@ -1,4 +1,5 @@
-//! The last defragmentation, from which the duration of the next one is predicted, and the state of the log archive.
+//! Records the state of the log archive and the last defragmentation. The last defragmentation is used to predict how
+//! long the next will take.
 
 use std::path::Path;
 use std::time::Duration;
@@ -53,7 +54,7 @@ pub(crate) struct ArchiveState {
     pub(crate) problem: Option<String>,
 }
 
-/// The state of the log archive; `None` before the first check.
+/// The recorded state of the log archive; `None` if the archive has not been checked yet.
 pub(crate) fn archive_state(path: &Path) -> Result<Option<ArchiveState>, MaintenanceError> {
     read_history(path)
 }
@@ -68,7 +69,7 @@ pub(crate) fn record_archive_state(
     Ok(replace_file(path, &bytes, ownership)?)
 }
 
-/// The last defragmentation; `None` before the first.
+/// The last recorded defragmentation; `None` if none has run yet.
 pub(crate) fn last_defrag(path: &Path) -> Result<Option<LastDefrag>, MaintenanceError> {
     read_history(path)
 }

@@ -1,5 +1,5 @@
-//! Recovery after a loss of data: replacing a member's data with a backup, and continuing with one member without the
-//! others. Both keep the data that they replace.
+//! Two ways to recover after a loss of data: replacing a member's data with a backup, and continuing with a single
+//! member without the other members. Both operations keep a copy of the data that they replace.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::spec::ByteSize;
 
 /// Directory of the member's data, inside the data directory.
 const MEMBER: &str = "member";
-/// Where a backup is restored, on the same file system.
+/// The directory into which a backup is restored. It is on the same file system as the member's data.
 const RESTORED: &str = "restored";
 /// Suffixes of directories that the server's tool is still writing.
 const UNFINISHED_SUFFIXES: [&str; 2] = ["restoring", "restoring.tmp"];
@@ -27,8 +27,8 @@ const PART: &str = "part";
 const COPY_PREFIX: &str = "before-recovery-";
 /// Pause before another attempt to find a free name.
 const NAME_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Free space to require in addition to the database. More than enough for the first WAL segment, its copy in the
-/// database, and the membership data.
+/// The free space required in addition to the database's size. This is more than enough for the first WAL segment, that
+/// segment's copy in the database, and the membership data.
 const FREE_SPACE_MARGIN: ByteSize = ByteSize::from_mib(128);
 
 /// The directories of a member.
@@ -57,8 +57,8 @@ pub(crate) struct RestoreOutcome {
     pub(crate) kept: Vec<PathBuf>,
 }
 
-/// Restores the backup next to the data of the stopped member, checks it, and exchanges the two in one step. After an
-/// interruption it can be run again.
+/// Restores the backup next to the data of the stopped member, checks the restored data, and exchanges the old and the
+/// restored data in one step. An interrupted restore can be run again.
 ///
 /// # Errors
 /// When a step fails. Until the last step, the member's data is unchanged.
@@ -100,15 +100,15 @@ pub(crate) fn restore_from_backup(
         },
         deadline.remaining(),
     )?;
-    // 2. Check it, and change its owner to the member's user.
+    // 2. Check the restored data, and change its owner to the member's user.
     let checked = tool.check(&restored, restored_wal.as_deref(), deadline.remaining())?;
     chown_like(&restored, data)?;
     if let (Some(restored_wal), Some(wal)) = (&restored_wal, wal) {
         chown_like(restored_wal, wal)?;
     }
-    // 3. Exchange. A log in a separate directory is moved first, starting with its oldest segment: no server starts on a
-    // database without its log. The new data is moved to the name under which the old data is kept, so the exchange
-    // leaves both in place.
+    // 3. Exchange the old and the restored data. If the old log is in a separate directory, it is moved away first,
+    // starting with its oldest segment: no server starts on a database without its log. The restored data is first
+    // renamed to the path under which the old data will be kept, so that the exchange puts both at their final paths.
     let (archive, stamp) =
         unique_timestamped_path(|stamp| data.join(format!("{MEMBER}.removed-{stamp}")));
     std::fs::rename(restored.join(MEMBER), &archive)
@@ -201,8 +201,8 @@ fn move_into(file: &Path, dir: &Path) -> Result<(), MaintenanceError> {
 /// Copies all data of a stopped member to a directory in `to`, and checks the copy.
 ///
 /// # Errors
-/// When there is not enough space, or the copy is damaged. Then the data is damaged too, and this member cannot be
-/// used.
+/// When there is not enough space, or the copy is damaged. A damaged copy means that the original data is damaged too,
+/// and this member cannot be used.
 pub(crate) fn copy_aside(
     dirs: MemberDirs<'_>,
     to: &Path,
@@ -243,11 +243,11 @@ fn remove_part_copies(dir: &Path) -> Result<(), MaintenanceError> {
     Ok(())
 }
 
-/// Starts the stopped member once, on loopback and unreachable for clients, to remove the other members from its
-/// data. Returns its status.
+/// Starts the stopped member once, on loopback where clients cannot reach it, to remove the other members from its
+/// data. Returns the member's status.
 ///
 /// # Errors
-/// When it does not start, has less data than `before`, or still lists other members.
+/// When the member does not start, has less data than `before`, or still lists other members.
 pub(crate) fn force_new_cluster(
     dirs: MemberDirs<'_>,
     name: &str,

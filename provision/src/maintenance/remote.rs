@@ -1,9 +1,9 @@
 //! Backups in a bucket: `PREFIX/CLUSTER-INCARNATION/NAME/{snapshot.db, provision.toml, meta.json, SHA256SUMS}`; an encrypted
 //! snapshot is compressed first and named `snapshot.db.gz.age`.
 //!
-//! `SHA256SUMS` is written last, after everything else was read back and its hashes matched, and removed first: a
-//! backup without it does not count. The hosts of a cluster share one directory. A backup that another host is still
-//! writing has no `SHA256SUMS` yet, and is too recent to be pruned.
+//! A backup counts only if it has a `SHA256SUMS`. An upload writes that file last, after all other files were read back
+//! and their hashes matched; a removal deletes that file first. The hosts of a cluster share one directory. A backup
+//! that another host is still writing has no `SHA256SUMS` yet, and is too recent to be pruned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -34,7 +34,7 @@ use crate::store::{Object, Store, StoreError};
 
 /// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
-/// Suffix of a compressed and encrypted snapshot. Earlier versions did not compress it.
+/// The suffix of a compressed and encrypted snapshot. Earlier versions did not compress encrypted snapshots.
 const ENCRYPTED_SUFFIX: &str = ".gz.age";
 
 /// The backups in a bucket.
@@ -50,10 +50,10 @@ pub(crate) struct RemoteBackups<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct RemoteBackupInfo {
     pub(crate) cluster: String,
-    /// Its storage key: the cluster ID, and the incarnation if the member had one.
+    /// The backup's storage key: the cluster ID, followed by the incarnation if the member had one.
     pub(crate) directory: String,
     pub(crate) name: String,
-    /// RFC 3339, UTC.
+    /// The time of the backup, in RFC 3339 format and UTC.
     pub(crate) time: String,
     /// Size of the snapshot as stored.
     pub(crate) size: u64,
@@ -75,7 +75,7 @@ pub(super) fn open_store(remote: &Remote) -> Result<Store, MaintenanceError> {
 }
 
 impl<'a> RemoteBackups<'a> {
-    /// Reads the credentials. Sends nothing yet.
+    /// Reads the credentials of the remote. No request is sent yet.
     ///
     /// # Errors
     /// When the credentials cannot be read.
@@ -117,7 +117,7 @@ impl<'a> RemoteBackups<'a> {
                 key("")
             )));
         }
-        // 1. The snapshot.
+        // 1. Upload the snapshot.
         let encrypted = !self.remote.encrypt_to.is_empty();
         let file = if encrypted {
             format!("{SNAPSHOT}{ENCRYPTED_SUFFIX}")
@@ -132,7 +132,7 @@ impl<'a> RemoteBackups<'a> {
             sha256,
             encrypted,
         };
-        // 2. The metadata and the configuration.
+        // 2. Upload the metadata and the configuration.
         let config = std::fs::read(local.join(CONFIG))
             .map_err(file_error("read", local.join(CONFIG).display()))?;
         let meta = BackupMeta {
@@ -152,7 +152,7 @@ impl<'a> RemoteBackups<'a> {
                 return Err(self.mismatch_error(&key(file)));
             }
         }
-        // 3. Compare the stored copy.
+        // 3. Read the stored copy back, and compare it with what was uploaded.
         self.read_back(&snapshot, &stored, deadline)?;
         // 4. Write `SHA256SUMS`, which marks the backup as complete.
         self.store.put(&key(SUMS), Bytes::from(sums))?;

@@ -1,4 +1,4 @@
-//! Decides which backups to remove. Pure.
+//! Decides which backups to remove. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::spec::Retention;
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 const WEEK: u64 = 7 * DAY;
-/// 1970 started on a Thursday; weeks start on Mondays.
+/// The offset that makes weeks start on a Monday, given that 1970 started on a Thursday.
 const MONDAY_SHIFT: u64 = 3 * DAY;
 
 /// The backups that `retention` does not keep, oldest first. The map's value says whether a backup is valid: verified,
@@ -18,8 +18,8 @@ const MONDAY_SHIFT: u64 = 3 * DAY;
 /// host that was off for a month does not lose its old backups when it makes a new one. The newest valid backup is
 /// always kept. An invalid one uses no retention slot, and is removed once it is older than all kept backups.
 ///
-/// Backups dated after `now` are ignored: the clock was changed, and it is unknown when it was right. They are kept and
-/// use no slot; otherwise the backup just made would be removed as the oldest.
+/// Backups dated after `now` are ignored: the clock has been changed, and it is unknown which of the two times is
+/// correct. Such backups are kept and use no slot; otherwise the backup just made would be removed as the oldest.
 pub(super) fn to_prune(
     backups: &BTreeMap<BackupName, bool>,
     retention: Retention,
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn invalid_backups_use_no_retention_slot() {
-        // The newest is damaged: the one before it is kept.
+        // The newest backup is damaged, so the previous backup is kept.
         check_some(&[(1, true), (2, false)], (1, 0, 0), &[1, 2]);
         // An invalid backup that is older than all kept backups is removed.
         check_some(&[(1, false), (2, true), (DAY, true)], (1, 0, 0), &[DAY]);

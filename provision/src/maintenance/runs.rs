@@ -41,7 +41,7 @@ impl RunHistory {
     }
 }
 
-/// The last runs; `None` before the first.
+/// Reads the results of the last runs; `None` if the command has not run yet.
 pub(crate) fn last_runs(path: &Path) -> Result<Option<RunHistory>, MaintenanceError> {
     read_history(path)
 }

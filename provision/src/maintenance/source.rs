@@ -1,12 +1,12 @@
-//! Chooses the member to take a snapshot from: a follower if there is one, as streaming a large database affects the
-//! leader most.
+//! Chooses the member to take a snapshot from. A follower is preferred, because streaming a large database does the
+//! most harm on the leader.
 
 use std::time::Duration;
 
 use crate::member::{MemberAddress, MemberClient, MemberError, MemberStatus};
 use crate::spec::Spec;
 
-/// Longer than a TLS handshake takes on a host without a free CPU.
+/// The connection timeout. It is long enough for a TLS handshake on a host whose CPUs are all busy.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A follower that lags by more than this many entries is not used for backups.
 const LAG_MAX: u64 = 10_000;
@@ -18,7 +18,7 @@ pub(crate) struct SnapshotSource {
     pub(crate) why: &'static str,
 }
 
-/// Whether to use the first member or to look for a better one.
+/// Whether to use the member that was queried first, or to look for a better member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SourceChoice {
     /// Use the first member, for the given reason.
@@ -29,7 +29,7 @@ enum SourceChoice {
 
 fn evaluate_first(status: &MemberStatus) -> SourceChoice {
     match status.leader_id {
-        // Without a quorum, this may be the only data left.
+        // Without a quorum, this member may have the only data left, so it is used.
         None => SourceChoice::Accept("the cluster has no leader, so this member's own data"),
         Some(leader) if leader == status.member_id => SourceChoice::TryOthers,
         Some(_) if status.is_learner => SourceChoice::TryOthers,
@@ -49,8 +49,8 @@ fn is_suitable(other: &MemberStatus, first: &MemberStatus) -> bool {
         && lag <= LAG_MAX
 }
 
-/// Queries the member at `endpoint` and the members that it lists, and returns the first suitable one; otherwise the
-/// one at `endpoint`.
+/// Queries the member at `endpoint` and the members that it lists, and returns the first suitable member. Falls back to
+/// the member at `endpoint` if no member is suitable.
 ///
 /// # Errors
 /// When the member at `endpoint` does not respond.

@@ -90,7 +90,7 @@ impl MemberAddress {
     /// The TLS configuration for a client; `None` without TLS.
     ///
     /// # Errors
-    /// When the URL requires TLS but no files are configured, or one of them is invalid.
+    /// When the URL requires TLS but no certificate files are configured, or a file is invalid.
     pub(super) fn client_config(&self) -> Result<Option<Arc<ClientConfig>>, TlsError> {
         match (&self.tls, self.url.is_https()) {
             (_, false) => Ok(None),
@@ -120,10 +120,10 @@ impl fmt::Display for MemberAddress {
 }
 
 impl TlsFiles {
-    /// Builds the configuration from the current files.
+    /// Builds a client's TLS configuration from the current content of the files.
     ///
     /// # Errors
-    /// The file that is invalid, and why.
+    /// When a file is invalid. The error names the file and the reason.
     pub(crate) fn client_config(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let authorities = TrustStore::from_file(&self.ca_file)?;
         let pair = self.pair.as_ref();
@@ -134,7 +134,7 @@ impl TlsFiles {
     /// The TLS configuration for a server that requires client certificates from the trusted CAs.
     ///
     /// # Errors
-    /// The file that is invalid, and why.
+    /// When a file is invalid. The error names the file and the reason.
     pub(crate) fn server_config(&self) -> Result<Arc<ServerConfig>, TlsError> {
         let settings = |error: &dyn fmt::Display| TlsError::Settings(error.to_string());
         let (certificate, key) = self

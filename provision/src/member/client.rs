@@ -21,7 +21,8 @@ mod queries;
 
 pub(crate) use log::LogPosition;
 
-/// A host on the same network accepts a connection quickly or not at all.
+/// The connection timeout. It can be short, because a host on the same network accepts a connection quickly or not at
+/// all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for read-only calls; the server responds from memory.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,8 +38,8 @@ pub(crate) struct MemberClient {
     read_timeout: Duration,
 }
 
-/// A runtime that does not wait for running tasks when dropped: name resolution may take long, and its result is no
-/// longer needed.
+/// A runtime that does not wait for running tasks when dropped. A pending name resolution may take a long time, and its
+/// result is no longer needed.
 #[derive(Debug)]
 struct DetachedRuntime(Option<tokio::runtime::Runtime>);
 
@@ -121,7 +122,8 @@ pub(crate) enum MemberError {
 }
 
 impl MemberStatus {
-    /// The alarms of the cluster, which a member reports as errors: `memberID:1 alarm:NOSPACE `.
+    /// The alarms of the cluster. A member reports them among the errors in its status, in the form `memberID:1
+    /// alarm:NOSPACE `.
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
         let alarm = |error: &String| match error.trim().split_once("alarm:")?.1 {
             "NOSPACE" => Some(Alarm::NoSpace),
@@ -147,7 +149,7 @@ impl MemberClient {
     /// Connects to a member.
     ///
     /// # Errors
-    /// When it does not respond, or a certificate file is invalid.
+    /// When the member does not respond, or a certificate file is invalid.
     pub(crate) fn connect(address: &MemberAddress) -> Result<MemberClient, MemberError> {
         MemberClient::connect_with_timeout(address, CONNECT_TIMEOUT)
     }
@@ -155,7 +157,7 @@ impl MemberClient {
     /// Connects to a member that may hang: `timeout` applies to the connection and to each read-only call.
     ///
     /// # Errors
-    /// When it does not respond, or a certificate file is invalid.
+    /// When the member does not respond, or a certificate file is invalid.
     pub(crate) fn connect_for_probe(
         address: &MemberAddress,
         timeout: Duration,
@@ -170,7 +172,7 @@ impl MemberClient {
     /// Connects to a member within `timeout`.
     ///
     /// # Errors
-    /// When it does not respond, or a certificate file is invalid.
+    /// When the member does not respond, or a certificate file is invalid.
     pub(crate) fn connect_with_timeout(
         address: &MemberAddress,
         timeout: Duration,
@@ -184,7 +186,8 @@ impl MemberClient {
         let endpoint =
             Endpoint::from_shared(url.clone()).map_err(|error| unreachable(root_cause(&error)))?;
         let connector = Connector::new(address.client_config()?);
-        // The endpoint's own timeout does not include the TLS handshake.
+        // The endpoint's own timeout does not cover the TLS handshake, so the whole connection attempt gets an outer
+        // timeout.
         let channel = runtime
             .block_on(async {
                 tokio::time::timeout(timeout, endpoint.connect_with_connector(connector)).await
@@ -226,7 +229,7 @@ impl MemberClient {
     /// Requests the alarms of the cluster.
     ///
     /// # Errors
-    /// When the call fails; not every server implements it.
+    /// When the call fails. Not every server implements this call.
     pub(crate) fn alarms(&mut self) -> Result<Vec<Alarm>, MemberError> {
         let mut maintenance = self.maintenance.clone();
         let request = AlarmRequest {
@@ -244,7 +247,8 @@ impl MemberClient {
             .collect())
     }
 
-    /// The hash over the history up to a revision, and the revision of the last compaction, -1 for none.
+    /// Returns the hash of the key history up to a revision, and the revision of the last compaction (-1 if nothing was
+    /// compacted).
     ///
     /// # Errors
     /// When the revision is compacted, or the call fails otherwise or exceeds `timeout`.
@@ -260,7 +264,7 @@ impl MemberClient {
         Ok((response.hash, response.compact_revision))
     }
 
-    /// Defragments the member; returns when that is complete.
+    /// Defragments the member, and waits until the defragmentation is complete.
     pub(crate) fn defragment(&mut self, timeout: Duration) -> Result<(), MemberError> {
         let mut maintenance = self.maintenance.clone();
         self.call("Maintenance.Defragment", timeout, async move {
@@ -344,7 +348,7 @@ fn status_error(call: &'static str, url: &str, status: &tonic::Status) -> Member
     }
 }
 
-/// Sizes are signed in the protocol, but never negative.
+/// Converts a size from the protocol, in which sizes have a signed type but are never negative.
 fn size(bytes: i64) -> ByteSize {
     ByteSize::from_bytes(u64::try_from(bytes).unwrap_or(0))
 }

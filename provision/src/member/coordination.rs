@@ -16,9 +16,10 @@ use tonic::codegen::tokio_stream;
 
 use super::{Alarm, MemberClient, MemberError, PeerMember};
 
-/// Changes wait for a quorum, and possibly for an election.
+/// The timeout for a call that changes the cluster's state. Such a call waits for a quorum, and possibly for an
+/// election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// A compaction returns after the records are deleted.
+/// The timeout for a compaction. It is long because the call returns only after the records are deleted.
 const COMPACT_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl MemberClient {
@@ -35,7 +36,7 @@ impl MemberClient {
         self.convert_members(response.members)
     }
 
-    /// The alarms of the cluster, each with its member.
+    /// The alarms of the cluster, each with the ID of the member for which it was raised.
     pub(crate) fn raised_alarms(&mut self) -> Result<Vec<(u64, Alarm)>, MemberError> {
         let response = self.alarm_call(alarm_request::AlarmAction::Get, 0, AlarmType::None)?;
         Ok(response
@@ -77,7 +78,7 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Creates a key that is deleted with its lease. If the key exists, returns its present value.
+    /// Creates a key that is deleted when its lease ends. If the key already exists, returns the key's present value.
     ///
     /// # Errors
     /// When the call fails, for example because the cluster is out of space.
@@ -168,10 +169,10 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Makes this member hand leadership over to another one.
+    /// Makes this member transfer leadership to the member `to`.
     ///
     /// # Errors
-    /// When this member is not the leader, or the other one does not take over in time.
+    /// When this member is not the leader, or the other member does not take over in time.
     pub(crate) fn move_leader(&mut self, to: u64) -> Result<(), MemberError> {
         let mut maintenance = self.maintenance();
         let request = MoveLeaderRequest { target_id: to };
@@ -181,7 +182,7 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Removes the history before `revision`; returns when it is deleted.
+    /// Compacts the history before `revision`, and waits until the old records are deleted.
     pub(crate) fn compact(&mut self, revision: i64) -> Result<(), MemberError> {
         let mut keys = KvClient::new(self.channel());
         let request = CompactionRequest {

@@ -10,7 +10,7 @@ use crate::net::HttpError;
 
 /// Timeout for the version request, which a member answers immediately.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
-/// The server itself gives up after 5 s plus two election timeouts.
+/// The timeout for a health request. The server's own health check gives up after 5 s plus two election timeouts.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The `/health` endpoint, ignoring the NOSPACE alarm.
@@ -50,18 +50,18 @@ impl Health {
         self.health == "true"
     }
 
-    /// Whether the member serves reads and counts towards the quorum. A member that is out of space does, but rejects
-    /// writes.
+    /// Whether the member serves reads and counts towards the quorum. This is also true of a member that is out of
+    /// space, although such a member rejects writes.
     pub(crate) fn is_serving(&self) -> bool {
         self.is_healthy() || self.only_no_space
     }
 
-    /// Whether it rejects writes because the cluster is out of space.
+    /// Whether the member rejects writes because the cluster is out of space.
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.reason == NO_SPACE
     }
 
-    /// Why it is unhealthy, and what to do about it.
+    /// Why the member is unhealthy, and what the operator can do about it.
     pub(crate) fn problem(&self) -> String {
         match (self.is_out_of_space(), self.reason.as_str()) {
             (true, _) => format!("{NO_SPACE}: {OUT_OF_SPACE}"),
@@ -92,7 +92,7 @@ pub(crate) fn health(client: &MemberAddress) -> Result<Health, HealthError> {
     if !health.is_out_of_space() {
         return Ok(health);
     }
-    // The NOSPACE alarm is reported first and hides all other problems.
+    // The NOSPACE alarm is reported first and hides all other problems, so ask again with that alarm excluded.
     let other = request_health(client, WITHOUT_NO_SPACE)?;
     Ok(if other.is_healthy() || other.is_out_of_space() {
         Health {

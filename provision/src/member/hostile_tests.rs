@@ -119,7 +119,7 @@ fn misbehaving_servers_fail_without_blocking_client() {
             );
         }
     }
-    // `health` has its own timeout of ten seconds.
+    // `health` has a fixed timeout of ten seconds, so it is tested with only two of the behaviours.
     for (behaviour, handler) in &BEHAVIOURS[1..3] {
         let address = MemberAddress {
             url: listen(*handler),

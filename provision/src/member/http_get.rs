@@ -19,7 +19,7 @@ pub(super) enum HttpGetError {
     NoResponse(#[from] HttpError),
 }
 
-/// Requests `path`, with TLS if the address has it, within `timeout`.
+/// Sends a GET request for `path`, which must complete within `timeout`. Uses TLS if the address is configured for TLS.
 ///
 /// # Errors
 /// When there is no response, or a certificate file is invalid.

@@ -11,12 +11,13 @@ use proto::etcdserverpb::{
 
 use super::{MemberAddress, MemberClient, MemberError, PeerMember};
 
-/// Short, as callers can try another member.
+/// The connection timeout. It is short because callers can try another member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A change waits for a quorum, and possibly for an election.
+/// The timeout for a membership change, which waits for a quorum and possibly for an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// etcd adds and removes members only after all have been connected for five seconds.
+/// How long to retry a rejected membership change. etcd adds and removes members only after all members have been
+/// connected for five seconds.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The error that etcd returns until all members have been connected for five seconds.
@@ -115,7 +116,7 @@ impl MembershipClient {
     }
 }
 
-/// Retries while the members are still connecting to each other, for example after a start or a new leader.
+/// Retries `send` while the members are still connecting to each other, for example after a start or a leader change.
 async fn retry_until_settled<T>(
     send: impl AsyncFn() -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<tonic::Response<T>, tonic::Status> {

@@ -1,5 +1,5 @@
-//! What a host reports on its peer URL: the members, once its server runs; before that, whether it is ready to be one
-//! of the initial members.
+//! Queries a host on its peer URL. A host with a running server reports the members. Before its server runs, a host
+//! reports whether it is ready to be one of the initial members.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use super::{MemberAddress, TlsFiles};
 use crate::net::HttpError;
 use crate::spec::{HttpUrl, LeafRole, MEMBERS_MAX, Spec};
 
-/// Served by a host that is ready to start.
+/// The HTTP path that a host serves when it is ready to start.
 pub(crate) const READY_PATH: &str = "/provision/ready";
-/// Served by a running member.
+/// The HTTP path at which a running member lists the members.
 const MEMBERS_PATH: &str = "/members";
 const VERSION_PATH: &str = "/version";
 const CLUSTER_ID: &str = "X-Etcd-Cluster-Id";
@@ -33,22 +33,23 @@ pub(crate) struct PeerMember {
     pub(crate) is_learner: bool,
 }
 
-/// Sent by a host without data on which a bootstrap is running.
+/// The response of a host that has no data and is running a bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BootstrapReady {
     pub(crate) name: String,
-    /// The id of the cluster that it is about to create, in hexadecimal digits.
+    /// The id of the cluster that the host is about to create, in hexadecimal digits.
     pub(crate) founds: String,
 }
 
 /// The result of a request to a peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ProbeResult {
-    /// No response, and why.
+    /// The host did not respond. The string gives the reason.
     Unreachable(String),
-    /// A server responds, but its response could not be read, and why: for example, a certificate has expired.
+    /// A server responded, but its response could not be read. The string gives the reason, such as an expired
+    /// certificate.
     Unrecognized(String),
-    /// No server is running, and there is no data that it could start with.
+    /// No server is running, and the host has no data from which a server could start.
     Ready(BootstrapReady),
     /// A server is running. It lists no members until it has applied the start of its log.
     Member {
@@ -79,7 +80,7 @@ pub(crate) fn reported_date(peer: &MemberAddress, timeout: Duration) -> Option<S
 pub(crate) fn probe_peer(peer: &MemberAddress, timeout: Duration) -> ProbeResult {
     let result = probe_members(peer, timeout).and_then(|members| match members {
         Some(members) => Ok(members),
-        // Before its server runs, a host serves only this path.
+        // Before its server runs, a host serves only `READY_PATH`, so try that path next.
         None => probe_ready(peer, timeout),
     });
     result.unwrap_or_else(|failure| failure)

@@ -113,12 +113,13 @@ pub(crate) fn free_ports<const COUNT: usize>() -> [u16; COUNT] {
     listeners.map(|listener| listener.local_addr().expect("an address").port())
 }
 
-/// A directory of a test, in the form that the configuration uses.
+/// Converts a test's directory to the path type that the configuration uses.
 pub(crate) fn path(path: &Path) -> spec::AbsolutePath {
     spec::AbsolutePath::try_from(path.display().to_string()).expect("path")
 }
 
-/// The variables in the rendered environment file, so that the server gets the same ones as on a host.
+/// The variables in the rendered environment file. A test server started with them has the same environment as on a
+/// real host.
 pub(crate) fn rendered_env(spec: &Spec) -> Vec<(String, String)> {
     let desired = crate::render::desired(spec, "").expect("rendered");
     let file = desired

@@ -52,7 +52,7 @@ fn health_and_status_work_over_tls() {
     assert!(health(&address).expect("an answer").is_healthy());
     let mut client = MemberClient::connect(&address).expect("connected");
     assert_ne!(client.status().expect("status").member_id, 0);
-    // The certificate is also valid for the name.
+    // The certificate is valid for the host name as well as for the IP address.
     let by_name: HttpUrl = address
         .to_string()
         .replace("127.0.0.1", "localhost")

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use x509_parser::pem::Pem;
 
-/// Largest file size; a bundle of all public CAs has about 250 KiB.
+/// The size limit for a certificate file. A bundle of all public CAs is about 250 KiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The validity of the certificate that expires first, in seconds since 1970.
@@ -18,10 +18,11 @@ pub(crate) struct Validity {
     pub(crate) is_authority: bool,
 }
 
-/// Reads a PEM file; blocks other than certificates are ignored.
+/// Returns the validity of the certificate that expires first in a PEM file. Blocks other than certificates are
+/// ignored.
 ///
 /// # Errors
-/// The reason, if the file has no certificate or a damaged one.
+/// When the file contains no certificate, or a damaged certificate.
 pub(crate) fn first_to_expire(path: &Path) -> Result<Validity, String> {
     let mut bytes = Vec::new();
     File::open(path)

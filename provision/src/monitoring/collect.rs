@@ -10,7 +10,7 @@ use crate::member::Alarm;
 use crate::paths;
 use crate::spec::Spec;
 
-/// Where to read from.
+/// The inputs from which the metrics are collected.
 #[derive(Debug)]
 pub(crate) struct MetricSources<'a> {
     pub(crate) spec: &'a Spec,
@@ -18,11 +18,12 @@ pub(crate) struct MetricSources<'a> {
     pub(crate) maintenance: &'a Path,
     /// Directory of the reports of `provision check`.
     pub(crate) preflight: &'a Path,
-    /// Seconds since 1970.
+    /// The current time, in seconds since 1970.
     pub(crate) now: u64,
 }
 
-/// Live state that had to be queried; each error holds the reason.
+/// State that is queried from the running host instead of being read from recorded files. An error gives the reason why
+/// a query failed.
 #[derive(Debug)]
 pub(crate) struct ObservedState {
     pub(crate) drift: Result<Drift, String>,
@@ -35,9 +36,9 @@ pub(crate) struct ObservedState {
 /// Differences between the host and its configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Drift {
-    /// Files that were edited by hand or conflict with the configuration.
+    /// The number of files that were edited by hand or conflict with the configuration.
     pub(crate) files: usize,
-    /// Steps that an apply would take.
+    /// The number of steps that `provision apply` would execute.
     pub(crate) pending: usize,
 }
 
@@ -289,7 +290,7 @@ fn clock(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String>
     Ok(())
 }
 
-/// The file in `dir` that corresponds to `path` on a host.
+/// The path in `dir` that has the same file name as `path`.
 fn relocate(dir: &Path, path: &str) -> PathBuf {
     dir.join(Path::new(path).file_name().unwrap_or_default())
 }
@@ -310,7 +311,7 @@ pub(super) mod tests {
     use crate::monitoring::METRICS;
     use crate::spec;
 
-    /// A certificate from 2020 to the first of January of `year`, as PEM.
+    /// A PEM certificate that is valid from 2020 until the first of January of `year`.
     pub(crate) fn certificate(year: i32, is_authority: bool) -> String {
         let mut params = rcgen::CertificateParams::new(vec!["n1".to_owned()]).expect("a name");
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
@@ -327,7 +328,7 @@ pub(super) mod tests {
         format!("backups/holdfast-20260131T020000Z-r123/{name}")
     }
 
-    /// A host in a directory, on which every command has run once.
+    /// A simulated host in a temporary directory, on which every command has run once.
     struct Fixture {
         dir: tempfile::TempDir,
         spec: Spec,

@@ -138,7 +138,7 @@ impl MetricsPage {
         self.set_labelled(name, &[], value);
     }
 
-    /// Adds a sample; `labels` are name and value.
+    /// Adds a sample with labels, which are given as pairs of name and value.
     pub(super) fn set_labelled(&mut self, name: &'static str, labels: &[(&str, &str)], value: f64) {
         assert!(
             METRICS.iter().any(|(known, _)| *known == name),

@@ -1,7 +1,7 @@
 //! The host metrics for node exporter: backups, certificates, drift, checks.
 //!
-//! [`collect()`] reads what other commands have recorded. A part that cannot be read is reported as such and does not
-//! affect the others.
+//! [`collect()`] reads what other commands have recorded. If one part of that data cannot be read, the failure is
+//! reported and the other parts are still collected.
 
 mod certificates;
 mod collect;

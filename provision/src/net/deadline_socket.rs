@@ -1,4 +1,5 @@
-//! A socket with one deadline for the whole exchange, even if the other side sends single bytes.
+//! A socket with one deadline for the whole exchange, so that a peer cannot prolong the exchange by sending one byte at
+//! a time.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use crate::clock::Deadline;
 
-/// All reads and writes of this socket fail after the same deadline.
+/// A socket whose reads and writes all fail once a shared deadline has passed.
 #[derive(Debug)]
 pub(crate) struct DeadlineSocket {
     socket: TcpStream,
@@ -15,7 +16,7 @@ pub(crate) struct DeadlineSocket {
 
 impl DeadlineSocket {
     pub(crate) fn new(socket: TcpStream, timeout: Duration) -> std::io::Result<DeadlineSocket> {
-        // On some systems the socket inherits the listener's non-blocking mode.
+        // On some systems the socket inherits the listener's non-blocking mode, so blocking mode is set explicitly.
         socket.set_nonblocking(false)?;
         socket.set_nodelay(true)?;
         Ok(DeadlineSocket {

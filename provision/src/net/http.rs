@@ -41,7 +41,7 @@ pub(crate) struct HttpRequest<'a> {
     pub(crate) path: &'a str,
     /// Name and value of an extra header.
     pub(crate) header: Option<(&'a str, &'a str)>,
-    /// JSON, or empty.
+    /// The request body, which is JSON or empty.
     pub(crate) body: &'a str,
     /// Timeout for the whole exchange, from name resolution to the last byte of the response.
     pub(crate) timeout: Duration,
@@ -63,7 +63,7 @@ pub(crate) enum HttpError {
     /// No server accepted the connection.
     #[error("{0}")]
     Unreachable(String),
-    /// A server accepted the connection, but the exchange failed, so its identity is unknown.
+    /// A server accepted the connection, but the exchange failed, so the server's identity is unknown.
     #[error("{why}")]
     Exchange {
         why: String,
@@ -268,12 +268,12 @@ pub(crate) async fn send(
 ) -> Result<Response<Incoming>, Box<dyn Error + Send + Sync>> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // Errors of this task also show in the response.
+    // An error of the connection task also makes the request fail, so the task's result can be ignored.
     tokio::spawn(connection);
     Ok(sender.send_request(request.body(Full::new(body))?).await?)
 }
 
-/// The innermost error: "connection refused" says more than "transport error".
+/// Returns the message of the innermost error, because "connection refused" is more informative than "transport error".
 pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
     let mut deepest = error;
     while let Some(source) = error_source(deepest) {
@@ -293,7 +293,8 @@ fn tls_error(error: &(dyn Error + 'static)) -> Option<rustls::Error> {
     None
 }
 
-/// `std::io::Error` leaves the error that it wraps out of its sources.
+/// Returns the cause of `error`. `std::io::Error` needs special handling, because its `source` skips the error that it
+/// wraps.
 fn error_source<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
     match error.downcast_ref::<std::io::Error>() {
         Some(outer) => outer.get_ref().map(|inner| inner as &(dyn Error + 'static)),

@@ -7,8 +7,8 @@ mod http;
 pub(crate) use deadline_socket::DeadlineSocket;
 pub(crate) use http::{HttpEndpoint, HttpError, HttpRequest, HttpResponse, root_cause, send};
 
-/// A local port that refuses connections as long as the returned socket lives. No other process can listen on it
-/// meanwhile.
+/// Reserves a local port that refuses connections for as long as the returned socket exists. No other process can
+/// listen on the port during that time.
 #[cfg(test)]
 pub(crate) fn refusing_port() -> (tokio::net::TcpSocket, u16) {
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");

@@ -62,10 +62,10 @@ pub(crate) struct Packages {
     pub(crate) builder: Option<PathBuf>,
 }
 
-/// Builds the packages; `program` is the command line of `provision`.
+/// Builds the packages. `program` is the clap definition of the `provision` command line.
 ///
 /// # Errors
-/// When a program is missing or of another architecture, or a file cannot be written.
+/// When a program is missing or was built for another architecture, or a file cannot be written.
 pub(crate) fn build(
     sources: &PackageInputs,
     program: &clap::Command,
@@ -104,7 +104,7 @@ pub(crate) fn build(
 
 /// A program to be packaged.
 struct Program<'a> {
-    /// Its path on the host.
+    /// The path at which the program is installed on the host.
     path: &'static str,
     source: &'a Path,
     content: Vec<u8>,
@@ -176,7 +176,7 @@ impl Package<'_> {
     }
 }
 
-/// The architecture of all programs.
+/// The architecture that all the programs share.
 fn common_architecture<'a>(
     programs: impl Iterator<Item = &'a Program<'a>>,
 ) -> Result<&'static str, PackageError> {
@@ -295,7 +295,7 @@ mod tests {
         }
     }
 
-    /// Packages of small programs, so that the test is fast.
+    /// Builds packages that contain small stand-in programs, so that the test is fast.
     fn build_test_packages(builder: bool, out: &Path) -> Packages {
         let program = |path: &str| Path::new(path).canonicalize().expect("a program");
         let sources = PackageInputs {

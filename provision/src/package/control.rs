@@ -8,8 +8,8 @@ use crate::clock;
 const MAINTAINER: &str = "Holdfast <holdfast@localhost>";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The packages needed to bake images; `packaging/tools/install-packages` explains each. Signing and comparing images
-/// need fewer packages.
+/// The packages needed to bake images. `packaging/tools/install-packages` explains why each package is needed. Signing
+/// and comparing images need fewer packages.
 const BAKE_DEPS: [&str; 13] = [
     "binutils",
     "debian-archive-keyring",
@@ -31,7 +31,7 @@ const BAKE_DEPS_ARM64: [&str; 2] = ["qemu-efi-aarch64", "qemu-system-arm"];
 /// The control fields that both packages have.
 pub(super) struct ControlFields<'a> {
     pub(super) architecture: &'a str,
-    /// The packages of the libraries that its programs are linked with.
+    /// The Debian packages of the libraries that the packaged programs link to.
     pub(super) libraries: Vec<String>,
     /// The installed size.
     pub(super) kibibytes: u64,
@@ -72,7 +72,8 @@ pub(super) fn builder_control(facts: &ControlFields<'_>) -> String {
         "arm64" => &BAKE_DEPS_ARM64[..],
         _ => &BAKE_DEPS_AMD64,
     });
-    // Earlier versions shipped the builder's manual pages in the host package.
+    // Earlier versions shipped the builder's manual pages in the host package, so this package declares `Replaces:
+    // holdfast`.
     format!(
         "\
 Package: {PACKAGE}
@@ -148,7 +149,7 @@ mod tests {
         let (list, _) = list.split_once("\n)").expect("its end");
         let names = list.lines().filter_map(|line| line.split('#').next());
         for name in names.flat_map(str::split_whitespace) {
-            // systemd is installed on every host.
+            // systemd is installed on every host, so it need not be listed.
             assert!(BAKE_DEPS.contains(&name) || name == "systemd", "{name}");
         }
         let words: Vec<&str> = script.split([' ', '\n', '=', '(', ')', ':']).collect();

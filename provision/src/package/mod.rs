@@ -1,7 +1,7 @@
 //! The Debian packages, one for hosts and one with the image builder: their contents, and the build with `dpkg-deb`.
 //!
-//! Installing them starts and enables nothing. The packaged units have the default settings; the units that
-//! `provision apply` writes to /etc override them.
+//! Installing the packages does not start or enable any unit. The packaged units have the default settings; the units
+//! that `provision apply` writes to /etc override them.
 
 mod build;
 mod control;

@@ -9,7 +9,8 @@ use crate::spec::{Profile, Spec};
 
 /// The directory of packaged units.
 const VENDOR_UNIT_DIR: &str = "/usr/lib/systemd/system";
-/// Sorts after the preset that provision writes, so that units enabled there stay enabled.
+/// The package's preset file. Its name sorts after the preset that provision writes, so that units enabled by provision
+/// stay enabled.
 const PRESET: &str = "/usr/lib/systemd/system-preset/90-holdfast.preset";
 const DOC_DIR: &str = "/usr/share/doc/holdfast";
 const BUILDER_DOC_DIR: &str = "/usr/share/doc/holdfast-image";
@@ -23,7 +24,8 @@ pub(super) struct PackagedFile {
     /// The path on the host.
     pub(super) path: String,
     pub(super) content: String,
-    /// Compressed, as Debian requires of manual pages and changelogs; `.gz` is added to the name.
+    /// Whether the file is compressed, as Debian requires for manual pages and changelogs. If so, `.gz` is added to the
+    /// name.
     pub(super) is_compressed: bool,
 }
 

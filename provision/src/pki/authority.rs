@@ -50,7 +50,7 @@ impl PrivateKey {
         })
     }
 
-    /// `None` if the key is damaged or of an unsupported type.
+    /// Parses a PEM key. Returns `None` if the key is damaged or of an unsupported type.
     pub(super) fn read(pem: String) -> Option<PrivateKey> {
         let pair = KeyPair::from_pem(&pem).ok()?;
         Some(PrivateKey { pem, pair })
@@ -70,7 +70,7 @@ impl CertificateAuthority {
         let key = KeyPair::generate().map_err(creation_error)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
-        // A unique name, to tell this CA from the next one.
+        // Give the CA a unique name, so that it can be distinguished from its successor.
         let suffix = hex(&Sha256::digest(key.der_bytes())[..4]);
         let cluster: String = cluster.chars().take(40).collect();
         params
@@ -92,7 +92,7 @@ impl CertificateAuthority {
     /// Reads a CA. If `certificate` is missing or does not match the key, the certificate in the key file is used.
     ///
     /// # Errors
-    /// What is wrong with the certificate or the key.
+    /// When the certificate or the key is invalid.
     pub(crate) fn read(
         certificate: Option<&str>,
         key: &str,
@@ -134,7 +134,7 @@ impl CertificateAuthority {
         format!("{}{}", self.key.serialize_pem(), self.pem)
     }
 
-    /// The SHA-256 of the certificate, which tokens contain.
+    /// The SHA-256 of the CA certificate. Join tokens contain this value.
     pub(crate) fn fingerprint(&self) -> String {
         fingerprint(&self.der)
     }
@@ -162,8 +162,8 @@ impl CertificateAuthority {
     /// Issues a certificate for another host's key.
     ///
     /// # Errors
-    /// When a name is not allowed in a certificate, or this host's clock is behind: the certificate would expire too
-    /// early.
+    /// When a name is not allowed in a certificate, or this host's clock is behind. With a clock that is behind, the
+    /// certificate would expire too early.
     pub(crate) fn sign(
         &self,
         request: &CertificateSpec,
@@ -204,7 +204,8 @@ fn params(request: &CertificateSpec, now: u64) -> Result<CertificateParams, PkiE
         .push(DnType::CommonName, request.common_name.as_str());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = match request.role {
-        // etcd's gateway connects to its own server with the server's certificate.
+        // etcd's gateway connects to its own server with the server's certificate, so that certificate must also allow
+        // client authentication.
         LeafRole::Server | LeafRole::Peer => vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,

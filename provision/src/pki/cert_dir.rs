@@ -14,14 +14,15 @@ use crate::spec::{LeafRole, Tls};
 /// Size limit of a file in the directory; a bundle of two CAs or a certificate chain has a few KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The owner of the files: root, with the service's group for those that the server must read.
+/// The owner of the certificate files. They belong to root, and the files that the server must read have the service's
+/// group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FileOwner {
     /// The group's ID; absent if the current user owns the files (in tests, and in directories for other hosts).
     group: Option<u32>,
 }
 
-/// `tls.dir`.
+/// The certificate directory, which is configured as `tls.dir`.
 #[derive(Clone, Debug)]
 pub(crate) struct CertDir {
     path: PathBuf,
@@ -29,7 +30,7 @@ pub(crate) struct CertDir {
 }
 
 impl FileOwner {
-    /// The service's group, for the host's own directory.
+    /// The owner for this host's own certificate directory, which uses the service's group.
     pub(crate) fn for_host() -> FileOwner {
         if !Uid::effective().is_root() {
             return FileOwner { group: None };
@@ -40,7 +41,7 @@ impl FileOwner {
         }
     }
 
-    /// The current user.
+    /// An owner that leaves the files with the current user.
     pub(crate) fn current_user() -> FileOwner {
         FileOwner { group: None }
     }
@@ -61,7 +62,7 @@ impl CertDir {
         }
     }
 
-    /// The host's own directory.
+    /// This host's own certificate directory.
     pub(crate) fn for_host(tls: &Tls) -> CertDir {
         CertDir::new(tls.dir.as_path(), FileOwner::for_host())
     }
@@ -82,7 +83,7 @@ impl CertDir {
         self.path.join(format!("{role}.key"))
     }
 
-    /// A file of the CA, on the signing host; readable by root only.
+    /// The path of a CA file. Such files exist only on the signing host, and only root can read them.
     pub(crate) fn authority_path(&self, name: &str) -> PathBuf {
         self.path.join("authority").join(name)
     }
@@ -128,7 +129,7 @@ impl CertDir {
         !self.files_with_wrong_group().is_empty()
     }
 
-    /// Gives the service's group access to its files.
+    /// Gives the service's group access to the files that the service must read.
     pub(super) fn fix_group(&self) -> Result<(), PkiError> {
         let Some(group) = self.owner.group else {
             return Ok(());
@@ -178,12 +179,12 @@ impl CertDir {
     /// The CA that issues certificates now.
     ///
     /// # Errors
-    /// When it is not on this host, or damaged.
+    /// When the CA is not on this host, or is damaged.
     pub(crate) fn authority(&self) -> Result<CertificateAuthority, PkiError> {
         self.authority_named("ca")
     }
 
-    /// Reads `ca`, or during a rotation `next` or `old`.
+    /// Reads the CA called `name`. The name is `ca`, or during a rotation also `next` or `old`.
     pub(crate) fn authority_named(&self, name: &str) -> Result<CertificateAuthority, PkiError> {
         let path = self.authority_path(&format!("{name}.key"));
         let Some(key) = read(&path)? else {
@@ -194,7 +195,7 @@ impl CertDir {
             .map_err(|why| PkiError::File { path, why })
     }
 
-    /// Writes a CA, readable by root only. The key file alone is enough to read it back.
+    /// Writes the files of a CA, readable by root only. The key file alone is enough to read the CA back.
     pub(crate) fn write_authority(
         &self,
         name: &str,
@@ -246,7 +247,7 @@ impl CertDir {
         verify_key_pair(&certificate, &key).is_ok()
     }
 
-    /// The key of a role, if it can be used.
+    /// The key of a role; `None` if the key is missing or unusable.
     pub(super) fn key(&self, role: LeafRole) -> Option<PrivateKey> {
         PrivateKey::read(read(&self.key_path(role)).ok()??)
     }
@@ -255,10 +256,10 @@ impl CertDir {
     /// renames them.
     ///
     /// If the key stays the same, only the certificate is replaced, so a client that reads both files always gets a
-    /// matching pair. A new key is put in place while there is no certificate.
+    /// matching pair. If the key changes, the old certificate is removed before the new key is installed.
     ///
     /// # Errors
-    /// Why the pair is invalid, or which file cannot be written; the old pair stays unchanged.
+    /// When the pair is invalid or a file cannot be written. The old pair then stays unchanged.
     pub(crate) fn write_pair(
         &self,
         role: LeafRole,
@@ -275,7 +276,8 @@ impl CertDir {
             self.owner.ownership(0o644),
         )?;
         if !key_unchanged {
-            // The group may read keys: the server and the maintenance commands run with it.
+            // Keys are readable by the service's group, because the server and the maintenance commands run with that
+            // group.
             replace_file(&key_temp, key.as_bytes(), self.owner.ownership(0o640))?;
         }
         let written = read(&cert_temp)?.unwrap_or_default();
@@ -285,7 +287,8 @@ impl CertDir {
             .and_then(|leaf| validate(&leaf));
         if let Err(why) = validated {
             for path in [&cert_temp, &key_temp] {
-                // The verification error matters more; a leftover is overwritten next time.
+                // A failed cleanup is ignored in favour of the verification error. The next write overwrites any
+                // leftover file.
                 let _ = std::fs::remove_file(path);
             }
             return Err(PkiError::File {
@@ -300,7 +303,8 @@ impl CertDir {
         }
     }
 
-    /// Installs a new pair. [`CertDir::recover_pair`] completes this after an interruption.
+    /// Installs a new key and its certificate. If the installation is interrupted, [`CertDir::recover_pair`] completes
+    /// it.
     fn change_key(&self, role: LeafRole) -> Result<(), PkiError> {
         let [cert_path, key_path] = [self.certificate_path(role), self.key_path(role)];
         match std::fs::remove_file(&cert_path) {
@@ -313,7 +317,7 @@ impl CertDir {
         self.rename_into_place(role, &cert_path)
     }
 
-    /// Renames the temporary file of `path`.
+    /// Renames the temporary file for `path` to `path`.
     fn rename_into_place(&self, role: LeafRole, path: &Path) -> Result<(), PkiError> {
         match std::fs::rename(temp_path(path), path) {
             // A starting server has already renamed the file; see `recover_pair`.

@@ -30,10 +30,10 @@ use crate::host::{Ownership, replace_file};
 use crate::member::TlsFiles;
 use crate::spec::{Host, HttpUrl, LeafRole, Spec};
 
-/// A host that is up accepts a connection within this time.
+/// The connection timeout. A host that is up accepts a connection within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `TOKEN@HOST:PORT`.
+/// A join token and the signing host's address, written as `TOKEN@HOST:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct JoinTarget {
     pub(crate) token: Token,
@@ -43,7 +43,7 @@ pub(crate) struct JoinTarget {
 /// The signing host, and the name under which this host joined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SignerRecord {
-    /// `HOST:PORT`.
+    /// The signing host's address, as `HOST:PORT`.
     address: String,
     host: String,
 }
@@ -68,7 +68,8 @@ impl fmt::Display for SignerRecord {
     }
 }
 
-/// Whether this host can renew its certificates automatically: it has the CA, or has joined the host that has it.
+/// Whether this host can renew its certificates automatically, which requires that it has the CA or has joined the
+/// signing host.
 pub(crate) fn can_renew(dir: &CertDir) -> bool {
     dir.has_authority() || SignerRecord::read(dir).is_ok_and(|signer| signer.is_some())
 }
@@ -177,7 +178,7 @@ pub(super) fn fetch_bundle(dir: &CertDir, signer: &SignerRecord) -> Result<Trust
     })
 }
 
-/// Requests a certificate for each entry; returns it in PEM with its key.
+/// Requests the given certificates from the signing host. Returns each certificate in PEM, together with its key.
 pub(super) fn request_certificates(
     dir: &CertDir,
     signer: &SignerRecord,

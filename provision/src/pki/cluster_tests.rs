@@ -46,7 +46,7 @@ fn temp_dir() -> tempfile::TempDir {
         .expect("temporary directory")
 }
 
-/// The first node has the CA; the others have nothing yet.
+/// Creates three nodes. The first node has the CA; the other two have no certificates yet.
 fn nodes(root: &Path) -> [Node; 3] {
     let ports = free_ports::<6>();
     let nodes = [
@@ -133,7 +133,7 @@ fn token_restricts_names_and_pins_ca() {
     let good = token(&n1, "127.0.0.0/8", 1);
     let narrow = token(&n1, "10.0.0.0/8", 1);
     let connections = with_signing_server(&n1, |url| {
-        // 1. The pin of another CA: the client sends nothing.
+        // 1. If the token pins another CA, the client sends nothing.
         let wrong_pin = Token {
             pin: "0".repeat(64),
             ..good.clone()
@@ -143,7 +143,7 @@ fn token_restricts_names_and_pins_ca() {
             .to_string();
         assert!(error.contains("UnknownIssuer"), "{error}");
 
-        // 2. Names that are not allowed, and the secret of another token.
+        // 2. Names that the token does not allow are rejected, and so is the secret of another token.
         let mut outside = node(root.path(), "n4", free_ports());
         outside.spec.tls.names = vec!["store.example.org".to_owned()];
         let error = join_with_token(&outside, &narrow, url)
@@ -166,7 +166,7 @@ fn token_restricts_names_and_pins_ca() {
             "nothing was written"
         );
 
-        // 3. One host may join, and the same host again.
+        // 3. The token lets one host join, and lets the same host join again.
         assert_eq!(join_with_token(&n2, &good, url).expect("joined").len(), 4);
         assert_eq!(
             join_with_token(&n2, &good, url)
@@ -180,7 +180,7 @@ fn token_restricts_names_and_pins_ca() {
         assert!(error.contains("as many hosts"), "{error}");
         assert!(!n2.dir.has_authority());
 
-        // 4. Afterwards it renews as a member, and only its own certificates.
+        // 4. A joined host renews as a member, and may renew only its own certificates.
         assert_eq!(renewed(&n2), []);
         let now = clock::unix_seconds();
         let all = renew_all(&n2.dir, &n2.spec, n2.name, now, KeyPolicy::Reuse).expect("renewed");
@@ -213,7 +213,7 @@ fn without_tokens_only_joined_hosts_are_admitted() {
     let [n1, n2, n3] = nodes(root.path());
     let now = clock::unix_seconds();
     assert_eq!(admission(&n1.dir, now).expect("door"), Admission::Closed);
-    // The server exits by itself.
+    // No host is allowed to connect, so the signing server exits by itself.
     with_signing_server(&n1, |_| ());
     let good = token(&n1, "*", 9);
     assert_eq!(
@@ -234,7 +234,7 @@ fn without_tokens_only_joined_hosts_are_admitted() {
         assert!(error.contains("CertificateRequired"), "{error}");
         assert_eq!(renewed(&n2), []);
     });
-    // While nothing is due, the signing host may be down.
+    // While no certificate is due, renewal succeeds even if the signing host is down.
     assert_eq!(renewed(&n2), []);
     let error = renew_all(&n2.dir, &n2.spec, n2.name, now, KeyPolicy::Reuse).expect_err("down");
     assert!(
@@ -332,7 +332,7 @@ fn write_loop(nodes: &[Node; 3], results: &ClientResults, stopped: &AtomicBool) 
     }
 }
 
-/// Calls through a single persistent connection.
+/// Requests the status repeatedly over a single persistent connection.
 fn status_loop(node: &Node, results: &ClientResults, stopped: &AtomicBool) {
     let mut client = MemberClient::connect(&MemberAddress::local(&node.spec)).expect("connected");
     while !stopped.load(Ordering::SeqCst) {
@@ -365,7 +365,7 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
             join_with_token(node, &good, url).expect(node.name);
         }
 
-        // 1. A cluster of three.
+        // 1. Start a cluster of three members.
         let members: Vec<String> = nodes
             .iter()
             .map(|node| format!("{}={}", node.name, node.spec.listen.peer[0]))
@@ -434,7 +434,7 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
                             assert_eq!(who.len(), 2, "{who:?}");
                             waited.push(phase);
                         }
-                        // One host after the other, as the timers do.
+                        // Renew one host after the other, as the timers do.
                         let late = &nodes[3 - who.len()];
                         renewed(late);
                     }

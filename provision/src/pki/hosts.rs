@@ -7,18 +7,18 @@ use super::{CertDir, PkiError, cert_dir};
 /// Number of certificates to remember for each host: if the response to a renewal is lost, the host still uses its
 /// previous certificate.
 const FINGERPRINTS_MAX: usize = 3;
-/// More hosts than a cluster can have, including replaced ones.
+/// The maximum number of recorded hosts. It exceeds the number that a cluster can have, even counting replaced hosts.
 const HOSTS_MAX: usize = 256;
 
 /// A host that has joined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JoinedHost {
     pub(crate) name: String,
-    /// Names that its certificates may contain, as set by its token.
+    /// The names that the host's certificates may contain, as set by the host's token.
     pub(crate) allowed: Vec<String>,
-    /// SHA-256 of the peer certificates with which it may authenticate, the newest last.
+    /// The SHA-256 of each peer certificate with which the host may authenticate, the newest last.
     shown: Vec<String>,
-    /// Time of its last request, in seconds since 1970.
+    /// The time of the host's last request, in seconds since 1970.
     pub(crate) seen: u64,
 }
 

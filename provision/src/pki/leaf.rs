@@ -18,10 +18,10 @@ use crate::spec::LeafRole;
 pub(crate) struct LeafCertificate {
     pub(crate) common_name: String,
     pub(crate) names: Vec<String>,
-    /// In seconds since 1970.
+    /// The start and the end of the validity period, in seconds since 1970.
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
-    /// The kind of its key, such as `P-256`.
+    /// The kind of the certificate's key, such as `P-256`.
     pub(crate) key_kind: String,
     der: CertificateDer<'static>,
     intermediates: Vec<CertificateDer<'static>>,
@@ -78,7 +78,8 @@ impl LeafCertificate {
         })
     }
 
-    /// Whether a CA in `trust` issued it for the use of `role`, and it is valid at `now`.
+    /// Checks that a CA in `trust` issued the certificate for use as `role`, and that the certificate is valid at
+    /// `now`.
     pub(crate) fn verify(
         &self,
         role: LeafRole,
@@ -104,10 +105,10 @@ impl LeafCertificate {
         Ok(())
     }
 
-    /// Whether a client that connects to any of `names` accepts it.
+    /// Checks that a client accepts the certificate when it connects to any of `names`.
     ///
     /// # Errors
-    /// The name that is missing.
+    /// When the certificate lacks a name. The error says which name.
     pub(crate) fn verify_names(&self, names: &[String]) -> Result<(), String> {
         let leaf =
             certificates::LeafCertificate::parse(&self.der).map_err(|error| error.to_string())?;
@@ -126,14 +127,14 @@ impl LeafCertificate {
         now.max(from).min(until)
     }
 
-    /// The time at which `fraction` of its validity period has elapsed, in Unix seconds.
+    /// The time at which `fraction` of the certificate's validity period has elapsed, in Unix seconds.
     pub(crate) fn time_at_fraction(&self, fraction: f64) -> i64 {
         let lifetime = self.not_after.saturating_sub(self.not_before);
         self.not_before
             .saturating_add((lifetime as f64 * fraction) as i64)
     }
 
-    /// Whole days until it expires; negative afterwards.
+    /// The number of whole days until the certificate expires; negative once it has expired.
     pub(crate) fn days_left(&self, now: u64) -> i64 {
         let now = i64::try_from(now).unwrap_or(i64::MAX);
         self.not_after.saturating_sub(now).div_euclid(86_400)

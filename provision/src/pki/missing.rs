@@ -12,10 +12,10 @@ pub(crate) struct MissingCertificates {
     pub(crate) spec: Box<Spec>,
     /// The host's name.
     pub(crate) host: String,
-    /// No CA is known on this host yet, so one is created.
+    /// Whether a CA must be created, because this host does not know a CA yet.
     pub(crate) creates_ca: bool,
     pub(crate) roles: Vec<LeafRole>,
-    /// Some keys were created before the service's account existed.
+    /// Whether some keys have the wrong group, because they were created before the service's account existed.
     pub(crate) needs_group_fix: bool,
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn missing_certificates(
     if spec.tls.mode != TlsMode::ClusterCa || spec.cluster == Cluster::Unset {
         return None;
     }
-    // A damaged bundle is reported when the step is executed.
+    // An error is ignored while planning, because a damaged bundle is reported when the step is executed.
     let trust = dir.trust().ok().flatten();
     let is_due = |role: &&LeafRole| needs_issuing(dir, spec, **role, host, trust.as_ref(), now);
     let roles: Vec<LeafRole> = spec.tls.roles().iter().filter(is_due).copied().collect();

@@ -1,11 +1,12 @@
-//! The cluster's own PKI: a CA on one host and certificates on every host. Both can be replaced while everything
-//! runs.
+//! The cluster's own PKI: a CA on one host and certificates on every host. The CA and the certificates can be replaced
+//! while the cluster runs.
 //!
 //! `tls.dir` contains `ca.crt` (the trusted CAs) and a certificate with its key for each role. `authority/` exists on
-//! one host only and belongs to root: the CA key, tokens, joined hosts, and a rotation in progress.
+//! one host only and belongs to root. It holds the CA key, the tokens, the joined hosts, and the state of a rotation in
+//! progress.
 //!
-//! A client reads a certificate and its key from two files, and a renewal may happen in between. So a renewal
-//! replaces only one of them: it issues a new certificate for the existing key.
+//! A client reads a certificate and its key from two files, and a renewal may happen between the two reads. A renewal
+//! therefore replaces only the certificate file, with a new certificate for the existing key.
 
 mod authority;
 mod cert_dir;

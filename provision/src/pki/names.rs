@@ -3,7 +3,8 @@
 use crate::render::PEER_COMMON_NAME;
 use crate::spec::{AdvertisedUrl, Host, HttpUrl, LeafRole, Spec};
 
-/// The user name of this host's tools if authentication is enabled: maintenance needs all permissions.
+/// The common name of the client certificate, and thus the user name of this host's tools if authentication is enabled.
+/// It is `root` because maintenance needs all permissions.
 const CLIENT_COMMON_NAME: &str = "root";
 
 /// Names and addresses for a role's certificate on the host named `host`, without duplicates.
@@ -52,7 +53,7 @@ pub(crate) fn common_name(role: LeafRole, names: &[String]) -> String {
         LeafRole::Metrics => "metrics",
     }
     .chars()
-    // The longest common name that X.509 allows.
+    // Truncate to the maximum length that X.509 allows for a common name.
     .take(64)
     .collect()
 }
@@ -89,7 +90,7 @@ impl NameList {
     }
 }
 
-/// The host, for IPv6 without brackets.
+/// The host part of `url`. An IPv6 address is returned without brackets.
 fn bare_host(url: &HttpUrl) -> String {
     match url.host() {
         Host::Ip(ip) => ip.to_string(),

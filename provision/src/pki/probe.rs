@@ -35,7 +35,8 @@ impl std::fmt::Display for ProbeError {
     }
 }
 
-/// A client configuration that trusts the CAs in `bundle` and uses the given certificate. All are in PEM.
+/// A client configuration that trusts the CAs in `bundle` and uses the given certificate. The bundle, the certificate
+/// and its key are in PEM format.
 pub(super) fn config(
     bundle: &str,
     certificate: &str,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::net::DeadlineSocket;
 use crate::spec::LeafRole;
 
-/// Size of a message: a few certificates and requests of less than 2 KiB each.
+/// The size limit of a message. A message holds a few certificates and requests of less than 2 KiB each.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 /// Timeout on both sides for the whole exchange.
 pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -119,11 +119,11 @@ impl<C: TlsSide> Connection<C> {
         &self.tls
     }
 
-    /// TLS channel binding: key material that only the two sides of this connection know, so that a proof cannot be
-    /// replayed on another.
+    /// The TLS channel binding: key material that only the two sides of this connection know, so that a proof cannot be
+    /// replayed on another connection.
     ///
     /// # Errors
-    /// Never after a handshake.
+    /// Only if the handshake has not completed.
     pub(super) fn binding(&self) -> std::io::Result<[u8; 32]> {
         self.tls.binding().map_err(std::io::Error::other)
     }

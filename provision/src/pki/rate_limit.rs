@@ -3,14 +3,15 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
-/// Connections that an address may open at once: several hosts may join from the same address.
+/// The number of connections that an address may open in a burst. It allows for several hosts that join from the same
+/// address.
 const BURST: f64 = 20.0;
 /// Connections that an address may open per second once its burst is used up.
 const PER_SECOND: f64 = 1.0;
-/// Addresses to remember; beyond that, idle ones are removed.
+/// The number of addresses to remember. When this limit is reached, idle addresses are forgotten.
 const ADDRESSES_MAX: usize = 4096;
 
-/// The remaining connections of each address.
+/// Tracks how many more connections each address may open.
 #[derive(Debug, Default)]
 pub(super) struct RateLimiter {
     /// For each address: the tokens left in its bucket, and the Unix time of the last refill.

@@ -16,9 +16,9 @@ pub(crate) enum RenewalReason {
     Missing,
     /// The certificate or its key cannot be used.
     Damaged(String),
-    /// The configuration requires names that it does not contain.
+    /// The configuration requires names that the certificate does not contain.
     MissingNames(Vec<String>),
-    /// It was not issued by a CA that is trusted now.
+    /// The certificate was not issued by a CA that is currently trusted.
     NotTrusted(String),
     /// The configured fraction of the certificate's lifetime has elapsed.
     Age {
@@ -36,7 +36,7 @@ pub(crate) enum KeyPolicy {
     /// New certificates are issued for the same keys, so a client that reads the two files during a renewal, or
     /// copied one of them before, still has a matching pair.
     Reuse,
-    /// The old keys may have been exposed.
+    /// New keys are generated, because the old keys may have been exposed.
     Regenerate,
 }
 
@@ -45,7 +45,7 @@ pub(crate) enum KeyPolicy {
 pub(crate) struct IssuedCertificate {
     pub(crate) role: LeafRole,
     pub(crate) why: RenewalReason,
-    /// In seconds since 1970.
+    /// The certificate's expiry time, in seconds since 1970.
     pub(crate) not_after: i64,
 }
 
@@ -88,7 +88,8 @@ pub(crate) fn certificate_spec(spec: &Spec, role: LeafRole, host: &str) -> Certi
     }
 }
 
-/// Whether the certificate of `certificate_spec` must be replaced, and why. `issuer` is the CA that would issue it, if known.
+/// Why the certificate that `certificate_spec` describes must be replaced; `None` if it can be kept. `issuer` is the CA
+/// that would issue the replacement, if known.
 pub(crate) fn renewal_reason(
     dir: &CertDir,
     spec: &Spec,
@@ -107,7 +108,8 @@ pub(crate) fn renewal_reason(
         let what = format!("{} does not match it", dir.key_path(role).display());
         return Some(RenewalReason::Damaged(what));
     }
-    // If it is not valid yet, the clock is behind, and a new certificate would expire too early.
+    // A certificate that is not valid yet means that the clock is behind, and a replacement would expire too early. The
+    // certificate is therefore checked as of the start of its validity.
     let now = now.max(u64::try_from(leaf.not_before).unwrap_or(0));
     if let Err(what) = leaf.verify(role, trust, now) {
         return Some(RenewalReason::NotTrusted(what));
@@ -133,7 +135,7 @@ pub(crate) fn ensure_ca(dir: &CertDir, spec: &Spec, now: u64) -> Result<(), PkiE
         return Ok(());
     }
     if dir.has_authority() {
-        // The CA was copied here, or created by an interrupted run.
+        // The CA was copied to this host or created by an interrupted run, so only the bundle is missing.
         dir.write_bundle(dir.authority()?.pem())
     } else {
         init(dir, spec.token.as_str(), now).map(drop)
@@ -153,7 +155,8 @@ pub(crate) fn issue_missing(
     now: u64,
 ) -> Result<Vec<IssuedCertificate>, PkiError> {
     if dir.trust()?.is_none() {
-        // Otherwise each host would create its own CA, and the members would not trust each other.
+        // A host of a multi-member cluster must not create a CA automatically: each host would create its own, and the
+        // members would not trust each other.
         if !dir.has_authority() && spec.cluster != Cluster::Single {
             return Err(PkiError::Refused(format!(
                 "this host knows no CA, and a cluster has only one: on one of its hosts run provision pki init and provision token create, on the others provision pki join TOKEN@HOST:PORT; or set tls.mode = \"files\" and put your own certificates into {}",
@@ -197,7 +200,7 @@ pub(crate) fn renew_all(
     })
 }
 
-/// Creates a CA, and trusts it.
+/// Creates a CA, and writes its certificate to the bundle of trusted CAs.
 pub(crate) fn init(
     dir: &CertDir,
     cluster: &str,
@@ -225,7 +228,8 @@ fn issue_certificates(
     let wanted = |trust: &TrustedCas,
                   issuer: Option<&TrustedCas>|
      -> Vec<(CertificateSpec, RenewalReason)> {
-        // The server and peer certificates come last, as other hosts use them to track progress.
+        // The server and peer certificates are renewed last, because other hosts use those two to track this host's
+        // progress.
         let roles = spec.tls.roles().iter().rev();
         let request = roles.map(|role| certificate_spec(spec, *role, host));
         request
@@ -654,7 +658,7 @@ mod tests {
                 count
             });
             for authority in authorities.iter().cycle().take(100) {
-                // No assertion here: after a panic the reader would never stop.
+                // A failed write is not asserted, because after a panic the reader thread would never stop.
                 let _ = dir.write_authority("ca", authority);
             }
             stopped.store(true, Ordering::SeqCst);

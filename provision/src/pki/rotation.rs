@@ -1,6 +1,6 @@
-//! Replaces the CA of a running cluster without downtime: first all hosts trust both CAs, then all use certificates
-//! of the new one, then none trusts the old one. Each step starts when a connection to every address of every member
-//! has shown that the previous step is complete.
+//! Replaces the CA of a running cluster without downtime, in three steps: all hosts trust both CAs, then all hosts use
+//! certificates from the new CA, and finally no host trusts the old CA. Each step starts when a connection to every
+//! address of every member has shown that the previous step is complete.
 
 use std::fmt;
 
@@ -28,11 +28,11 @@ const ROTATION_FILES: [&str; 5] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum RotationPhase {
-    /// Both CAs are distributed; lasts until every member trusts both.
+    /// Both CAs are distributed. This phase lasts until every member trusts both CAs.
     BundleHasBoth,
-    /// The new CA issues certificates; lasts until every member uses a certificate from the new CA.
+    /// The new CA issues certificates. This phase lasts until every member uses a certificate from the new CA.
     LeavesReissued,
-    /// Only the new CA is distributed; lasts until every member rejects the old one.
+    /// Only the new CA is distributed. This phase lasts until every member rejects the old CA.
     OldRemoved,
 }
 
@@ -45,10 +45,10 @@ pub(crate) struct Rotation {
     pub(crate) new: String,
 }
 
-/// The result of one call.
+/// The result of one call to `advance_rotation`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RotationProgress {
-    /// Some members have not completed the step yet: their names, with the reason.
+    /// Some members have not completed the step yet. Each is listed by name, with the reason.
     Waiting {
         phase: RotationPhase,
         pending: Vec<String>,
@@ -72,7 +72,7 @@ impl Rotation {
     /// The rotation in progress; `None` if there is none.
     ///
     /// # Errors
-    /// What is wrong with the file.
+    /// When the rotation's file cannot be read or is damaged.
     pub(crate) fn read(dir: &CertDir) -> Result<Option<Rotation>, PkiError> {
         let path = dir.authority_path("rotation.json");
         let Some(text) = cert_dir::read(&path)? else {
@@ -91,8 +91,8 @@ impl Rotation {
     }
 }
 
-/// Starts a rotation, or takes its next step if all members have completed the last one. Each call first completes
-/// what an interrupted run left undone.
+/// Starts a rotation, or takes the next step if all members have completed the previous step. Each call first completes
+/// whatever an interrupted run left undone.
 ///
 /// # Errors
 /// When the CA is not on this host, or a file cannot be read or written.
@@ -172,7 +172,8 @@ pub(crate) fn advance_rotation(
 
 fn start_rotation(dir: &CertDir, spec: &Spec, now: u64) -> Result<RotationProgress, PkiError> {
     let old = dir.authority()?;
-    // Earlier versions used two files, which could not be replaced in one step.
+    // Earlier versions kept the CA's key and certificate in separate files, which could not be replaced in one step.
+    // Rewrite such a CA in the current format first.
     if !dir.is_authority("ca", &old) {
         dir.write_authority("ca", &old)?;
     }

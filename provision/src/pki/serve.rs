@@ -79,7 +79,7 @@ pub(crate) fn serve(
         .set_nonblocking(true)
         .map_err(file_error("listen on", "the port"))?;
     let busy = AtomicUsize::new(0);
-    // Held while tokens and hosts are read and changed.
+    // This lock is held while the recorded tokens and hosts are read and changed.
     let state_lock = Mutex::new(());
     let mut limiter = RateLimiter::default();
     std::thread::scope(|scope| {
@@ -127,7 +127,7 @@ fn handle_connection(
     let mut connection = Connection::open(tls, socket).map_err(to_message)?;
     let envelope: Envelope = connection.receive().map_err(to_message)?;
     let result = {
-        // A panic in another thread cannot leave incomplete files.
+        // A panic in another thread cannot leave incomplete files, so a poisoned lock is safe to use.
         let _guard = state_lock.lock().unwrap_or_else(PoisonError::into_inner);
         handle_request(dir, spec, &connection, &envelope)
     };
@@ -145,7 +145,8 @@ fn handle_connection(
     }
 }
 
-/// Reads all files for each connection, as they change during a rotation.
+/// Builds the server's TLS configuration. The files are read again for each connection, because they change during a
+/// rotation.
 fn server_config(dir: &CertDir, admission: Admission) -> Result<Arc<ServerConfig>, String> {
     let text = |path: std::path::PathBuf| {
         cert_dir::read(&path)
@@ -157,7 +158,7 @@ fn server_config(dir: &CertDir, admission: Admission) -> Result<Arc<ServerConfig
             .collect::<Result<Vec<_>, _>>()
             .map_err(|error| error.to_string())
     };
-    // 1. Our own certificate, and the CA certificate that a token pins.
+    // 1. Build the chain from our own certificate and the CA certificate that a token pins.
     let mut chain = certificates(&text(dir.certificate_path(LeafRole::Server))?)?;
     for authority in certificates(&text(dir.bundle_path())?)? {
         chain.push(authority);
@@ -165,7 +166,7 @@ fn server_config(dir: &CertDir, admission: Admission) -> Result<Arc<ServerConfig
     let key = text(dir.key_path(LeafRole::Server))?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| error.to_string())?;
 
-    // 2. The CAs that client certificates must come from.
+    // 2. Collect the CAs that client certificates must come from.
     let mut roots = RootCertStore::empty();
     for authority in &chain[1..] {
         // Our certificates have no intermediates, so the rest of the chain are CA certificates.
@@ -219,7 +220,7 @@ fn handle_request(
         return Err(format!("{bad:?} is not a valid name for a certificate"));
     }
 
-    // 1. Check the permission.
+    // 1. Check that the host is allowed to have the certificates.
     let mut hosts = JoinedHosts::read(dir).map_err(to_message)?;
     let allowed = match &envelope.token {
         Some(proof) => {
@@ -237,7 +238,7 @@ fn handle_request(
         None => authorize_joined_host(&hosts, connection, &signing_request, &names)?,
     };
 
-    // 2. Sign.
+    // 2. Sign the certificates.
     let authority = dir.authority().map_err(to_message)?;
     let mut leaves = Vec::new();
     let mut issued = None;
@@ -299,7 +300,7 @@ fn handle_request(
     ))
 }
 
-/// The names allowed for a host that authenticates with a peer certificate issued here.
+/// The names allowed for a host that authenticates with a peer certificate from this signing host.
 fn authorize_joined_host(
     hosts: &JoinedHosts,
     connection: &Connection<ServerConnection>,

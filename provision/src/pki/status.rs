@@ -6,7 +6,7 @@ use super::names::advertised_names;
 use super::{CertDir, LeafCertificate, certificate_spec, kubeadm};
 use crate::spec::{LeafRole, Spec, TlsMode};
 
-/// With fewer days left, a certificate needs attention.
+/// A certificate needs attention if it expires in fewer than this many days.
 const DAYS_LEFT_MIN: i64 = 7;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub(crate) struct CertificateStatus {
     /// The parsed certificate; absent if the file cannot be read, in which case `problems` has the reason.
     pub(crate) leaf: Option<LeafCertificate>,
     pub(crate) days_left: Option<i64>,
-    /// How and when it will be renewed.
+    /// How and when the certificate will be renewed.
     pub(crate) renewal: String,
     /// The problems, the most severe first.
     pub(crate) problems: Vec<CertificateProblem>,
@@ -38,13 +38,13 @@ pub(crate) enum ProblemKind {
     File,
     /// The key is readable by all users.
     KeyExposed,
-    /// No trusted CA issued it for this use.
+    /// No trusted CA issued the certificate for this use.
     Chain,
-    /// It has expired.
+    /// The certificate has expired.
     Expired,
-    /// It is not valid yet.
+    /// The certificate is not valid yet.
     NotYetValid,
-    /// A name that clients or members use is missing.
+    /// The certificate lacks a name that clients or members use to connect.
     Name,
 }
 
@@ -186,7 +186,7 @@ fn find_problems(
     } else if let Err(why) = check_key_mode(dir, role, leaf) {
         problems.push(ProblemKind::KeyExposed.with_reason(why));
     }
-    // An invalid bundle has its own row, and expiry is checked separately.
+    // An invalid bundle is reported in its own row, and expiry is checked separately, so this check ignores both.
     if let Ok(Some(trust)) = dir.trust()
         && let Err(why) = leaf.verify(role, &trust, leaf.clamp_to_validity(now))
     {
@@ -195,7 +195,8 @@ fn find_problems(
     problems.extend(validity_problem(leaf, now));
     let names = match spec.tls.mode {
         TlsMode::ClusterCa => certificate_spec(spec, role, host).names,
-        // Certificates from other CAs usually do not contain loopback addresses.
+        // Certificates from other CAs usually do not contain loopback addresses, so only the advertised names are
+        // required.
         TlsMode::Files | TlsMode::Off => advertised_names(spec, role, host),
     };
     problems.extend(

@@ -1,5 +1,5 @@
-//! Tokens with which a host gets certificates: `NT1.<sha256 of the CA>.<id>.<secret>`. Only a hash of the secret is
-//! stored here.
+//! Tokens with which a host gets certificates: `NT1.<sha256 of the CA>.<id>.<secret>`. The signing host stores only a
+//! hash of the secret.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,11 +17,11 @@ use crate::host::lock;
 use crate::spec::is_certificate_name;
 
 const TOKEN_PREFIX: &str = "NT1";
-/// Limit of valid tokens; more are probably a mistake.
+/// The maximum number of valid tokens. A larger number is probably a mistake.
 const TOKENS_MAX: usize = 64;
 /// After this many wrong proofs a token becomes invalid, to prevent guessing.
 const FAILURES_MAX: u32 = 10;
-/// How long a command waits for another that has locked the file.
+/// How long a command waits for another command to release the lock on the token file.
 const LOCK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// A token as given to a host.
@@ -71,7 +71,7 @@ impl fmt::Display for Token {
     }
 }
 
-/// The secret must not appear in logs and errors.
+/// Omits the secret, which must not appear in logs or error messages.
 impl fmt::Debug for Token {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "Token({})", self.id)
@@ -206,11 +206,12 @@ impl TokenStore {
         self.tokens.iter().any(|token| token.is_valid(now))
     }
 
-    /// Checks the proof and counts `host` as one of the hosts that used the token; the same host may use it again.
-    /// Returns the allowed names.
+    /// Checks the proof, and counts `host` as one of the hosts that used the token. The same host may use the token
+    /// again. Returns the allowed names.
     ///
     /// # Errors
-    /// The reason for the other side, without details that would help an attacker.
+    /// When the claim is rejected. The error is sent to the requesting host, so it has no details that would help an
+    /// attacker.
     pub(super) fn redeem(
         &mut self,
         claim: &TokenClaim<'_>,

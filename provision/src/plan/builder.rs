@@ -22,7 +22,7 @@ const SERVING_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) enum Goal {
     /// All files are in place. A running server is restarted if necessary; a stopped one stays stopped.
     Configured,
-    /// In addition the server responds, and the timers are active.
+    /// All files are in place, the server responds, and the timers are active.
     Serving,
 }
 
@@ -41,13 +41,13 @@ pub(crate) struct PlanOptions {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
-    /// Files in conflict; while there are any, no step is executed.
+    /// The files in conflict. No step is executed while any conflict remains.
     pub(crate) conflicts: Vec<Conflict>,
     /// The changes of existing files, by path.
     pub(crate) changes: BTreeMap<String, FileDiff>,
     /// The hash of all files that the server reads at startup.
     pub(crate) server_inputs: Sha256Hex,
-    /// An earlier run was interrupted; these steps complete its work.
+    /// Whether the steps complete the work of an earlier run that was interrupted.
     pub(crate) resumes: bool,
 }
 
@@ -197,7 +197,7 @@ impl PlanBuilder<'_> {
                     }
                     | Entry::Dir { attributes: held },
                 ) => *held,
-                // Do not change the target of a symlink: provision does not manage it.
+                // Symlinks are skipped, because provision does not manage the files that they point to.
                 _ => continue,
             };
             if !access_matches(held, drop_in.access, self.facts) {
@@ -320,7 +320,7 @@ impl PlanBuilder<'_> {
             let active = self.facts.unit(unit.name).active;
             let action = match (unit.enabled, active) {
                 (true, false) if running && self.facts.is_live() => UnitAction::Start,
-                // Its schedule may have changed; a timer applies that only when it is restarted.
+                // The timer's schedule may have changed, and a timer applies a new schedule only when it is restarted.
                 (true, true) if self.writes_unit(unit.name) => UnitAction::Restart,
                 (false, true) => UnitAction::Stop,
                 _ => continue,

@@ -14,7 +14,8 @@ pub(super) enum FileState {
     /// The content is correct, but the owner or the mode is not.
     WrongAccess,
     Missing,
-    /// Unchanged since provision or the Debian package wrote it, but the configuration has changed.
+    /// The file is unchanged since provision or the Debian package wrote it, but the configuration now requires
+    /// different content.
     Pending,
     Conflict(ConflictKind),
 }
@@ -29,19 +30,19 @@ pub(crate) struct Conflict {
 /// Why the file is in conflict.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ConflictKind {
-    /// Provision wrote it, and it was changed since.
+    /// Provision wrote the file, and someone has changed it since.
     Drifted,
-    /// Provision never wrote it.
+    /// The file exists, but provision did not write it.
     Foreign,
-    /// A link or a directory; never overwritten.
+    /// The path is a link or a directory, which provision never overwrites.
     NotAFile(String),
-    /// The configured data directory is empty, and the member's data is in the directory given here, so the server
-    /// would start without its data. Cannot be overridden.
+    /// The configured data directory is empty, and the member's data is in the directory that this variant names, so
+    /// the server would start without its data. This conflict cannot be overridden.
     WithoutData(String),
 }
 
 impl Conflict {
-    /// Whether `--overwrite-drift` resolves it.
+    /// Whether `--overwrite-drift` resolves the conflict.
     pub(crate) fn can_be_overwritten(&self) -> bool {
         matches!(self.kind, ConflictKind::Drifted | ConflictKind::Foreign)
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
-/// Words in the names of secret values.
+/// A value is treated as secret if its name contains one of these words.
 const SECRET_WORDS: [&str; 7] = [
     "password",
     "passwd",
@@ -104,7 +104,7 @@ fn redact(line: &str) -> String {
     let lower = name.to_ascii_lowercase().replace('-', "_");
     let has = |words: &[&str]| words.iter().any(|word| lower.contains(word));
     let is_secret = has(&SECRET_WORDS) && !has(&NOT_SECRET);
-    // User name and password in a URL.
+    // A user name and password in a URL also count as a secret.
     let has_login = value.split_once("://").is_some_and(|(_, rest)| {
         rest.split(['/', ' ', '"'])
             .next()

@@ -16,11 +16,11 @@ use crate::render::{Access, DesiredFile, FileRole};
 pub(crate) enum Phase {
     /// systemd verifies the new units before anything changes.
     Verify,
-    /// The service user.
+    /// The service user is created.
     User,
     Dirs,
     Files,
-    /// Certificates that the server needs.
+    /// The certificates that the server needs are issued.
     Pki,
     Units,
     Start,
@@ -31,15 +31,15 @@ pub(crate) enum Phase {
 /// Why a file is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteReason {
-    /// It does not exist.
+    /// The file does not exist.
     Missing,
-    /// The configuration has changed since we wrote it.
+    /// The configuration has changed since provision wrote the file.
     Changed,
-    /// It was edited by hand, and the operator chose to overwrite it.
+    /// The file was edited by hand, and the operator chose to overwrite it.
     Overwrite,
 }
 
-/// One change of the target, or one verification that can stop the run.
+/// One change to the host or directory tree, or one verification that can stop the run.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Step {
     VerifyUnits {

@@ -1,4 +1,5 @@
-//! Plans for a target in memory: their steps, that they converge, and that they leave foreign files alone.
+//! Tests plans on an in-memory host: which steps they contain, that they converge, and that they leave foreign files
+//! alone.
 
 use std::collections::BTreeSet;
 
@@ -508,7 +509,7 @@ fn failure_before_start_rolls_back() {
         let before = host.clone();
         host.failing_call = Some(broken.to_owned());
         let error = apply(&mut host, DEFAULT_CONFIG, Goal::Serving).expect_err(broken);
-        // A failed reload also fails in the rollback.
+        // The rollback needs a reload too, so a failing reload leaves the run partly done.
         if broken == "reload" {
             assert!(
                 matches!(error, ApplyError::PartlyDone(_)),

@@ -86,7 +86,8 @@ fn promtool(arguments: &[&str], files: &[std::path::PathBuf]) {
     assert_eq!(finished.code, Some(0), "{}", finished.message());
 }
 
-/// Writes a promtool file with all cases of a rule, and one with the rule. JSON is valid YAML.
+/// Writes two files for promtool: a test file with all cases of a rule, and a file with the rule itself. Both are
+/// written as JSON, which is valid YAML.
 fn write_cases(dir: &Path, rule: &Rule, cases: &[&Case]) -> std::path::PathBuf {
     let (alert, severity) = rule.key();
     let write = |name: String, content: Value| {
@@ -134,7 +135,7 @@ fn write_cases(dir: &Path, rule: &Rule, cases: &[&Case]) -> std::path::PathBuf {
     )
 }
 
-/// A series of the case file, completed with job and instance.
+/// Adds the `job` and `instance` labels to a series from the case file.
 fn with_target(series: &str) -> String {
     let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
     let mut labels: Vec<String> = vec![labels.trim_end_matches('}').to_owned()];
@@ -378,7 +379,8 @@ fn known_metrics() -> BTreeSet<String> {
         known.len() > METRICS.len() + 50,
         "the server's list was not found"
     );
-    // Metrics that have no sample until there are other members or keys, so no list contains them.
+    // Some metrics have no sample until there are other members or keys, so no list contains them. Their names are
+    // taken from the server's source files.
     let others = read("peer.rs") + &read("prefixes.rs");
     let is_metric = |text: &&str| {
         ["etcd_network_", "holdfast_prefix_"]

@@ -1,4 +1,4 @@
-//! The desired state of a target in one value.
+//! The complete desired state of a host or directory tree.
 
 use super::{backup, monitoring, templates};
 use crate::paths;
@@ -35,27 +35,27 @@ pub(crate) struct DesiredFile {
     pub(crate) role: FileRole,
 }
 
-/// The purpose of a file, which determines what must follow a change.
+/// The purpose of a file, which determines what must be done after the file changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FileRole {
     /// The operator's configuration.
     Configuration,
-    /// Declares the service user.
+    /// The file declares the service user.
     Accounts,
-    /// Read by the server at startup.
+    /// The server reads the file at startup.
     ServerInput,
-    /// Read by the server only without data, so a running server needs no restart.
+    /// The server reads the file only when it starts without data, so a change does not require a restart.
     FirstStart,
     /// A unit, which systemd must reload.
     Unit {
-        /// The server's own unit, which then needs a restart.
+        /// Whether this is the server's own unit. If so, a change requires a restart of the server.
         server: bool,
     },
     /// Kernel settings, applied immediately.
     KernelSettings,
-    /// Read at the next boot.
+    /// The file takes effect at the next boot.
     NextBoot,
-    /// Not used on this host: the monitoring system fetches it.
+    /// The file is not used on this host; the monitoring system fetches it.
     Exported,
 }
 
@@ -67,7 +67,8 @@ pub(crate) struct DesiredUnit {
 }
 
 impl DesiredUnit {
-    /// Whether it runs permanently. The signing service exits when no host can request a certificate.
+    /// Whether the unit runs permanently. The signing service does not: it exits when no host can request a
+    /// certificate.
     pub(crate) fn is_long_running(&self) -> bool {
         self.name != PKI_UNIT
     }
@@ -110,12 +111,12 @@ pub(crate) struct RenderError {
 pub(crate) const DEFRAG_TIMER: &str = "holdfast-defrag.timer";
 /// The backup timer.
 pub(crate) const BACKUP_TIMER: &str = "holdfast-backup.timer";
-/// The log archiver. Runs permanently, and only with `backup.archive`.
+/// The log archiver's service. It runs permanently if `backup.archive` is enabled.
 pub(crate) const ARCHIVE_UNIT: &str = "holdfast-archive.service";
 /// The certificate renewal timer. Used only with the cluster's own CA or kubeadm's CA.
 pub(crate) const CERT_RENEW_TIMER: &str = "holdfast-cert-renew.timer";
-/// Runs on the host with the CA's key while a token is valid or hosts have joined. `provision token create` and
-/// `provision bootstrap` start it.
+/// The certificate signing service. It runs on the host with the CA's key while a token is valid or hosts have joined.
+/// `provision token create` and `provision bootstrap` start the service.
 pub(crate) const PKI_UNIT: &str = "holdfast-pki.service";
 /// The restore drill timer.
 pub(crate) const DRILL_TIMER: &str = "holdfast-backup-drill.timer";
@@ -162,7 +163,7 @@ impl DesiredState {
 /// commands that run there.
 ///
 /// # Errors
-/// A value that one of the formats cannot represent.
+/// When a configuration value cannot be represented in one of the file formats.
 pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, RenderError> {
     let dirs = folders(spec);
     let units = units(spec);
@@ -316,7 +317,7 @@ fn units(spec: &Spec) -> Vec<DesiredUnit> {
             enabled: true,
         });
     }
-    // Systemd skips the signing service on hosts without the CA's key.
+    // The signing service can be enabled on every host, because systemd skips it on hosts without the CA's key.
     let pki_units = [
         spec.tls.is_renewed().then_some(CERT_RENEW_TIMER),
         (spec.tls.mode == TlsMode::ClusterCa).then_some(PKI_UNIT),

@@ -31,7 +31,8 @@ const CLUSTER_CASES: [&str; 12] = [
     "static-six",
     "static-three",
 ];
-/// systemd's exposure score times ten: the server's unit must be at 2.0 or better.
+/// The highest exposure score allowed for the server's unit. systemd expects the score times ten, so this requires 2.0
+/// or better.
 const EXPOSURE_MAX: &str = "--threshold=20";
 
 fn golden() -> PathBuf {
@@ -102,14 +103,14 @@ fn rendered_trees_match_golden() {
             .files
             .into_iter()
             .filter(|file| file.role != FileRole::Configuration)
-            // The dashboard is identical to its template.
+            // The dashboard is identical to its template, so it needs no golden file.
             .filter(|file| file.path != paths::DASHBOARD_FILE)
             .map(|file| (file.path, file.content))
             .filter(|(path, content)| CASES.contains(&case) || baseline.get(path) != Some(content))
             .collect();
         let dir = golden().join(case).join("tree");
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            // The directory does not exist before the first update.
+            // The directory does not exist before the first update, so an error is ignored.
             let _ = std::fs::remove_dir_all(&dir);
             for (path, content) in &rendered {
                 let path = dir.join(path.trim_start_matches('/'));
@@ -140,7 +141,7 @@ fn rendered_flags_cannot_be_set_in_server_section() {
         let files = rendered.files.iter();
         let files = files.filter(|file| file.path.ends_with(".env"));
         let lines = files.flat_map(|file| file.content.lines());
-        // The flags from the section itself follow after this line.
+        // The lines after this marker come from the `[server]` section itself, so they are not checked.
         let lines = lines.take_while(|line| !line.contains("[server]"));
         for line in lines.filter_map(|line| line.strip_prefix("ETCD_")) {
             let name = line.split('=').next().unwrap_or_default();
@@ -216,7 +217,8 @@ fn every_template_is_rendered() {
         .collect();
     rendered.sort();
     rendered.dedup();
-    // A mount unit is named after its directory.
+    // A mount unit is named after its directory, so only the unit for the default directory matches the template's
+    // name.
     rendered.retain(|path| !path.ends_with(".mount") || path.ends_with("/var-lib-holdfast.mount"));
     assert_eq!(tree(&templates).into_keys().collect::<Vec<_>>(), rendered);
 }
@@ -237,7 +239,8 @@ fn generated_config_equals_defaults() {
     }
 }
 
-/// A directory with all units of a case. Their programs are replaced with existing ones, because systemd checks that.
+/// A directory with all units of a case. The units' programs are replaced with programs that exist, because systemd
+/// checks for them.
 fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut paths = Vec::new();
@@ -331,7 +334,7 @@ fn image_without_identity_starts_no_server() {
     );
 }
 
-/// Values that need quoting.
+/// Checks that values that need quoting are quoted.
 #[test]
 fn spaces_and_percent_signs_are_quoted() {
     let desired = render("full");

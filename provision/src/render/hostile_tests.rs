@@ -1,5 +1,5 @@
-//! Configurations with unusual values, in one file or several: either rejected with a message, or rendered into files
-//! that contain exactly the given values.
+//! Tests configurations with unusual values, in one file or several. Each configuration must either be rejected with a
+//! message, or be rendered into files that contain exactly the given values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -26,7 +26,7 @@ const VALID_CONFIGS: [&str; 4] = [
 enum ValueMutation {
     /// Replaces a value.
     Value(Index, Value),
-    /// Replaces a value with a valid one of another key.
+    /// Replaces a value with a valid value of another key.
     Moved(Index, Index),
     Missing(Index),
     Unknown(Index, String),
@@ -169,7 +169,7 @@ fn skeleton(file: &super::DesiredFile) -> BTreeSet<String> {
         .map(|line| {
             let name = line.split_once('=').map_or(line, |(name, _)| name);
             if !is_unit {
-                // Fails if the value breaks out of its quotes.
+                // This call panics if the value breaks out of its quotes.
                 variable(line, name);
             }
             name.to_owned()
@@ -234,7 +234,7 @@ fn check_read_back(table: &Table, rendered: &DesiredState) {
     }
 }
 
-/// Every line of an error names the file, and an existing line of it.
+/// Checks that every line of an error message names the configuration file and a line number that exists in that file.
 fn check_config_error(error: &spec::ConfigError, source: &str, text: &[u8]) {
     let message = error.to_string();
     assert!(!error.issues.is_empty(), "{message}");
@@ -262,7 +262,7 @@ proptest! {
     ) {
         let mut table: Table = good.parse().expect("TOML");
         oddities.iter().for_each(|mutation| mutation.apply(&mut table));
-        // The first file has all sections, each further file some of them.
+        // The first file has all sections, and each further file has some of the sections.
         let mut layers = vec![Layer { name: "provision.toml".to_owned(), text: table.to_string() }];
         for (number, cut) in cuts.iter().enumerate() {
             let some = table.iter().skip(cut.index(table.len() + 1));

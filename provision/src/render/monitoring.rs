@@ -18,7 +18,7 @@ const DASHBOARD: &str = include_str!("../../../templates/usr/share/holdfast/dash
 )]
 struct AlertRules<'a> {
     job: &'a str,
-    /// `, env: "NAME"`, appended to another label; or empty.
+    /// The text `, env: "NAME"`, which the template appends to another label. Empty if no environment is configured.
     env: String,
     fsync_p99: f64,
     commit_p99: f64,

@@ -4,10 +4,11 @@ use super::desired;
 use crate::paths;
 use crate::spec::{Profile, Spec};
 
-/// The package needs the account and the directories before a configuration exists.
+/// The files that the package ships too, because it needs the service account and the directories before a
+/// configuration exists.
 pub(crate) const PACKAGED: [&str; 2] = [paths::SYSUSERS_FILE, paths::TMPFILES_FILE];
 
-/// Whether this is the unchanged file of the package, which provision can replace.
+/// Whether `content` is the unmodified content that the package installs at `path`. Provision may replace such a file.
 pub(crate) fn is_packaged_content(path: &str, content: &[u8]) -> bool {
     if !PACKAGED.contains(&path) {
         return false;

@@ -8,26 +8,27 @@ use std::fmt::{self, Display, Write};
 
 use askama::filters::Escaper;
 
-/// systemd units, sysusers.d and tmpfiles.d: within double quotes, `%` is a specifier, and quotes and backslashes are
-/// escaped. Settings without quotes contain only values without any of these characters.
+/// The escaper for values within double quotes in systemd units, sysusers.d and tmpfiles.d. It escapes quotes,
+/// backslashes, and `%`, which would start a specifier. Settings without quotes only get values that contain none of
+/// these characters.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SystemdUnit;
 
-/// systemd's EnvironmentFile=, and shells that source it: within double quotes, `"`, `\`, `$` and
-/// the backtick are escaped.
+/// The escaper for values within double quotes in a systemd `EnvironmentFile=`, which shells may also source. It
+/// escapes `"`, `\`, `$` and the backtick.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct EnvironmentFile;
 
-/// TOML basic strings.
+/// The escaper for TOML basic strings.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Toml;
 
-/// Formats without any quoting: letters, digits and `._-/` only.
+/// The escaper for file formats that have no quoting. It accepts only letters, digits and `._-/`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BareWord;
 
-/// Expressions and labels of alert rules: within double quotes in YAML's literal text, or a bare number. Rejects
-/// everything that could end a string or begin a template.
+/// The escaper for expressions and labels of alert rules, where a value is either within double quotes in YAML's
+/// literal text, or a bare number. It rejects everything that could end a string or begin a template.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AlertRule;
 
@@ -174,7 +175,7 @@ mod tests {
                     next @ ('"' | '\\' | '$' | '`') => out.push(next),
                     next => out.extend(['\\', next]),
                 },
-                // A shell would expand these.
+                // A shell would interpret these characters, so they must not appear unescaped.
                 '"' | '$' | '`' | '\n' => return None,
                 other => out.push(other),
             }

@@ -1,4 +1,5 @@
-//! Any string value is either rejected with its line, or appears unchanged in every file.
+//! Tests that any string value either appears unchanged in every rendered file, or is rejected with an error that gives
+//! the line number.
 
 use proptest::prelude::*;
 
@@ -72,7 +73,8 @@ pub(super) fn content<'a>(desired: &'a DesiredState, path: &str) -> &'a str {
     &file.content
 }
 
-/// Renders the value; `None` if it is rejected, in which case the error must point to line 2, which has the value.
+/// Renders a configuration with the given value. Returns `None` if the value is rejected, after checking that the error
+/// points to line 2, which holds the value.
 fn rendered(table: &str, key: &str, value: &str) -> Option<DesiredState> {
     let config = format!(
         "[{table}]\n{key} = {}\n",
@@ -88,7 +90,7 @@ fn rendered(table: &str, key: &str, value: &str) -> Option<DesiredState> {
     }
 }
 
-/// Strings that are almost valid, and arbitrary ones.
+/// Generates both almost valid strings and arbitrary strings.
 pub(super) fn strings() -> impl Strategy<Value = String> {
     prop_oneof![
         "/srv/[a-zA-Z0-9%äß '\"$`\\\\\n.=,;#-]{1,12}",

@@ -12,7 +12,7 @@ use crate::spec::{
 /// Kernel settings, the same for every configuration. Swappiness is low, so that the kernel drops page cache rather
 /// than swap out processes.
 const SWAPPINESS: u32 = 10;
-/// Amount of dirty pages at which the kernel starts writing: what a slow SSD writes in a second.
+/// The amount of dirty pages at which the kernel starts writeback. It is about what a slow SSD writes in a second.
 const DIRTY_BACKGROUND_BYTES: u64 = 64 << 20;
 /// Connections that can wait to be accepted: enough for all clients of a large cluster to reconnect at once.
 const LISTEN_BACKLOG: u32 = 8192;
@@ -35,11 +35,11 @@ struct ServerUnit<'a> {
     nice: i64,
     oom_score_adjust: i64,
     memory_low: Option<u64>,
-    /// systemd creates the data directory (`StateDirectory=`).
+    /// Whether systemd creates the data directory (`StateDirectory=`).
     state_directory: bool,
-    /// The data has a dedicated disk.
+    /// Whether the data has a dedicated disk.
     data_disk: bool,
-    /// The host renews the certificates automatically.
+    /// Whether the host renews the certificates automatically.
     renews_certificates: bool,
 }
 
@@ -85,7 +85,7 @@ struct Environment<'a> {
     log_level: String,
     log_format: String,
     tls: Option<TlsVariables<'a>>,
-    /// Variables for flags without a key of their own.
+    /// The environment variables for server flags that have no dedicated configuration key.
     flags: Vec<(String, &'a str)>,
 }
 
@@ -221,7 +221,8 @@ pub(super) fn server_unit(spec: &Spec) -> Result<String, RenderError> {
     )
 }
 
-/// The unit that mounts the data disk: its name, which systemd requires to match the mount point, and its text.
+/// Returns the name and the text of the unit that mounts the data disk. systemd requires the name to match the mount
+/// point.
 ///
 /// # Errors
 /// When the unit cannot represent the directory's path.
@@ -369,7 +370,8 @@ pub(super) fn cluster_environment(spec: &Spec) -> Result<String, RenderError> {
     )
 }
 
-/// `NAME=URL,…` of the first members, if none depends on the host name.
+/// The initial members as `NAME=URL,…`; `None` if the configuration does not determine them, or if the list depends on
+/// the host name.
 fn initial_cluster(spec: &Spec) -> Option<String> {
     match &spec.cluster {
         Cluster::Single => {}
@@ -390,7 +392,7 @@ fn initial_cluster(spec: &Spec) -> Option<String> {
     members.map(|members| members.join(","))
 }
 
-/// The URLs in one string, if none depends on the host name.
+/// The URLs joined into one string; `None` if any URL depends on the host name.
 fn fixed(urls: &[AdvertisedUrl]) -> Option<String> {
     let fixed = |url: &AdvertisedUrl| match url {
         AdvertisedUrl::Fixed(url) => Some(url.to_string()),
@@ -424,7 +426,7 @@ pub(super) fn defrag_service(spec: &Spec) -> Result<String, RenderError> {
     )
 }
 
-/// The timeout for all members: one host defragments them one after the other.
+/// The time limit for defragmenting all members. A single host defragments them one after the other.
 fn defrag_timeout(spec: &Spec) -> TimeSpan {
     let each = spec.defrag.timeout.plus(spec.defrag.settle);
     (0..MEMBERS_MAX).fold(UNIT_GRACE, |limit, _| limit.plus(each))
@@ -504,7 +506,7 @@ pub(super) fn preset(units: &[DesiredUnit]) -> Result<String, RenderError> {
 /// The commented configuration with a profile's defaults.
 ///
 /// # Errors
-/// A value that TOML cannot represent; the defaults have none.
+/// When a value cannot be represented in TOML, which does not happen with the defaults.
 pub(crate) fn init_config(profile: Profile) -> Result<String, RenderError> {
     let spec = Spec::defaults(profile);
     render_template(
@@ -543,8 +545,8 @@ pub(crate) fn init_config(profile: Profile) -> Result<String, RenderError> {
     )
 }
 
-/// Like [`init_config`], but with every value commented out except `schema` and a given profile. For a host whose
-/// values come from other configuration files.
+/// Like [`init_config`], but with every value commented out except `schema` and a given profile. This is meant for a
+/// host whose values come from other configuration files.
 pub(crate) fn commented_out_config(profile: Option<Profile>) -> Result<String, RenderError> {
     let text = init_config(profile.unwrap_or(Profile::Prod))?;
     let stays = |line: &str| {
@@ -572,7 +574,7 @@ fn toml_list(urls: &[HttpUrl]) -> String {
         .join(", ")
 }
 
-/// Renders a template, with a single line break at the end. `name` identifies it in errors.
+/// Renders a template, with a single line break at the end. `name` identifies the template in errors.
 pub(super) fn render_template(
     name: &'static str,
     template: &impl Template,

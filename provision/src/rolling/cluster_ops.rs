@@ -1,4 +1,4 @@
-//! The interface through which rolling operations read and change the cluster; tests use one in memory.
+//! The interface through which rolling operations read and change the cluster. Tests use an in-memory implementation.
 
 use std::time::Duration;
 
@@ -10,20 +10,20 @@ use crate::output::Output;
 use crate::paths::SERVER_UNIT;
 use crate::spec::Spec;
 
-/// All members, to observe and to change.
+/// The operations that observe and change the members of a cluster.
 pub(crate) trait ClusterOps {
     /// Gathers the state of all members.
     fn inspect(&mut self) -> Result<ClusterView, RollingError>;
     /// Defragments a member; returns how long that took.
     fn defragment(&mut self, view: &ClusterView, member: u64) -> Result<Duration, RollingError>;
-    /// Makes the leader hand leadership over.
+    /// Makes the leader transfer leadership to the member `to`.
     fn move_leader(&mut self, view: &ClusterView, to: u64) -> Result<(), RollingError>;
     /// Runs the local operation, which stops this host's member, and waits until the member is healthy.
     fn restart_local(&mut self) -> Result<(), RollingError>;
     /// Rolls the local operation back, and waits until the member is healthy.
     fn roll_back_local(&mut self) -> Result<(), RollingError>;
     fn sleep(&mut self, time: Duration);
-    /// Checks that the cluster's lock is still held; otherwise returns why not.
+    /// Checks that the cluster's lock is still held. The error says why the lock was lost.
     fn check_lock(&self) -> Result<(), String>;
 }
 
@@ -40,7 +40,7 @@ pub(crate) trait LocalOperation {
     }
 }
 
-/// Only restarts the service.
+/// An operation that restarts the service and changes nothing else.
 pub(crate) struct ServiceRestart<'a> {
     pub(crate) endpoint: &'a MemberAddress,
     /// How long the member may take to become healthy.
@@ -59,7 +59,7 @@ impl LocalOperation for ServiceRestart<'_> {
 pub(crate) struct LiveCluster<'a> {
     pub(crate) spec: &'a Spec,
     pub(crate) endpoint: &'a MemberAddress,
-    /// The address of this host's member after the operation, if that changes it.
+    /// The new address of this host's member, if the operation changes the address.
     pub(crate) new_endpoint: Option<&'a MemberAddress>,
     pub(crate) lock: &'a ClusterLock,
     /// Shows the progress.

@@ -1,5 +1,5 @@
-//! Reclaims space member by member: followers first, the smallest first. Then leadership moves to a member that needs
-//! no more work, and the old leader comes last.
+//! Reclaims space one member at a time. The followers go first, starting with the smallest. Then leadership moves to a
+//! member that needs no more work, and the old leader is defragmented last.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use super::{ClusterOps, ClusterView, GateStep, RollingError, find_blockers};
 use crate::maintenance::DefragDecision;
 use crate::spec::ByteSize;
 
-/// How often to check, after a step, whether the members are healthy again.
+/// The maximum number of times to check, after a step, whether the members are healthy again.
 const SETTLE_POLLS_MAX: u32 = 30;
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -22,7 +22,7 @@ pub(crate) enum DefragStep {
 
 /// The options of a run.
 pub(crate) struct DefragRun<'a> {
-    /// Decides about one member; called again before each step.
+    /// Decides whether to defragment a given member. It is called again before each step.
     pub(crate) decide: &'a dyn Fn(&ClusterView, u64) -> DefragDecision,
     /// If set, only this member is defragmented.
     pub(crate) only: Option<u64>,
@@ -30,7 +30,7 @@ pub(crate) struct DefragRun<'a> {
     pub(crate) leadership_may_move: bool,
     /// Time between steps.
     pub(crate) settle: Duration,
-    /// The operator accepts a pause of the whole cluster.
+    /// Whether the operator accepts a pause of the whole cluster.
     pub(crate) allow_quorum_loss: bool,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct DefragOutcome {
     pub(crate) deferred: Vec<String>,
 }
 
-/// Decides on the next step. Pure.
+/// Decides on the next step. Has no side effects.
 pub(crate) fn next_step(
     view: &ClusterView,
     decisions: &BTreeMap<u64, DefragDecision>,
@@ -78,7 +78,8 @@ pub(crate) fn next_step(
     let Some(leader) = pending.first() else {
         return DefragStep::Finished;
     };
-    // A member that still needs work would have to hand leadership over again.
+    // Choose a new leader that needs no more work. Any other member would have to transfer leadership again for its own
+    // defragmentation.
     let target = view
         .members
         .iter()
@@ -105,7 +106,7 @@ pub(crate) fn next_step(
 /// defragmentation.
 ///
 /// # Errors
-/// What prevents the next step; the [`RollingError`] variant says whether anything was changed.
+/// When the next step cannot be taken. The [`RollingError`] variant says whether anything was changed.
 pub(crate) fn run(
     cluster: &mut dyn ClusterOps,
     run: &DefragRun<'_>,

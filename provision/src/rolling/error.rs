@@ -13,14 +13,14 @@ pub(crate) enum RollingError {
     Host(#[from] HostError),
     #[error(transparent)]
     Maintenance(#[from] MaintenanceError),
-    /// Nothing was changed yet.
+    /// The operation was postponed before anything was changed.
     #[error("not now: {}; see: provision status", .0.join("; "))]
     Deferred(Vec<String>),
     #[error(
         "the cluster's lock was lost ({0}); stopped before the next member. Run the command again when the cluster is healthy"
     )]
     LockLost(String),
-    /// This host's member runs as before.
+    /// The operation failed and was rolled back, so this host's member runs as before.
     #[error(
         "the member did not become healthy ({0}) and was rolled back; all members are healthy. No other member was changed"
     )]

@@ -1,16 +1,17 @@
-//! The safety gate: decides whether the cluster is healthy enough to take one member offline for a while. Pure.
+//! The safety gate, which decides whether the cluster is healthy enough to take one member offline for a while. Does no
+//! I/O.
 
 use super::ClusterView;
 use crate::member::Alarm;
 
-/// How many entries a member may be behind. Statuses are read one after the other while writes continue, and a leader
-/// keeps this many entries for followers that must catch up.
+/// How many entries a member may lag behind. Some lag is expected, because the statuses are read one after the other
+/// while writes continue. A leader keeps this many entries for followers that must catch up.
 const LAG_MAX: u64 = 5000;
 
 /// The planned step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GateStep {
-    /// Nothing is changed: is the cluster healthy?
+    /// No change is planned; the gate only checks that the cluster is healthy.
     HealthCheck,
     /// The member is unavailable for a while.
     TakeOffline { member: u64 },
@@ -18,8 +19,8 @@ pub(crate) enum GateStep {
     TakeOfflineUnchecked,
 }
 
-/// Everything that prevents the step; if empty, it is safe. The NOSPACE alarm does not prevent it, as reclaiming
-/// space is how to recover from it.
+/// Returns everything that prevents the step. An empty list means that the step is safe. The NOSPACE alarm is not a
+/// blocker, because reclaiming space is the way to recover from that alarm.
 pub(crate) fn find_blockers(view: &ClusterView, step: GateStep) -> Vec<String> {
     let mut blockers = Vec::new();
     check_availability(view, &mut blockers);
@@ -94,7 +95,8 @@ fn check_lag(view: &ClusterView, blockers: &mut Vec<String>) {
     }
 }
 
-/// A single member always pauses the whole cluster; the decision to defragment considers the length of the pause.
+/// Adds a blocker if no quorum remains without the member `offline`. A single-member cluster is exempt: its pause is
+/// unavoidable, and the decision to defragment already considers the length of the pause.
 fn check_quorum(view: &ClusterView, offline: u64, blockers: &mut Vec<String>) {
     let voters = view.voters();
     let left = view

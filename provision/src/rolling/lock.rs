@@ -1,7 +1,7 @@
 //! The cluster's lock: one key with a lease, held during all work that stops, changes or removes members.
 //!
-//! The lock of a dead holder expires after a minute; commands on the same host can take it at once. A holder that
-//! loses the lock stops before the next member.
+//! The lock of a dead holder expires after a minute, but a command on the dead holder's host can take the lock at once.
+//! A holder that loses the lock stops before it works on the next member.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -18,16 +18,18 @@ use crate::member::{MemberAddress, MemberClient, MemberError};
 
 /// The lock's key, with a prefix that clients are unlikely to use.
 pub(crate) const LOCK_KEY: &str = "/provision/lock/maintenance";
-/// Identifies a host until its next boot; unlike the machine id it is not confidential.
+/// The file with the boot ID, which identifies a host until its next boot. Unlike the machine ID, the boot ID is not
+/// confidential.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// How long the lock outlives a dead holder.
 const TTL: Duration = Duration::from_secs(60);
-/// Three renewals may fail before the lease expires.
+/// The interval between lease renewals. Three renewals in a row may fail before the lease expires.
 const RENEW_INTERVAL: Duration = Duration::from_secs(15);
-/// How long to retry requests that were dropped during an election: members do not retry them.
+/// How long to retry requests that were dropped during an election. The members do not retry such requests themselves.
 const ELECTION_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const ELECTION_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// A member under maintenance may not respond; then the next one is tried.
+/// The timeout for a renewal through one member. A member under maintenance may not respond, in which case the next
+/// member is tried.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The holder of the lock, to show to operators.
@@ -49,9 +51,10 @@ pub(crate) struct LockHolder {
 /// The lock; released when dropped.
 #[derive(Debug)]
 pub(crate) enum ClusterLock {
-    /// The cluster has only this member: the lock of the host is enough.
+    /// The cluster has only this member, so the host's local lock is enough.
     SingleMember,
-    /// The cluster rejects writes, and this host's member is the leader: no other host may work.
+    /// The cluster rejects writes, so the lock's key cannot be created. In that state only the leader's host may do
+    /// maintenance, and this host's member is the leader.
     Leader,
     Cluster(LeaseKeeper),
 }
@@ -102,21 +105,21 @@ impl LockHolder {
         }
     }
 
-    /// Whether the holder was a process of this host that no longer exists. Its lock would otherwise last another
-    /// minute.
+    /// Whether the holder was a process on this host that no longer exists. Without this check, the dead holder's lock
+    /// would last another minute.
     fn is_dead_local_process(&self) -> bool {
         let here = LockHolder::this_process("");
         let is_here = !self.boot.is_empty() && (&self.boot, &self.host) == (&here.boot, &here.host);
         let process = i32::try_from(self.process)
             .ok()
             .filter(|process| *process > 0);
-        // Checked with signal 0, as a sandbox may hide other processes in /proc.
+        // Check for the process with signal 0, because a sandbox may hide other processes in /proc.
         is_here
             && process
                 .is_some_and(|process| kill(Pid::from_raw(process), None) == Err(Errno::ESRCH))
     }
 
-    /// Parses the value of the key; an unknown value is shown as it is.
+    /// Parses the value of the lock's key. A value in an unknown format is shown verbatim.
     pub(crate) fn parse(value: &[u8]) -> LockHolder {
         serde_json::from_slice(value).unwrap_or_else(|_| LockHolder {
             holder: String::from_utf8_lossy(value).into_owned(),
@@ -141,7 +144,8 @@ impl std::fmt::Display for LockHolder {
 
 /// Takes the lock, or returns its holder.
 ///
-/// The holder may be transferring leadership at that moment, and the cluster drops requests meanwhile.
+/// The current holder may be transferring leadership, during which the cluster drops requests, so dropped requests are
+/// retried.
 ///
 /// # Errors
 /// When the cluster does not respond.
@@ -167,7 +171,7 @@ pub(crate) fn acquire_lock(
             Err(error) => Err(error.into()),
         };
         if let Some(lease) = lease {
-            // If this fails, the lease expires anyway.
+            // If the revocation fails, the lease expires by itself.
             let _ =
                 MemberClient::connect(endpoint).and_then(|mut client| client.revoke_lease(lease));
         }
@@ -185,7 +189,7 @@ fn attempt(
 ) -> Result<AcquireResult, MemberError> {
     let mut client = MemberClient::connect(endpoint)?;
     let lease = match *lease {
-        // Earlier attempts may have used up most of its TTL.
+        // Earlier attempts may have used up most of the lease's TTL, so renew the lease before reusing it.
         Some(lease) if client.renew_lease(lease, ELECTION_RETRY_TIMEOUT)? => lease,
         _ => *lease.insert(client.grant_lease(TTL)?),
     };
@@ -211,12 +215,12 @@ pub(crate) fn holder(client: &mut MemberClient) -> Result<Option<LockHolder>, Me
     Ok(client.get(LOCK_KEY)?.map(|value| LockHolder::parse(&value)))
 }
 
-/// Takes the lock away from its holder; returns whether there was one.
+/// Takes the lock away from its holder. Returns whether the lock was held.
 pub(crate) fn break_lock(client: &mut MemberClient) -> Result<bool, MemberError> {
     client.delete(LOCK_KEY)
 }
 
-/// Both etcd and Holdfast return this error during a leader change.
+/// Whether `error` is the error that both etcd and Holdfast return during a leader change.
 fn is_election_error(error: &MemberError) -> bool {
     matches!(error, MemberError::Refused { code, .. } if *code == tonic::Code::Unavailable)
 }
@@ -246,7 +250,7 @@ fn endpoints(view: &ClusterView, endpoint: &MemberAddress) -> Vec<MemberAddress>
 }
 
 impl ClusterLock {
-    /// Checks that the lock is still held; otherwise returns why not.
+    /// Checks that the lock is still held. The error says why the lock was lost.
     pub(crate) fn still_held(&self) -> Result<(), String> {
         match self {
             ClusterLock::SingleMember | ClusterLock::Leader => Ok(()),
@@ -331,7 +335,7 @@ impl KeeperShared {
             match response {
                 Some(true) => state.renewed = sent_at,
                 Some(false) => state.lost = Some("its lease has expired".to_owned()),
-                // Retried in the next round; after a minute without a response the lock counts as lost.
+                // The renewal is retried in the next round. After a minute without a response, the lock counts as lost.
                 None => {}
             }
         }
@@ -347,11 +351,12 @@ impl Drop for LeaseKeeper {
             .stopped = true;
         self.shared.wake.notify_all();
         if let Some(thread) = self.thread.take() {
-            // A panic in the thread was noticed already, as the lease was not renewed.
+            // The result is ignored: a panic in the thread has already been noticed, because the lease was no longer
+            // renewed.
             let _ = thread.join();
         }
         for endpoint in &self.endpoints {
-            // A lease that is not revoked expires anyway.
+            // Errors are ignored, because a lease that is not revoked expires by itself.
             let revoked = MemberClient::connect(endpoint)
                 .and_then(|mut client| client.revoke_lease(self.lease));
             if revoked.is_ok() {

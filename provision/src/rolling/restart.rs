@@ -1,5 +1,5 @@
-//! Restarts this host's member without an interruption for clients: leadership is handed over before the stop, and
-//! the other members are healthy before and after.
+//! Restarts this host's member without interrupting clients. Leadership is transferred before the member stops, and the
+//! other members must be healthy before and after the restart.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(crate) struct RestartOutcome {
 /// Hands leadership over if necessary, restarts, and waits until all members are healthy.
 ///
 /// # Errors
-/// What prevents the restart; the [`RollingError`] variant says whether anything was changed.
+/// When the restart cannot be done or completed. The [`RollingError`] variant says whether anything was changed.
 pub(crate) fn run(
     cluster: &mut dyn ClusterOps,
     time: Duration,
@@ -41,7 +41,8 @@ pub(crate) fn restart_or_roll_back(
     let why = match cluster.restart_local() {
         Ok(()) => match settle(cluster, &view, time) {
             Ok(_) => return Ok(RestartOutcome { new_leader }),
-            // The problem is another member; stopping this one again would make it worse.
+            // This host's member is healthy, so the problem is another member. A rollback would stop this member again
+            // and make things worse.
             Err(why) if is_local_member_healthy(cluster) => return Err(stopped(why)),
             Err(why) => why,
         },

@@ -99,7 +99,8 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     check(&["different clusters"], |view| {
         status(view, 0).cluster_id = 8;
     });
-    // With one of two members left there is no quorum; a single member is judged by its own pause.
+    // With one of two members left there is no quorum. A single-member cluster passes the gate, because the length of
+    // its pause is judged separately.
     check(
         &["1 of 2 members would be left, but 2 are needed"],
         |view| {
@@ -171,12 +172,12 @@ struct FakeCluster {
     calls: Vec<String>,
     /// Which of the state-changing calls fails, by its position in the call sequence.
     fails_at: Option<usize>,
-    /// After this many changes a member is lost.
+    /// The number of changes after which a member is lost.
     loses_a_member_after: Option<usize>,
     loses_the_lock_after: Option<usize>,
     /// Calls that always fail.
     broken: &'static [&'static str],
-    /// This host's member exits soon after its restart.
+    /// Whether this host's member exits soon after its restart.
     exits_after_restart: bool,
 }
 
@@ -326,7 +327,7 @@ fn defrag_stops_at_first_failure_and_resumes() {
         defragment_all(&mut cluster).expect("the rest");
         let mut expected = ALL;
         if fails_at == 1 {
-            // The new run has defragmented only this member so far.
+            // The resumed run has defragmented only member 2 so far, so member 2 becomes the leader.
             expected[2] = "lead 2";
         }
         assert_eq!(cluster.calls, expected);
@@ -424,7 +425,8 @@ fn unhealthy_upgrade_is_rolled_back_locally() {
     check(&[], Exit::PartlyDone, |cluster| {
         cluster.broken = &["restart", "take back"];
     });
-    // Another member is lost meanwhile: another restart here would cost the quorum.
+    // Another member is lost meanwhile. There is no rollback, because restarting this member again would break the
+    // quorum.
     check(&["restart"], Exit::PartlyDone, |cluster| {
         cluster.loses_a_member_after = Some(1);
     });
@@ -461,7 +463,7 @@ mod real {
     }
 
     impl Cluster {
-        /// Two members of etcd 3.5 and one of holdfast.
+        /// Starts a cluster of two etcd 3.5 members and one holdfast member.
         fn start(flags: &[(&str, &str)]) -> Cluster {
             let dir = tempfile::tempdir().expect("temporary directory");
             let ports: [u16; 6] = free_ports();
@@ -525,7 +527,7 @@ mod real {
             let revision = client.status().expect("a status").revision;
             client.compact(revision).expect("a compaction");
             let seen = clock::wait_for(std::time::Duration::from_secs(30), || {
-                // etcd updates its free space when it commits.
+                // etcd updates its free space only when it commits, so write a key to cause a commit.
                 client.put("tick", Vec::new()).expect("a put");
                 let view = self.inspect();
                 let mut statuses = view.members.iter().flat_map(|it| &it.status);
@@ -570,7 +572,8 @@ mod real {
         cluster.fragment(24);
         assert_eq!(cluster.provision(&["defrag", "--plan"]), Exit::Done);
         assert!(cluster.inspect().alarms.is_empty());
-        // Another host holds the lock: the timer leaves the work to that host, an operator gets exit code 5.
+        // While another host holds the lock, a timer's run leaves the work to that host, and an operator's run exits
+        // with code 5.
         let before = cluster.inspect();
         let outcome = acquire_lock(&before, &cluster.endpoint(1), "defrag").expect("asked");
         let AcquireResult::Acquired(lock) = outcome else {
@@ -590,7 +593,7 @@ mod real {
         let etcds = untouched.members.iter().filter(|it| it.name() != "n2");
         let is_large = |it: &super::MemberView| size(it) > 16 << 20;
         assert_eq!(etcds.filter(|it| is_large(it)).count(), 2, "{untouched:?}");
-        // The lock is broken: its holder notices that, and stops before the next member.
+        // After `lock break`, the holder notices that it has lost the lock, and stops before the next member.
         assert_eq!(
             cluster.provision(&["lock", "break"]),
             Exit::BadConfiguration
@@ -600,7 +603,7 @@ mod real {
         drop(lock);
         assert_eq!(cluster.provision(&["lock", "show"]), Exit::Done);
 
-        // A run on this host that was interrupted blocks no other run.
+        // The lock of an interrupted run on this host does not block a new run.
         let mut dead_process = std::process::Command::new("true")
             .spawn()
             .expect("a process");

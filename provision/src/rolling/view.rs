@@ -105,7 +105,7 @@ pub(crate) fn no_space_advice(view: &ClusterView) -> String {
     }
 }
 
-/// Gathers the state of all members through the one at `endpoint`.
+/// Gathers the state of all members, using the member list from the member at `endpoint`.
 ///
 /// # Errors
 /// When that member does not respond, or there is no quorum.
@@ -117,7 +117,7 @@ pub(crate) fn inspect_cluster(
     let own = client.status()?;
     let listed = client.members_linearizable()?;
     let alarms = match client.raised_alarms() {
-        // A server that does not implement alarms has none.
+        // A server that does not implement the alarm call is treated as having no alarms.
         Err(MemberError::Refused {
             code: tonic::Code::Unimplemented,
             ..
@@ -137,7 +137,7 @@ pub(crate) fn inspect_cluster(
             status,
         }
     };
-    // In parallel: a member that does not respond does not delay the others.
+    // Query the members in parallel, so that an unresponsive member does not delay the others.
     let members = std::thread::scope(|scope| {
         let handles = listed.into_iter().map(|it| scope.spawn(|| query(it)));
         let handles: Vec<_> = handles.collect();

@@ -9,7 +9,7 @@ use super::load::Validator;
 use super::validated::check_service_dir;
 use super::{AbsolutePath, ByteSize, TimeSpan};
 
-/// Longest environment, role or pattern; values of labels should stay readable.
+/// The maximum length of an environment, role or pattern. The limit keeps label values readable.
 const LABEL_BYTES_MAX: usize = 128;
 /// The default pattern for the scrape jobs of members.
 const JOB_DEFAULT: &str = "(.*etcd.*|holdfast)";
@@ -38,11 +38,11 @@ pub(crate) struct RawAlerts {
 /// The monitored files, and the thresholds of the alerts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Alerts {
-    /// The label `env` of every alert; absent: no such label.
+    /// The value of the `env` label on every alert. If `None`, alerts have no such label.
     pub(crate) environment: Option<String>,
     /// A regular expression for the scrape jobs of members.
     pub(crate) job: String,
-    /// The directory of node exporter's textfile collector; absent: no host metrics are exported.
+    /// The directory of node exporter's textfile collector. If `None`, no host metrics are exported.
     pub(crate) textfile_dir: Option<AbsolutePath>,
     /// Certificates whose expiry is monitored, by their role.
     pub(crate) certificates: BTreeMap<String, AbsolutePath>,
@@ -151,7 +151,7 @@ fn check_certificates(
     certificates
 }
 
-/// A critical threshold must not be reached before its warning.
+/// Rejects a critical threshold that would be reached before the corresponding warning threshold.
 fn check_order(raw: &RawAlerts, alerts: &Alerts, validator: &mut Validator<'_>) {
     if alerts.backup_critical < alerts.backup_warning {
         let message = format!(
@@ -182,7 +182,8 @@ fn check_order(raw: &RawAlerts, alerts: &Alerts, validator: &mut Validator<'_>) 
     }
 }
 
-/// Whether it is a valid regular expression for Prometheus: balanced parentheses, and an operand for every repetition.
+/// Whether `text` is a valid regular expression for Prometheus. Checks that parentheses are balanced and that every
+/// repetition has an operand.
 fn is_pattern(text: &str) -> bool {
     let mut depth = 0_u32;
     let mut repeatable = false;

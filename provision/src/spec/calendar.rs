@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::error_messages::from_text;
 
-/// Longest expression; the longest useful ones are a few dozen characters.
+/// The maximum length of an expression. The longest useful expressions have a few dozen characters.
 const CALENDAR_BYTES_MAX: usize = 128;
 
 /// A valid systemd.time(7) calendar expression such as `Sun 03:00`. It is validated here, because systemd would reject
@@ -127,7 +127,7 @@ mod tests {
             let every = every.map(|every| format!("/{every}")).unwrap_or_default();
             format!("{start}{end}{every}")
         });
-        // Boxed, because all alternatives together exceed the stack of a test thread.
+        // The strategy is boxed, because all its alternatives together would overflow the stack of a test thread.
         let part = part.boxed();
         let field = prop_oneof![
             3 => Just("*".to_owned()),
@@ -171,7 +171,8 @@ mod tests {
         let many = prop::collection::vec(any, 200);
         let mut counts = [0, 0];
         let agreed = runner.run(&many, |mut expressions| {
-            // systemd-analyze would treat these as options or missing arguments.
+            // Drop empty expressions and those that start with a dash, which systemd-analyze would treat as missing
+            // arguments or options.
             expressions.retain(|text| !text.starts_with('-') && !text.is_empty());
             for (text, theirs) in expressions.iter().zip(systemd_accepts(&expressions)) {
                 prop_assert_eq!(notation::is_valid_expression(text), theirs, "{:?}", text);

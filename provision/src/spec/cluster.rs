@@ -12,7 +12,7 @@ use super::validated::{AdvertisedUrl, Listen, Spec};
 use super::{ClusterToken, HttpUrl, MemberName};
 use crate::state::{ClusterRecord, Stage};
 
-/// More members slow down every write without a practical gain in safety.
+/// The largest recommended cluster size. More members slow down every write without a practical gain in safety.
 const MEMBERS_ADVISED: usize = 7;
 /// Maximum number of listed members; a longer list is a mistake.
 pub(crate) const MEMBERS_MAX: usize = 64;
@@ -23,15 +23,15 @@ const DOMAIN_BYTES_MAX: usize = 253;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ClusterMode {
-    /// As the only member.
+    /// The host is the only member.
     Single,
     /// The configuration lists all members.
     Static,
     /// DNS lists all members.
     Srv,
-    /// It joins a running cluster.
+    /// The host joins a running cluster.
     Join,
-    /// Not decided yet: the configuration of an image for many hosts.
+    /// The mode is not decided yet, as in the configuration of an image that is used for many hosts.
     Unset,
 }
 
@@ -79,9 +79,9 @@ pub(crate) enum Cluster {
         domain: DomainName,
         size: Option<usize>,
     },
-    /// The members of a running cluster, of which some are known.
+    /// This host joins a running cluster. `known` lists some of that cluster's members.
     Join { known: Vec<ListedMember> },
-    /// Not decided yet, so no server starts.
+    /// The members are not decided yet, so no server starts.
     Unset,
 }
 
@@ -101,14 +101,14 @@ impl fmt::Display for ListedMember {
 /// How the server starts without data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StartMode {
-    /// As a single member, or as configured.
+    /// The server starts as a single member, or with the configured members.
     New,
-    /// As one of the first members of a new cluster, `NAME=URL,…`.
+    /// The server starts as one of the initial members of a new cluster. `initial_cluster` lists them as `NAME=URL,…`.
     Bootstrapping { initial_cluster: String },
     /// The server must not start, because it is not yet known whether the cluster exists. The initial cluster lists
     /// only the other members, so that a start without data fails.
     AwaitingBootstrap { others: String },
-    /// As a new member of a running cluster: `NAME=URL,…` of all members.
+    /// The server starts as a new member of a running cluster. `initial_cluster` lists all members as `NAME=URL,…`.
     Joining { initial_cluster: String },
     /// The server must not start without data, because it has already been a member. The initial cluster lists only the
     /// other members, so that such a start fails.
@@ -171,7 +171,7 @@ impl StartMode {
                         others: others.join(","),
                     }
                 }
-                // The members are looked up in DNS when the cluster is created.
+                // The members are looked up in DNS only when the cluster is created, so no other members are known yet.
                 Cluster::Srv { .. } => StartMode::AwaitingBootstrap {
                     others: String::new(),
                 },
@@ -359,7 +359,7 @@ fn check_members(
     members
 }
 
-/// This member must be listed, with the URL that it advertises and listens on.
+/// Checks that this member is listed, with the URL that it advertises and listens on.
 fn check_own_entry(
     raw: &RawSpec,
     name: &MemberName,
@@ -407,7 +407,8 @@ fn check_own_entry(
                 .to_owned(),
         );
     }
-    // Clients may not be able to resolve the host name; the address in the list is reachable.
+    // Clients may not be able to resolve the host name, so advertise the address from the member list, which is known
+    // to be reachable.
     for url in &mut listen.advertise_client {
         if let AdvertisedUrl::HostName { port, secure } = url {
             *url = AdvertisedUrl::Fixed(own.peer.with_port(*port).with_tls(*secure));

@@ -7,7 +7,8 @@ use super::load::Validator;
 use super::validated::at_least_a_second;
 use super::{Calendar, TimeSpan};
 
-/// Sufficient to restore, check and read a database of the largest recommended size on a slow disk.
+/// The time limit for a drill. It is enough to restore, check and read a database of the largest recommended size on a
+/// slow disk.
 const TIMEOUT_SECONDS: u64 = 2 * 3600;
 
 #[derive(Debug, Default, Deserialize)]
@@ -28,7 +29,7 @@ pub(crate) struct Drill {
     pub(crate) timeout: TimeSpan,
 }
 
-/// Restore drills are disabled if backups are.
+/// Validates `[drill]`. Restore drills are disabled if backups are disabled.
 pub(super) fn check_drill(
     raw: &RawDrill,
     backups_enabled: bool,

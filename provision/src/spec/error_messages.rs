@@ -7,7 +7,7 @@ use serde::de::{Error, Visitor};
 
 use super::nearest::nearest;
 
-/// Longest part of a line that a message repeats.
+/// The maximum number of characters that an error message quotes from a line.
 const LINE_CHARACTERS_MAX: usize = 120;
 
 /// The message for an error in `line`.
@@ -20,14 +20,15 @@ pub(super) fn explain_error(message: &str, line: &str) -> String {
         let shown: String = line.chars().take(LINE_CHARACTERS_MAX).collect();
         match suggest_line(line) {
             Some(suggestion) => format!("{shown} is not TOML; write: {suggestion}"),
-            // Messages of our own types already contain the value.
+            // Error messages from our own types already contain the value, so the line is not quoted again.
             None if message.contains('"') || shown.is_empty() => message.to_owned(),
             None => format!("{message}, in: {shown}"),
         }
     })
 }
 
-/// serde: unknown field `x`, expected one of `a`, `b` (or: expected `a`, or `a` or `b`); for values: unknown variant.
+/// Rewrites serde's message "unknown field `x`, expected one of `a`, `b`". The list may also read "expected `a`" or
+/// "expected `a` or `b`". For a value, the message starts with "unknown variant".
 fn unknown_word(message: &str) -> Option<String> {
     let (rest, what) = match message.strip_prefix("unknown field ") {
         Some(rest) => (rest, "key"),
@@ -43,7 +44,7 @@ fn unknown_word(message: &str) -> Option<String> {
     Some(format!("unknown {what} {unknown:?}; {hint}"))
 }
 
-/// serde: invalid type: integer `5`, expected a string.
+/// Rewrites serde's messages of the form "invalid type: integer `5`, expected a string".
 fn wrong_type(message: &str, line: &str) -> Option<String> {
     let rest = message.strip_prefix("invalid type: ")?;
     let (found, expected) = rest.rsplit_once(", expected ")?;
@@ -79,13 +80,13 @@ fn wrong_type(message: &str, line: &str) -> Option<String> {
     })
 }
 
-/// serde: missing field `name`.
+/// Rewrites serde's messages of the form "missing field `name`".
 fn missing_field(message: &str) -> Option<String> {
     let key = message.strip_prefix("missing field ")?.trim_matches('`');
     Some(format!("the key {key:?} is missing here"))
 }
 
-/// The line in correct TOML, if the intention is clear.
+/// Suggests a corrected version of an invalid TOML line, if the intention is clear.
 fn suggest_line(line: &str) -> Option<String> {
     let (key, value) = line.split_once('=').or_else(|| line.split_once(':'))?;
     let (key, value) = (key.trim(), value.trim());
@@ -105,7 +106,7 @@ fn suggest_line(line: &str) -> Option<String> {
     (is_good && suggestion != line).then_some(suggestion)
 }
 
-/// The TOML notation of a value without quotes, or with quotes that TOML does not know.
+/// Converts a value to TOML notation if it has no quotes, or has quotes that TOML does not recognise.
 fn to_toml_value(value: &str) -> String {
     let is_quote = |c: char| "\"'`“”„‟‘’‚«»".contains(c);
     let bare = value.trim_end_matches([';', ',']).trim_matches(is_quote);
@@ -117,7 +118,8 @@ fn to_toml_value(value: &str) -> String {
     }
 }
 
-/// Parses a string as one of our types. For anything but a string the error names what is `expected`.
+/// Deserializes a string and parses it as one of our types. If the value is not a string, the error says that
+/// `expected` was expected.
 pub(super) fn from_text<'de, D, T>(deserializer: D, expected: &'static str) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,

@@ -11,7 +11,7 @@ use super::validated::Spec;
 /// One configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Layer {
-    /// Its path.
+    /// The file's path.
     pub(crate) name: String,
     pub(crate) text: String,
 }
@@ -19,16 +19,17 @@ pub(crate) struct Layer {
 /// A value and its source file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
-    /// The last file that sets it.
+    /// The last file that sets the value.
     pub(crate) layer: String,
-    /// In TOML notation.
+    /// The value in TOML notation.
     pub(crate) value: String,
 }
 
-/// Parses and merges `layers`; `profile` overrides the one in the files.
+/// Parses and merges `layers`. `profile` overrides the profile that the files specify.
 ///
 /// # Errors
-/// All issues, with the line if an issue is in a single file.
+/// When the configuration is invalid. The error lists all issues, and gives the line number of each issue that lies in
+/// a single file.
 pub(crate) fn parse_layers(
     layers: &[Layer],
     profile: Option<Profile>,
@@ -45,7 +46,8 @@ pub(crate) fn parse_layers(
         merge(&mut merged, table, "", &layer.name, &mut origins);
     }
     let names: Vec<&str> = layers.iter().map(|layer| layer.name.as_str()).collect();
-    // A contradiction between values has no single line or file.
+    // A contradiction between values cannot be attributed to one line or file, so the error names all files and no line
+    // number.
     let spec = parse(&merged.to_string(), profile).map_err(|issues| ConfigError {
         source_name: names.join(" + "),
         issues: issues

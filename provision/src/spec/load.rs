@@ -1,4 +1,4 @@
-//! Parses the configuration into a validated [`Spec`], and reports every issue with its line.
+//! Parses the configuration into a validated [`Spec`], and reports every issue with its line number.
 
 use std::fmt;
 
@@ -6,10 +6,11 @@ use super::error_messages;
 use super::raw::{Profile, RawSpec};
 use super::validated::Spec;
 
-/// Largest configuration file; a complete one has about 8 KiB.
+/// The size limit for a configuration file. A complete configuration is about 8 KiB.
 const CONFIG_BYTES_MAX: usize = 1 << 20;
 
-/// Longest message of one issue; a list of all keys of a section has about 400 characters.
+/// The maximum length of the message for one issue. For comparison, a list of all keys of a section has about 400
+/// characters.
 const MESSAGE_CHARACTERS_MAX: usize = 1000;
 
 /// The source of the configuration, for messages.
@@ -24,7 +25,7 @@ pub(crate) enum ConfigSource {
 /// One problem in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConfigIssue {
-    /// Counted from 1; absent if the issue is not in a single line.
+    /// The line number, counted from 1; `None` if the issue does not belong to a single line.
     pub(crate) line: Option<usize>,
     pub(crate) message: String,
 }
@@ -52,8 +53,8 @@ impl fmt::Display for ConfigError {
     }
 }
 
-/// Escapes and truncates a message to a single line: it may repeat a value, which can contain line breaks or terminal
-/// control sequences.
+/// Escapes and truncates a message so that it is a single line. A message may quote a value, and the value can contain
+/// line breaks or terminal control sequences.
 fn printable(message: &str) -> String {
     let mut shown = String::new();
     for character in message.chars().take(MESSAGE_CHARACTERS_MAX) {
@@ -77,10 +78,10 @@ impl fmt::Display for ConfigSource {
     }
 }
 
-/// Parses `bytes` as a configuration; `profile` overrides the one in the file.
+/// Parses `bytes` as a configuration. `profile` overrides the profile that the file specifies.
 ///
 /// # Errors
-/// All issues with their lines.
+/// When the configuration is invalid. The error lists all issues with their line numbers.
 pub(crate) fn load(
     source: &ConfigSource,
     bytes: &[u8],
@@ -96,7 +97,7 @@ pub(crate) fn load(
 /// The text of a configuration.
 ///
 /// # Errors
-/// When it is too large or not UTF-8.
+/// When the configuration is too large or is not UTF-8.
 pub(crate) fn text<'a>(source: &ConfigSource, bytes: &'a [u8]) -> Result<&'a str, ConfigError> {
     let reject = |message: &str| ConfigError {
         source_name: source.to_string(),
@@ -113,7 +114,8 @@ pub(crate) fn text<'a>(source: &ConfigSource, bytes: &'a [u8]) -> Result<&'a str
     std::str::from_utf8(bytes).map_err(|error| reject(&not_utf8(bytes, error.valid_up_to())))
 }
 
-/// TOML must be UTF-8. Some Windows editors save UTF-16, which starts with a byte order mark.
+/// The error message for a file that is not UTF-8, which TOML requires. Detects UTF-16, which some Windows editors
+/// write, by its byte order mark.
 fn not_utf8(bytes: &[u8], valid_up_to: usize) -> String {
     let is_wide = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
     if is_wide {
@@ -127,10 +129,10 @@ fn not_utf8(bytes: &[u8], valid_up_to: usize) -> String {
     }
 }
 
-/// Parses `text` as a configuration; `profile` overrides the one in the text.
+/// Parses `text` as a configuration. `profile` overrides the profile that the text specifies.
 ///
 /// # Errors
-/// All issues with their lines.
+/// When the configuration is invalid. The error lists all issues with their line numbers.
 pub(crate) fn parse(text: &str, profile: Option<Profile>) -> Result<Spec, Vec<ConfigIssue>> {
     let raw: RawSpec = toml::from_str(text).map_err(|error| vec![syntax_issue(text, &error)])?;
     let mut validator = Validator {
@@ -152,7 +154,7 @@ pub(super) fn check_syntax(text: &str) -> Result<(), Vec<ConfigIssue>> {
         .map_err(|error| vec![syntax_issue(text, &error)])
 }
 
-/// Collects issues with their lines in `text`.
+/// Collects issues, each with its line number in `text`.
 pub(super) struct Validator<'a> {
     text: &'a str,
     issues: Vec<ConfigIssue>,

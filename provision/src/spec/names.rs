@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Deserialize;
 
-/// Longest member name or token. Host names have at most 64 bytes, too.
+/// Maximum length of a member name or cluster token. It equals the maximum length of a host name.
 const NAME_BYTES_MAX: usize = 64;
 
 /// Longest label of an ext4 file system.

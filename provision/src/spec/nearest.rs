@@ -1,6 +1,6 @@
 //! Finds the known word that is closest to a misspelled one.
 
-/// Words with a distance of more than a third of their length are not suggested.
+/// A candidate is not suggested if the edit distance is more than a third of the word length.
 const DISTANCE_DIVISOR: usize = 3;
 
 /// The candidate with the smallest edit distance to `word`, if it is close enough for a typing error.

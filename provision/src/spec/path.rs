@@ -1,11 +1,12 @@
-//! Configured paths on the target.
+//! Configured paths on the host that is being provisioned.
 
 use std::fmt;
 use std::path::Path;
 
 use serde::Deserialize;
 
-/// Longest path; Linux allows 4096 bytes, including the names that are appended.
+/// Maximum length of a configured path. It is well below Linux's limit of 4096 bytes, because file names are appended
+/// to the path.
 const PATH_BYTES_MAX: usize = 1024;
 
 /// An absolute path without `.` and `..`, with only characters that unit files, environment files and tmpfiles.d can
@@ -15,7 +16,7 @@ const PATH_BYTES_MAX: usize = 1024;
 pub(crate) struct AbsolutePath(String);
 
 impl AbsolutePath {
-    /// A constant, valid path.
+    /// Converts a constant path. Panics if the path is invalid.
     pub(crate) fn from_static(path: &'static str) -> AbsolutePath {
         AbsolutePath::try_from(path.to_owned()).expect("constant paths are well formed")
     }

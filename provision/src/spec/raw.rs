@@ -15,7 +15,7 @@ use super::server::RawServer;
 use super::tls::RawTls;
 use super::{AbsolutePath, ByteSize, Calendar, DiskLabel, HttpUrl, MemberName, TimeSpan};
 
-/// Selects the strictness of the checks and the defaults.
+/// The kind of machine, which determines the default settings and how strict the checks are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Profile {

@@ -10,7 +10,8 @@ use super::AbsolutePath;
 use super::load::Validator;
 use super::secret::SecretSource;
 
-/// Longest prefix; an S3 key has at most 1024 bytes, including the name of the backup.
+/// Maximum length of the key prefix. The prefix and the name of the backup together must fit S3's key limit of 1024
+/// bytes.
 const PREFIX_BYTES_MAX: usize = 512;
 /// Maximum number of recipients; each adds a line to the header of a backup.
 const RECIPIENTS_MAX: usize = 20;
@@ -94,15 +95,15 @@ pub(crate) struct Remote {
     /// The source of the credentials, which are in the store's standard format: an AWS credentials file, a connection
     /// string, or a service account key.
     pub(crate) credentials: KeySource,
-    /// The profile in the credentials; absent: the default one.
+    /// The profile to use from the credentials file. If `None`, the default profile is used.
     pub(crate) profile: Option<String>,
-    /// The trusted CAs for the endpoint; absent: the system CA store.
+    /// The trusted CAs for the endpoint. If `None`, the system CA store is used.
     pub(crate) ca_file: Option<AbsolutePath>,
     /// Whether the bucket is a part of the host name: `BUCKET.HOST`.
     pub(crate) virtual_host: bool,
     /// An HTTP proxy that connects to the endpoint.
     pub(crate) proxy: Option<Url>,
-    /// age recipients; empty: backups are stored unencrypted.
+    /// The age recipients for which backups are encrypted. If the list is empty, backups are stored unencrypted.
     pub(crate) encrypt_to: Vec<String>,
     /// The age identity that decrypts backups on this host.
     pub(crate) identity: Option<SecretSource>,

@@ -20,7 +20,7 @@ pub(crate) enum SecretSource {
 }
 
 impl SecretSource {
-    /// The name of the systemd credential, if it is one.
+    /// The name of the systemd credential, or `None` if the secret is in a file.
     pub(crate) fn credential(&self) -> Option<&str> {
         match self {
             SecretSource::Credential(name) => Some(name),

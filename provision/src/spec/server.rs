@@ -1,4 +1,4 @@
-//! `[server]`: server flags that have no key of their own.
+//! The `[server]` section, which sets server flags that have no dedicated configuration key.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use super::tls::{Tls, TlsMode};
 /// Longest value of a flag.
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// Flags that other keys set, or that must not apply to every start.
+/// Flags that `[server]` must not set, because other configuration keys set them or because they must not apply to
+/// every start of the server.
 const RESERVED_FLAGS: [&str; 32] = [
     "advertise-client-urls",
     "auto-compaction-mode",

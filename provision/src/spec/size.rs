@@ -46,7 +46,7 @@ impl ByteSize {
         ByteSize(self.0.saturating_add(other.0))
     }
 
-    /// Human-readable: one decimal in the largest unit that fits.
+    /// Formats the size for humans, with one decimal place in the largest unit that fits.
     pub(crate) fn rounded(self) -> String {
         let (name, unit) = UNITS
             .iter()

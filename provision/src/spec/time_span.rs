@@ -55,12 +55,12 @@ impl TimeSpan {
         }
     }
 
-    /// In the format of Go's `time.ParseDuration`, which has no unit for days.
+    /// Formats the duration for Go's `time.ParseDuration`, which has no unit for days.
     pub(crate) fn go_duration(self) -> String {
         format_with_units(self.millis, &UNITS[1..])
     }
 
-    /// In systemd's format, where `m` also means minutes and `ms` milliseconds.
+    /// Formats the duration for systemd, where `m` also means minutes and `ms` milliseconds.
     pub(crate) fn systemd(self) -> String {
         format_with_units(self.millis, &UNITS)
     }
@@ -87,7 +87,7 @@ impl fmt::Display for TimeSpan {
     }
 }
 
-/// For the command line, where a number without a unit means seconds.
+/// Parses a duration from the command line, where a number without a unit means seconds.
 impl FromStr for TimeSpan {
     type Err = String;
 
@@ -135,7 +135,7 @@ impl<'de> Deserialize<'de> for TimeSpan {
     }
 }
 
-/// For the configuration, where a unit is mandatory.
+/// Parses a duration from the configuration file, where a unit is mandatory.
 impl TryFrom<String> for TimeSpan {
     type Error = String;
 

@@ -11,13 +11,14 @@ use super::raw::RawListen;
 use super::{AbsolutePath, HttpUrl, TimeSpan};
 use crate::paths;
 
-/// A shorter validity leaves no time for the renewal.
+/// Minimum validity of a certificate. A shorter validity would leave no time to renew the certificate.
 const VALIDITY_MIN: TimeSpan = TimeSpan::from_hours(1);
-/// Half the validity of the CA: a certificate must not outlive its CA.
+/// Maximum validity of a certificate. It is half the validity of the CA, because a certificate must not outlive its CA.
 const VALIDITY_MAX: TimeSpan = TimeSpan::from_hours(24 * 1825);
-/// More names than this in one certificate are a mistake.
+/// Maximum number of names in one certificate. A longer list is assumed to be a mistake.
 const NAMES_MAX: usize = 64;
-/// Directories that the units' sandbox hides or replaces, or whose contents are lost at a reboot.
+/// Directories that must not hold the certificates, because the units' sandbox hides or replaces them, or because their
+/// contents are lost at a reboot.
 const FORBIDDEN_DIRS: [&str; 9] = [
     "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/proc", "/sys", "/dev",
 ];
@@ -32,9 +33,9 @@ pub(crate) enum TlsMode {
     /// No TLS.
     #[default]
     Off,
-    /// The operator installs and renews them.
+    /// The operator installs and renews the certificates.
     Files,
-    /// The cluster's own CA; `provision pki` issues and renews them.
+    /// `provision pki` issues and renews the certificates with the cluster's own CA.
     ClusterCa,
 }
 
@@ -69,7 +70,7 @@ pub(crate) struct Tls {
     pub(crate) dir: AbsolutePath,
     /// The validity of certificates from the cluster's own CA.
     pub(crate) validity: TimeSpan,
-    /// The share of its validity after which a certificate is renewed, 0 to 1.
+    /// The fraction (0 to 1) of a certificate's validity period after which the certificate is renewed.
     pub(crate) renew_at: f64,
     /// Whether clients must present a certificate.
     pub(crate) client_auth: bool,
@@ -168,7 +169,8 @@ impl Tls {
     pub(crate) fn roles(&self) -> &'static [LeafRole] {
         match self.mode {
             TlsMode::Off => &[],
-            // Only the operator knows whether a certificate for the scraper is needed.
+            // The metrics certificate is left out, because only the operator knows whether the scraper needs a
+            // certificate.
             TlsMode::Files if self.client_auth => &LeafRole::ALL[..3],
             TlsMode::Files => &LeafRole::ALL[..2],
             TlsMode::ClusterCa => &LeafRole::ALL,
@@ -229,7 +231,7 @@ pub(super) fn check_tls(raw: &RawTls, validator: &mut Validator<'_>) -> Tls {
     }
 }
 
-/// A setting that is only valid with the operator's own certificates.
+/// Validates a setting that is only allowed when the operator provides the certificates.
 fn files_mode_only<T: Clone>(
     raw: &RawTls,
     key: &str,
@@ -308,7 +310,7 @@ fn check_names(raw: &RawTls, validator: &mut Validator<'_>) -> Vec<String> {
     names.clone()
 }
 
-/// Whether it is a valid name for a certificate: an IP address, a host name, or a wildcard such as `*.example.org`.
+/// Whether `text` is a valid name for a certificate: an IP address, a host name, or a wildcard such as `*.example.org`.
 pub(crate) fn is_certificate_name(text: &str) -> bool {
     if text.parse::<std::net::IpAddr>().is_ok() {
         return true;
@@ -325,7 +327,7 @@ pub(crate) fn is_certificate_name(text: &str) -> bool {
     };
     text.len() <= 253
         && name.split('.').all(is_label)
-        // All digits and dots: a mistyped address, not a name.
+        // A name must contain a letter, because text with only digits and dots is a mistyped IP address.
         && name.bytes().any(|byte| byte.is_ascii_alphabetic())
 }
 

@@ -62,12 +62,12 @@ impl HttpUrl {
         }
     }
 
-    /// Whether it means every address of the host: valid to listen on, but not to advertise.
+    /// Whether the URL's host is the wildcard address. The server can listen on such a URL, but must not advertise it.
     pub(crate) fn is_wildcard(&self) -> bool {
         matches!(&self.host, Host::Ip(ip) if ip.is_unspecified())
     }
 
-    /// Whether only the host itself can connect to it.
+    /// Whether the URL's host is a loopback address, which other machines cannot connect to.
     pub(crate) fn is_loopback(&self) -> bool {
         match &self.host {
             Host::Ip(ip) => ip.is_loopback(),
@@ -172,7 +172,7 @@ fn parse_host(text: &str) -> Option<Host> {
     let is_name = !text.is_empty()
         && text.len() <= 253
         && text.bytes().all(is_allowed)
-        // All digits and dots: a mistyped address, not a name.
+        // A name must contain a letter, because text with only digits and dots is a mistyped IP address.
         && text.bytes().any(|byte| byte.is_ascii_alphabetic());
     is_name.then(|| Host::Name(text.to_owned()))
 }

@@ -45,13 +45,13 @@ const QUOTA_MIN: ByteSize = ByteSize::from_mib(16);
 const ELECTION_MAX: TimeSpan = TimeSpan::from_secs(50);
 /// The server rejects an election timeout below this many heartbeats.
 const HEARTBEATS_PER_ELECTION: u64 = 5;
-/// Longest list of URLs; more are a mistake.
+/// Maximum number of URLs in a list. A longer list is assumed to be a mistake.
 const URLS_MAX: usize = 16;
-/// Larger requests block the log for all clients.
+/// Upper bound for the request size limit. Larger requests would block the log for all clients.
 const REQUEST_MAX: ByteSize = ByteSize::from_mib(64);
-/// The minimum for the server's own files and a few clients.
+/// Lower bound for the open file limit: enough for the server's own files and a few clients.
 const NOFILE_MIN: u64 = 1024;
-/// Largest plausible value. The kernel enforces its own limit, fs.nr_open.
+/// Largest plausible open file limit. The kernel also enforces its own limit, fs.nr_open.
 const NOFILE_MAX: u64 = 1 << 30;
 /// Maximum number of backups in one retention class.
 const RETENTION_MAX: u32 = 1000;
@@ -61,7 +61,8 @@ const RETENTION_DEFAULT: Retention = Retention {
     daily: 7,
     weekly: 4,
 };
-/// Directories that the units' sandbox hides or replaces, or whose contents are lost at a reboot.
+/// Directories that must not be configured, because the units' sandbox hides or replaces them, or because their
+/// contents are lost at a reboot.
 const FORBIDDEN_DIRS: [&str; 13] = [
     "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/proc", "/sys", "/dev", "/boot",
     "/etc", "/usr", "/bin",
@@ -79,7 +80,7 @@ pub(crate) struct Spec {
     pub(crate) data_disk: Option<DataDisk>,
     pub(crate) token: ClusterToken,
     pub(crate) cluster: Cluster,
-    /// How the server starts without data. Not part of the configuration file.
+    /// How the server starts if it has no data yet. This value does not come from the configuration file.
     pub(crate) start: StartMode,
     pub(crate) listen: Listen,
     pub(crate) quota: ByteSize,
@@ -97,13 +98,13 @@ pub(crate) struct Spec {
     pub(crate) resources: Resources,
     pub(crate) fsync_p99_warn: TimeSpan,
     pub(crate) fsync_p99_fail: TimeSpan,
-    /// The load that the host is intended for; absent: the measured load counts.
+    /// The load that the host is intended for. If `None`, the measured load is used.
     pub(crate) load: Option<LoadClass>,
     pub(crate) checks: Checks,
     pub(crate) skipped_checks: Vec<SkippedCheck>,
     pub(crate) alerts: Alerts,
     pub(crate) tls: Tls,
-    /// Server flags without a key of their own.
+    /// Server flags that have no dedicated configuration key.
     pub(crate) flags: Flags,
     /// Warnings about valid but questionable settings.
     pub(crate) notes: Vec<String>,
@@ -120,7 +121,7 @@ pub(crate) struct DataDisk {
 /// The member's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NodeName {
-    /// The host name at the start of the server, so that one image works for many hosts.
+    /// The member uses the name that the host has when the server starts, so that one image works for many hosts.
     HostName,
     /// The configured name.
     Fixed(MemberName),
@@ -142,7 +143,7 @@ pub(crate) struct Listen {
 /// An advertised URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AdvertisedUrl {
-    /// The host name at the start of the server, with this port.
+    /// The URL consists of this port and the name that the host has when the server starts.
     HostName { port: u16, secure: bool },
     /// The configured URL.
     Fixed(HttpUrl),
@@ -165,13 +166,13 @@ pub(crate) struct Defrag {
     pub(crate) on_calendar: Calendar,
     pub(crate) jitter: TimeSpan,
     pub(crate) min_size: ByteSize,
-    /// The share of the file that must be free, 0 to 1.
+    /// The fraction (0 to 1) of the database file that must be free space before a defragmentation runs.
     pub(crate) min_fragmentation: f64,
     pub(crate) min_free: ByteSize,
     pub(crate) min_interval: TimeSpan,
-    /// The longest expected pause that the timer accepts.
+    /// The timer does not defragment if the server is expected to pause for longer than this.
     pub(crate) max_pause: TimeSpan,
-    /// Pause between two members of a cluster.
+    /// The delay between defragmenting one member of a cluster and the next.
     pub(crate) settle: TimeSpan,
     pub(crate) timeout: TimeSpan,
 }
@@ -190,7 +191,7 @@ pub(crate) struct Backup {
     pub(crate) timeout: TimeSpan,
 }
 
-/// The number of hours, days and weeks for which the newest backup of each is kept.
+/// The number of hours, days and weeks that backups are kept for. The newest backup of each hour, day and week is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Retention {
     pub(crate) hourly: u32,
@@ -212,7 +213,7 @@ pub(crate) struct Resources {
 pub(crate) struct SkippedCheck {
     pub(crate) id: CheckId,
     pub(crate) reason: String,
-    /// The last day of the override; absent: no expiry.
+    /// The last day on which the override applies. If `None`, the override never expires.
     pub(crate) until: Option<Day>,
 }
 
@@ -268,7 +269,8 @@ impl Spec {
     /// The client URL for connections from the same host.
     pub(crate) fn local_client(&self) -> HttpUrl {
         let first = &self.listen.client[0];
-        // The operator's own certificate contains the advertised name, but rarely the loopback address.
+        // A certificate provided by the operator contains the advertised name but rarely the loopback address, so the
+        // advertised URL is preferred.
         if self.tls.mode == TlsMode::Files
             && first.is_wildcard()
             && let Some(AdvertisedUrl::Fixed(url)) = self.listen.advertise_client.first()
@@ -521,7 +523,7 @@ fn listeners(
         }
     }
     if urls.is_empty() {
-        // The error is recorded; later code relies on at least one URL.
+        // The error is already recorded. Return the default, because later code relies on at least one URL.
         return vec![default.clone()];
     }
     urls.clone()

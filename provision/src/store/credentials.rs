@@ -124,7 +124,7 @@ fn profiles(text: &str) -> Vec<Profile<'_>> {
         if let Some((name, _)) = name {
             let name = name.trim();
             profiles.push(Profile {
-                // `~/.aws/config` uses the prefix `profile`.
+                // Section names in `~/.aws/config` start with `profile`, so that prefix is removed.
                 name: name.strip_prefix("profile ").unwrap_or(name).trim(),
                 lines: Vec::new(),
             });

@@ -127,7 +127,7 @@ pub(super) fn is_transient(code: &str) -> bool {
     TRANSIENT_CODES.contains(&code)
 }
 
-/// Whether this document is an error, whatever the status says.
+/// Whether the response body is an error document. A store may send an error document with any HTTP status.
 pub(super) fn is_error(body: &str) -> bool {
     let body = body.trim_start();
     let document = match body.strip_prefix("<?xml") {
@@ -142,7 +142,7 @@ pub(super) fn parse_error_body(body: &str) -> (String, String) {
     let element = |name: &str| {
         let (_, rest) = body.split_once(&format!("<{name}>"))?;
         let (text, _) = rest.split_once(&format!("</{name}>"))?;
-        // The text is shown on terminals and in the journal.
+        // The text is shown on terminals and in the journal, so remove control characters and limit its length.
         Some(text.chars().filter(|c| !c.is_control()).take(300).collect())
     };
     (
@@ -151,7 +151,7 @@ pub(super) fn parse_error_body(body: &str) -> (String, String) {
     )
 }
 
-/// What to do about the error.
+/// The advice for the operator that is appended to the error message.
 pub(super) fn advice_for(status: u16, code: &str, message: &str) -> &'static str {
     match (status, code) {
         // A signature is valid for only a few minutes, so an expired signature indicates a wrong clock.

@@ -92,7 +92,7 @@ impl Store {
         Ok(())
     }
 
-    /// Starts the upload of a large object, whose content is then written to the result.
+    /// Starts the upload of a large object. The caller writes the content to the returned `Upload`.
     pub(crate) fn upload<'a>(&'a self, key: &'a str) -> Upload<'a> {
         Upload::new(self, key)
     }
@@ -110,7 +110,7 @@ impl Store {
     /// attempt makes progress.
     ///
     /// # Errors
-    /// When it does not exist, is replaced meanwhile, an attempt receives nothing, or `sink` fails.
+    /// When the object does not exist or is replaced during the download, an attempt receives nothing, or `sink` fails.
     pub(crate) fn read(
         &self,
         key: &str,
@@ -120,8 +120,8 @@ impl Store {
         let mut response = self.execute(key, self.bucket.get(&path))?;
         let original = response.meta.clone();
         let mut received = 0;
-        // `object_store` also resumes downloads, but it counts retries and their timeout from the first request, even
-        // if the download makes progress.
+        // This loop resumes broken downloads. `object_store` also resumes them, but it counts retries and their timeout
+        // from the first request, so it gives up even if the download makes progress.
         loop {
             let start = received;
             let mut chunks = response.into_stream();
@@ -138,7 +138,8 @@ impl Store {
             if received == original.size {
                 return Ok(received);
             }
-            // Without an ETag, the rest could belong to another version of the object.
+            // A download without an ETag is not resumed, because the remaining bytes could belong to another version of
+            // the object.
             if received == start || received > original.size || original.e_tag.is_none() {
                 return Err(failure.unwrap_or_else(|| StoreError::Interrupted {
                     store: self.display_url.clone(),
@@ -163,7 +164,7 @@ impl Store {
     /// Reads a small object.
     ///
     /// # Errors
-    /// When it does not exist, is too large, or the connection breaks.
+    /// When the object does not exist or is too large, or the connection breaks.
     pub(crate) fn read_small(&self, key: &str) -> Result<Vec<u8>, StoreError> {
         let mut content = Vec::new();
         let deadline = Deadline::within(SMALL_READ_TIMEOUT);
@@ -192,7 +193,7 @@ impl Store {
         let (below, offset) = (self.dir(prefix)?, self.path(key)?);
         let listing = self.bucket.list_with_offset(below.as_ref(), &offset);
         let mut objects = self.sorted(prefix, listing)?;
-        // Some stores ignore the offset.
+        // Some stores ignore the offset, so filter the result as well.
         objects.retain(|object| object.key.as_str() > key);
         Ok(objects)
     }
@@ -211,8 +212,8 @@ impl Store {
         Ok(objects)
     }
 
-    /// The directories directly below `prefix`, which is empty or ends with `/`, that are named `HEX` or `HEX-HEX`.
-    /// Other applications may store objects there, under any name.
+    /// The directories named `HEX` or `HEX-HEX` directly below `prefix`, which is empty or ends with `/`. Other
+    /// applications may store objects with arbitrary names below the same prefix.
     pub(crate) fn hex_named_dirs(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
         let mut names = match self.runtime.block_on(self.dirs(prefix)) {
             // The library fails the whole listing on a name such as `//1.jpg`. List each hex digit as a prefix to avoid
@@ -283,7 +284,8 @@ impl Store {
         response.map_err(|error| self.to_store_error(key, &error))
     }
 
-    /// Prefers the transport's last failure, which is more specific than the library's error.
+    /// Converts an error of `object_store`. If the transport has recorded a failure, that failure is reported instead,
+    /// because it is more specific.
     fn to_store_error(&self, key: &str, error: &Error) -> StoreError {
         match self.transport.last_failure() {
             Some(failure) => failure.into_store_error(&self.display_url, key),

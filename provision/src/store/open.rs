@@ -16,7 +16,7 @@ use crate::spec::{Remote, RemoteKind};
 /// The environment variable for the instance metadata endpoint, which Amazon's tools read too.
 const METADATA_VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 
-/// Stores regularly respond with "slow down", and expect exponential backoff with jitter.
+/// The retry policy. Stores regularly respond with "slow down", and expect exponential backoff with jitter.
 fn retries() -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
@@ -93,7 +93,7 @@ fn azure(
         .with_allow_http(true)
         .with_retry(retries())
         .with_http_connector(transport.clone());
-    // The account is the first part of the host name, unless the keys say otherwise.
+    // The account is the first part of the host name, unless the connection string names an account.
     let host = remote.endpoint.host_str().unwrap_or_default();
     let mut account = host.split('.').next().unwrap_or_default().to_owned();
     if let Some(text) = keys {

@@ -18,7 +18,8 @@ use object_store::client::{HttpError, HttpErrorKind, HttpRequest};
 /// Signs with the credentials of a bucket.
 #[derive(Debug)]
 pub(super) struct Md5Signer {
-    /// Weak, because the provider of a role's credentials owns the transport, which owns the signer.
+    /// The reference is weak to avoid a cycle: the provider of an instance role's credentials owns the transport, which
+    /// owns this signer.
     credentials: Weak<dyn CredentialProvider<Credential = AwsCredential>>,
     region: String,
 }
@@ -31,7 +32,7 @@ impl Md5Signer {
         }
     }
 
-    /// Adds the header to a signed upload, and returns other requests unchanged.
+    /// Adds the `Content-MD5` header to a signed upload, and returns other requests unchanged.
     ///
     /// # Errors
     /// When the credentials have expired and cannot be renewed.

@@ -1,4 +1,4 @@
-//! The client against the S3 server of the backup tests.
+//! Tests the store client against the S3 server of the backup tests.
 
 #[expect(dead_code, reason = "the backup tests use the rest")]
 #[path = "../../tests/backups/s3_server.rs"]

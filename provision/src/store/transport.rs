@@ -1,4 +1,5 @@
-//! The HTTP transport for `object_store`: sends each request on a new connection, and records why one failed.
+//! The HTTP transport for `object_store`. It sends each request on a new connection, and records the cause when a
+//! request fails.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -32,11 +33,11 @@ use crate::spec::{AbsolutePath, Remote};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Connect timeout for the instance metadata service. Short, because the service may not exist.
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a request until its response begins; a part of an upload may take a while.
+/// Timeout from the start of a request until its response begins. It is long because uploading a part may take a while.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Longest pause in the middle of a download.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Largest response that is read as a whole: a list of a thousand names.
+/// Maximum size of a response that is read into memory as a whole. It is enough for a listing of a thousand names.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The HTTP transport to a store.
@@ -47,7 +48,7 @@ pub(super) struct HttpTransport(Arc<TransportState>);
 struct TransportState {
     /// The `Content-MD5` signer; set only for S3.
     signer: OnceLock<Md5Signer>,
-    /// Where requests for the bucket go, without a trailing `/`.
+    /// The base URL of requests for the bucket, without a trailing `/`.
     base: String,
     /// Host and port of the base.
     authority: String,
@@ -57,7 +58,7 @@ struct TransportState {
 }
 
 impl HttpTransport {
-    /// Reads the CA certificates. Sends nothing yet.
+    /// Creates the transport and reads the CA certificates. No request is sent yet.
     pub(super) fn new(remote: &Remote) -> Result<HttpTransport, StoreError> {
         let mut base = remote.endpoint.clone();
         if remote.virtual_host {
@@ -283,7 +284,7 @@ fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, StoreError
         }
         None => {
             let found = rustls_native_certs::load_native_certs();
-            // Ignores certificates that rustls cannot parse, but uses the others.
+            // Certificates that rustls cannot parse are skipped.
             roots.add_parsable_certificates(found.certs);
             if roots.is_empty() {
                 let text = "this host has no system CA store; install the Debian package ca-certificates, or set backup.remote.ca_file";

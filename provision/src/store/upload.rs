@@ -21,7 +21,7 @@ pub(crate) struct UploadedObject {
     pub(crate) sha256: Sha256Hex,
 }
 
-/// An upload in progress. If it is not finished, the store keeps nothing of it.
+/// An upload in progress. If the upload is not finished, the store keeps none of its data.
 pub(crate) struct Upload<'a> {
     store: &'a Store,
     key: &'a str,
@@ -47,7 +47,7 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// Sends the rest and completes the object.
+    /// Sends the remaining data and completes the object.
     ///
     /// # Errors
     /// When a part could not be sent, now or earlier.
@@ -79,7 +79,8 @@ impl<'a> Upload<'a> {
         })
     }
 
-    /// The cause of an error that an outer writer returned.
+    /// Returns the store error that made `write` fail. Callers use it when a writer that wraps this upload returns an
+    /// I/O error.
     pub(crate) fn into_failure(mut self) -> Option<StoreError> {
         self.failure.take()
     }
@@ -131,7 +132,8 @@ impl Write for Upload<'_> {
 impl Drop for Upload<'_> {
     fn drop(&mut self) {
         if let Some((mut parts, _)) = self.parts.take() {
-            // The original error matters more; stores can be configured to remove abandoned uploads.
+            // A failed abort is ignored, because the original error matters more and stores can be configured to remove
+            // abandoned uploads.
             let _ = self.store.execute(self.key, parts.abort());
         }
     }

@@ -1,4 +1,4 @@
-//! The log archive restores exactly the points in time that it lists, and reports its own failures.
+//! Tests that the log archive restores exactly the points in time that it lists, and reports its own failures.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};

@@ -45,7 +45,8 @@ fn metadata_service() -> String {
     format!("http://{address}")
 }
 
-/// A CONNECT proxy that tunnels to the requested server, or always to `server`. Counts its clients.
+/// Starts a CONNECT proxy that tunnels to `server` if set, and otherwise to the requested server. The proxy counts its
+/// connections in `clients`.
 fn proxy(clients: Arc<AtomicU64>, server: Option<SocketAddr>) -> String {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -76,7 +77,7 @@ fn proxy(clients: Arc<AtomicU64>, server: Option<SocketAddr>) -> String {
     format!("http://{address}")
 }
 
-/// The head of an HTTP request, which has no body.
+/// Reads the head of an HTTP request that has no body.
 fn read_request_head(client: &mut TcpStream) -> String {
     let mut head = Vec::new();
     let mut byte = [0];
@@ -138,7 +139,7 @@ impl Azurite {
             let message =
                 "NOT TESTED with Azure's storage, whose Azurite is missing: run `make clients`\n";
             assert!(std::env::var_os("CI").is_none(), "{message}");
-            // Written directly, because the test runner captures the output of passing tests.
+            // Write directly to stderr, because the test runner hides the `eprintln!` output of passing tests.
             let _ = std::io::stderr().write_all(message.as_bytes());
             return None;
         }
@@ -203,7 +204,7 @@ impl Azurite {
 
 impl Drop for Azurite {
     fn drop(&mut self) {
-        // It may have exited already.
+        // The process may have exited already, so errors are ignored.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

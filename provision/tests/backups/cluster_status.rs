@@ -6,14 +6,15 @@ use crate::fixture::{Host, cluster, wait_for};
 fn status_fails_while_another_member_is_down() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &["n1", "n2", "n3"]);
-    // The leader stays, so that this host's member remains healthy.
+    // The leader is never stopped, so that this host's member remains healthy.
     members.sort_by_cached_key(|member| member.id() != member.leader());
     let host = Host::for_member(&members[0], "");
     let status = || host.run(&["status".to_owned()]);
     let healthy = wait_for("a healthy cluster", || {
         Some(status()).filter(|output| output.result()["cluster_healthy"] == true)
     });
-    // With systemd, the missing units determine the exit code.
+    // On a machine with systemd, the missing units determine the exit code, so the code is only checked without
+    // systemd.
     if healthy.result()["units"].is_null() {
         healthy.expect(0);
     }

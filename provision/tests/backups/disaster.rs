@@ -1,4 +1,5 @@
-//! Recovery after the loss of data or quorum: the restored data, and the data that is kept aside.
+//! Tests recovery after the loss of data or quorum. The tests check both the restored data and the old data that is set
+//! aside.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -89,7 +90,7 @@ fn restore_requires_confirmation_keeps_old_data_and_bumps_revision() {
         assert_eq!(contents(&data), before, "{arguments:?}");
     }
 
-    // A leftover of an interrupted run.
+    // Simulate a directory left behind by an interrupted run.
     std::fs::create_dir_all(data.join("restored/member/snap")).expect("a leftover");
     let restored = run(&host, "restore", &data, &["--confirm", CLUSTER_TOKEN]).expect(0);
     assert_eq!(restored.result()["keys"], 10);
@@ -213,7 +214,8 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     .expect(8);
     assert!(refused.text().contains("has a leader"), "{refused:?}");
 
-    // The cluster continues without a stopped member; only the other members know that.
+    // The cluster keeps working while one member is stopped. Only the other members can report that the cluster is
+    // still alive.
     let stopped = members.pop().expect("a member");
     let there = Host::named(&stopped, "n3", "");
     there.copy_backups_of(&host);

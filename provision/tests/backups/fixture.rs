@@ -31,7 +31,8 @@ pub(crate) fn holdfast() -> PathBuf {
     program
 }
 
-/// A free port that no other test of this run got: the system may return the same port again until its member listens.
+/// Returns a free port that no other test of this run has received. Ports are tracked because the kernel may return the
+/// same port again until a member listens on it.
 pub(crate) fn free_port() -> u16 {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     loop {
@@ -103,7 +104,7 @@ pub(crate) fn cluster(dir: &Path, names: &[&str]) -> Vec<Member> {
     members
 }
 
-/// Starts a member with a data directory; as a single member, unless the flags list others.
+/// Starts a member with the data directory `data`. It forms a single-member cluster unless `flags` lists other members.
 pub(crate) fn start(data: &Path, name: &str, port: u16, flags: &[(&str, String)]) -> Member {
     let url = format!("http://127.0.0.1:{port}");
     let peer = format!("http://127.0.0.1:{}", free_port());
@@ -133,7 +134,7 @@ pub(crate) fn start(data: &Path, name: &str, port: u16, flags: &[(&str, String)]
     }
 }
 
-/// Sends a signal to a process unless it has exited, and waits until it has.
+/// Sends a signal to a process if it is still running, and waits for the process to exit.
 pub(crate) fn stop_process(process: &mut Child, signal: Signal) {
     if process.try_wait().expect("a process").is_none() {
         kill(Pid::from_raw(process.id().cast_signed()), signal).expect("a signal");
@@ -141,7 +142,7 @@ pub(crate) fn stop_process(process: &mut Child, signal: Signal) {
     }
 }
 
-/// One call on a new connection, with a short timeout.
+/// Makes one call on a new connection, with a short timeout.
 pub(crate) fn call<T>(
     url: &str,
     request: impl AsyncFnOnce(Channel) -> Result<tonic::Response<T>, tonic::Status>,
@@ -158,7 +159,7 @@ pub(crate) fn call<T>(
     })
 }
 
-/// The JSON that a tool of `holdfast` prints for a member, or its error.
+/// Runs a `holdfast` subcommand against a member, and returns its JSON output or its error.
 pub(crate) fn tool(member: &Member, arguments: &[&str]) -> Result<Value, String> {
     let mut command = Command::new(holdfast());
     command
@@ -181,7 +182,7 @@ impl Member {
         stop_process(&mut self.process, signal);
     }
 
-    /// Starts it again after [`Member::stop`].
+    /// Starts the member again after [`Member::stop`].
     pub(crate) fn restart(&mut self) {
         self.process = self.command.spawn().expect("the server runs");
     }
@@ -201,7 +202,7 @@ impl Member {
         })
     }
 
-    /// The leader's id, once there is one.
+    /// Waits until there is a leader, and returns its ID.
     pub(crate) fn leader(&self) -> u64 {
         wait_for("a leader", || {
             self.status()
@@ -220,7 +221,7 @@ impl Member {
         status.header.expect("a header").revision
     }
 
-    /// Puts `count` keys with values of `bytes` that do not compress.
+    /// Puts `count` keys, each with an incompressible value of `bytes` bytes.
     pub(crate) fn fill(&self, count: u32, bytes: usize) {
         let url = self.url.clone();
         block_on(async move {
@@ -295,7 +296,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 /// A host with all its directories below a temporary one.
 pub(crate) struct Host {
     dir: tempfile::TempDir,
-    /// The fixed first part of its configuration.
+    /// The fixed first part of the host's configuration file.
     base_config: String,
 }
 
@@ -314,7 +315,7 @@ impl CommandOutput {
         self
     }
 
-    /// The last object's `result`.
+    /// The last `result` field in the command's JSON output.
     pub(crate) fn result(&self) -> &Value {
         let last = self.lines.iter().rev().find_map(|line| line.get("result"));
         last.unwrap_or_else(|| panic!("no result: {self:#?}"))
@@ -375,7 +376,7 @@ impl Host {
         self.path("backups")
     }
 
-    /// Copies the backups, like a directory that both hosts mount.
+    /// Copies the backups of `other` to this host, to simulate a directory that both hosts mount.
     pub(crate) fn copy_backups_of(&self, other: &Host) {
         for name in other.names() {
             let copied = Command::new("cp")

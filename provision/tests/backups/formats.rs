@@ -1,4 +1,4 @@
-//! Data that earlier releases have stored.
+//! Tests that data stored by earlier releases can still be read.
 //!
 //! `formats/version-2.tar.gz` contains the data directory, the backup and the log archive of one member, all written by
 //! commit 202616c on 2026-12-26 (UTC). First the key `base` was written. The backup was made at 01:33:57. `key` was set

@@ -16,7 +16,7 @@ fn backup_is_verified_recorded_and_passes_a_drill() {
     assert_eq!(meta["revision"], members[0].revision());
     assert_eq!(meta["member_id"], format!("{:x}", members[0].id()));
 
-    // Verify it with coreutils and the server's own tool.
+    // Verify the backup with coreutils and the server's own tool.
     let [name] = &host.names()[..] else {
         panic!("{:?}", host.names())
     };
@@ -82,7 +82,7 @@ fn corrupt_backup_fails_drill_and_is_marked_invalid() {
     let listed = host.backup("list", &[]).expect(0).text();
     assert_eq!(listed.matches("\"verified\":true").count(), 1, "{listed}");
 
-    // Only the newest valid backup of the week is kept, which is now the older one.
+    // Pruning keeps only the newest valid backup of the week, which is now the older of the two backups.
     host.backup("prune", &[]).expect(0);
     assert_eq!(host.names(), [older.clone(), newer.clone()]);
     host.backup("drill", &[]).expect(0);
@@ -121,7 +121,8 @@ fn backup_prefers_a_follower_and_falls_back_to_leader() {
     members.remove(0).kill();
     assert_eq!(from(&[]), *ids[1]);
 
-    // The last member has no quorum, but may have the only remaining data.
+    // The last member has no quorum. A backup must still be possible, because that member may have the only remaining
+    // data.
     members.remove(0).kill();
     assert_eq!(from(&[]), *own);
 }

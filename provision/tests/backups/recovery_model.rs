@@ -151,7 +151,7 @@ struct Node {
     archiver: Archiver,
 }
 
-/// Keeps the log short, so that a member that was down receives a snapshot.
+/// The flags of a member. They keep the log short, so that a member that was down receives a snapshot.
 fn flags(peer: &str, initial: &str, state: &str) -> Vec<(&'static str, String)> {
     let flags = [
         ("listen-peer-urls", peer),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::fixture::{Host, Member, cluster, flip_bit, holdfast, peak_memory};
 use crate::s3_server::{S3Options, S3Server, SECRET, credentials, failing_proxy, section};
 
-/// One member, and a directory for it and the credentials.
+/// Starts one member. Also returns the temporary directory for the member's data and the credentials.
 pub(crate) fn member(keys: u32, bytes: usize) -> (tempfile::TempDir, Member) {
     let dir = tempfile::tempdir().expect("temporary directory");
     let member = cluster(dir.path(), &["n1"]).remove(0);
@@ -153,7 +153,7 @@ fn truncated_or_modified_remote_backups_are_invalid() {
     let listed = host.backup("list", &["--remote"]).expect(0).text();
     assert_eq!(listed.matches("\"verified\":true").count(), 2, "{listed}");
 
-    // The same size with other content: only reading it reveals the damage.
+    // Change the content but not the size, so that the damage is only detected by reading the object.
     flip_bit(changed);
     let drilled = host.backup("drill", &[]).expect(9);
     assert!(drilled.text().contains("SHA-256"), "{drilled:#?}");
@@ -261,7 +261,7 @@ fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
     let object = &store.objects("snapshot.db.gz.age")[0];
     assert!(store.objects("snapshot.db").is_empty());
 
-    // A host without the identity uses its local copy.
+    // A host without the age identity cannot decrypt the remote backup, so it uses its local copy.
     writer.backup("drill", &[]).expect(0);
     assert_eq!(writer.drill_verdict()["origin"], "this host");
     writer.backup("verify", &["--remote"]).expect(1);
@@ -274,7 +274,7 @@ fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
             .contains("127.0.0.1")
     );
 
-    // Decryption without provision.
+    // The backup can also be decrypted without provision.
     let compressed = dir.path().join("plain.db.gz");
     let plain = dir.path().join("plain.db");
     let opened = Command::new("age")

@@ -39,7 +39,7 @@ pub(crate) struct S3Server {
 #[derive(Default)]
 struct State {
     refuses_deletes: AtomicBool,
-    /// The method, and the path with its query.
+    /// The method, path and query of each request received so far.
     requests: Mutex<Vec<(Method, String)>>,
 }
 
@@ -48,7 +48,7 @@ struct State {
 pub(crate) struct S3Options {
     /// Certificate chain and key.
     pub(crate) tls: Option<Arc<rustls::ServerConfig>>,
-    /// The size of its disk, in MiB.
+    /// The size of the server's disk, in MiB.
     pub(crate) disk_mib: Option<u32>,
     /// If set, requires bearer tokens signed with this RSA key, like Google Cloud Storage, instead of AWS signatures.
     pub(crate) account: Option<Vec<u8>>,
@@ -99,7 +99,7 @@ impl S3Server {
         S3Server::start(S3Options::default())
     }
 
-    /// Whether it denies deletes from now on, as for a key without that permission.
+    /// Sets whether the server denies deletes from now on, as it would for an access key without the delete permission.
     pub(crate) fn refuse_deletes(&self, refuse: bool) {
         self.state.refuses_deletes.store(refuse, Ordering::SeqCst);
     }
@@ -284,7 +284,7 @@ async fn truncated(response: Response<s3s::Body>, limit: usize) -> Response<s3s:
     let (head, body) = response.into_parts();
     let mut body = body.collect().await.expect("an object").to_bytes();
     body.truncate(limit);
-    // The server sends what it has buffered while the stream is pending.
+    // Keep the stream pending for a moment, so that the server sends the data that it has buffered.
     let frame = Ok::<_, std::io::Error>(hyper::body::Frame::data(body));
     let frames = futures_util::stream::unfold(Some(frame), async |frame| {
         tokio::task::yield_now().await;
@@ -294,8 +294,8 @@ async fn truncated(response: Response<s3s::Body>, limit: usize) -> Response<s3s:
     Response::from_parts(head, body)
 }
 
-/// Adds to listings the prefix that they would have if the bucket contained the unrelated object `fleet/one//1.jpg`,
-/// which cannot be stored as a file.
+/// Simulates the unrelated object `fleet/one//1.jpg` by adding its prefix to listings. The object itself cannot be
+/// created, because its name is not a valid file name.
 async fn with_foreign_prefix(query: &str, response: Response<s3s::Body>) -> Response<s3s::Body> {
     const DIR: &str = "fleet/one//";
     let value = |name: &str| {
@@ -315,7 +315,7 @@ async fn with_foreign_prefix(query: &str, response: Response<s3s::Body>) -> Resp
     Response::from_parts(head, list.replace(end, &dir).into())
 }
 
-/// Whether it is `Bearer HEAD.CLAIMS.SIGNATURE`, signed with this key.
+/// Whether `token` has the form `Bearer HEAD.CLAIMS.SIGNATURE` and is signed with the key of `account`.
 fn is_signed(token: Option<&HeaderValue>, account: &[u8]) -> bool {
     let token = token.and_then(|token| token.to_str().ok()?.strip_prefix("Bearer "));
     let Some((signed, signature)) = token.and_then(|token| token.rsplit_once('.')) else {
@@ -327,7 +327,7 @@ fn is_signed(token: Option<&HeaderValue>, account: &[u8]) -> bool {
         .is_ok()
 }
 
-/// A proxy to a store that fails permanently after this many bytes.
+/// Starts a proxy to a store. The proxy fails permanently after it has forwarded `bytes` bytes.
 pub(crate) fn failing_proxy(to: SocketAddr, bytes: u64) -> SocketAddr {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let address = listener.local_addr().expect("an address");

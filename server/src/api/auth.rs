@@ -35,8 +35,8 @@ const NO_PASSWORD: &str = "auth: authentication failed, password was given for n
 const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
 /// A password shorter than this causes a warning in the log. Like etcd, Holdfast accepts passwords of any length.
 const SHORT_PASSWORD_BYTES: usize = 8;
-/// Maximum concurrent password hashes. Any client can trigger one, each takes 50 ms or more of CPU, and the raft
-/// threads need cores too.
+/// Maximum number of concurrent password hashes. The limit is low because any client can trigger a hash, each hash
+/// takes 50 ms or more of CPU, and the raft threads need cores too.
 const CONCURRENT_HASHES_MAX: usize = 2;
 
 pub(super) struct AuthService {
@@ -52,7 +52,7 @@ impl AuthService {
         }
     }
 
-    /// Submits a change to the log; returns the response header after it.
+    /// Submits an auth change to the raft log. Returns the response header once the change is applied.
     async fn change<T>(
         &self,
         request: Request<T>,
@@ -64,7 +64,7 @@ impl AuthService {
         Ok(self.member.header(revision))
     }
 
-    /// Returns the caller, and a current state to read users and roles from.
+    /// Returns the caller, and an up-to-date state from which users and roles can be read.
     async fn read<T>(&self, request: &Request<T>) -> Result<(Caller, Arc<AppliedState>), Status> {
         let caller = self.member.caller(request)?;
         Ok((caller, self.member.linearizable_state().await?))
@@ -160,7 +160,7 @@ impl AuthService {
             };
             let (result, revision) = self.member.submit(&Caller::member(), request).await?;
 
-            // 3. Start over if users have changed in between: the password may have changed, too.
+            // 3. Start over if any user has changed since step 1, because the checked password may no longer be valid.
             if self.member.state().auth.revision() != state.auth.revision() {
                 continue;
             }
@@ -213,7 +213,7 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthStatusRequest>,
     ) -> Result<Response<AuthStatusResponse>, Status> {
-        // No identity is needed, but a token must be valid.
+        // Anonymous callers may read the status, but a caller that sends an invalid token is rejected.
         let (_, state) = self.read(&request).await?;
         Ok(Response::new(AuthStatusResponse {
             header: self.header_of(&state),
@@ -259,7 +259,7 @@ impl auth_server::Auth for AuthService {
     ) -> Result<Response<AuthUserGetResponse>, Status> {
         let (caller, state) = self.read(&request).await?;
         let name = request.into_inner().name;
-        // Without an identity, the caller's own name is the empty one, as in etcd.
+        // An anonymous caller is treated as having the empty user name, as in etcd.
         let own = caller.identity().map_or("", |own| own.user.as_str());
         let is_own = own == name;
         if !is_own {

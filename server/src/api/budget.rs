@@ -1,4 +1,4 @@
-//! Decides where a response is built, and acquires its memory first.
+//! Decides on which thread a response is built, and reserves memory for the response before building it.
 //!
 //! The work is a retryable function. It starts on the caller's thread, which may serve many connections, and charges
 //! its [`Budget`] before each step whose cost depends on the data. If the budget is exceeded, the attempt is dropped
@@ -16,14 +16,14 @@ use crate::http::UnaryResponse;
 use crate::rpc::response_memory::MemoryPermit;
 use crate::telemetry::trace;
 
-/// Where work runs.
+/// The kind of thread on which an attempt runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Tier {
-    /// On the caller's thread, for some microseconds.
+    /// The caller's thread, for work that takes a few microseconds.
     Inline,
-    /// In the pool for short reads, for some milliseconds.
+    /// The thread pool for short reads, for work that takes a few milliseconds.
     Short,
-    /// In the pool for long reads.
+    /// The thread pool for long reads.
     Long,
 }
 
@@ -74,7 +74,7 @@ pub(super) struct Budget<'m> {
     tier: Tier,
     /// Keys read so far.
     keys: u64,
-    /// Memory that an earlier attempt has waited for.
+    /// The memory that was reserved after an earlier attempt found too little available.
     permit: MemoryPermit,
 }
 
@@ -89,8 +89,8 @@ impl Budget<'_> {
         }
     }
 
-    /// Checks that this tier may access these keys. Even counting an interval is slow while a large write is being
-    /// applied.
+    /// Checks that the current tier may access `keys`. The inline tier may only access a single key, because even
+    /// counting the keys of a range is slow while a large write is being applied.
     pub(super) fn check_range(&self, keys: &KeyRange) -> Result<(), BudgetError> {
         if self.tier == Tier::Inline && !matches!(keys, KeyRange::Single(_)) {
             return Err(BudgetError::NeedsNextTier);
@@ -98,7 +98,7 @@ impl Budget<'_> {
         Ok(())
     }
 
-    /// Charges for executing a query.
+    /// Charges the budget for the keys that `query` will read.
     pub(super) fn charge_query(
         &mut self,
         view: &View,
@@ -115,13 +115,13 @@ impl Budget<'_> {
         {
             self.charge_keys(limit)
         } else {
-            // The read itself reports a revision that cannot be read.
+            // Counting fails if the revision cannot be read. That error is ignored here, because the read reports it.
             let count = view.count(&query.keys, query.revision).unwrap_or(0);
             self.charge_keys(count.min(limit))
         }
     }
 
-    /// Charges for processing this many more keys.
+    /// Charges the budget for processing `keys` more keys.
     pub(super) fn charge_keys(&mut self, keys: u64) -> Result<(), BudgetError> {
         self.keys = self.keys.saturating_add(keys);
         if self.keys > self.tier.keys_max() {
@@ -146,7 +146,7 @@ impl Budget<'_> {
         permit.ok_or(BudgetError::NeedsMemory(bytes))
     }
 
-    /// Encodes a response, whose keys and values still share the memory of the store.
+    /// Encodes a response. Until it is encoded, the response shares its keys and values with the store.
     pub(super) fn encode(&mut self, response: &impl Message) -> Result<UnaryResponse, BudgetError> {
         let length = response.encoded_len();
         let permit = self.reserve(length)?;
@@ -160,7 +160,7 @@ impl Budget<'_> {
     }
 }
 
-/// Repeats `work` until its budget suffices.
+/// Runs `work`, and retries it in a larger tier or with more memory whenever it exceeds its budget.
 pub(super) async fn run<T, W>(member: &Arc<LocalMember>, mut work: W) -> Result<T, Status>
 where
     T: Send + 'static,
@@ -181,7 +181,8 @@ where
     }
 }
 
-/// The result of one attempt. Finished work is dropped on the thread where it ran, because dropping can be slow too.
+/// The result of one attempt. A finished work closure is dropped on the thread where it ran, because dropping it can be
+/// slow too.
 enum Attempt<T, W> {
     Done(Result<T, Status>),
     NeedsNextTier(W),

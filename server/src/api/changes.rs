@@ -34,7 +34,7 @@ impl ChangeFinder {
         }
     }
 
-    /// The next changes. The caller must have checked the permission to read the keys.
+    /// Returns the next page of changes. The caller must already have checked that the client may read the keys.
     pub(super) async fn find(
         &self,
         request: PastChangesRequest,

@@ -1,6 +1,6 @@
 //! Checks that a request must pass before it is processed.
 //!
-//! The checks run in etcd's order, so a request with several errors gets the same one as from etcd.
+//! The checks run in etcd's order, so a request with several faults gets the same error from Holdfast as from etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +10,18 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestO
 
 use crate::handle::status::BadRequest;
 
-/// Operations in all lists of a transaction together, unless `--max-txn-ops` allows more. etcd limits each list
-/// only, so nested transactions multiply its limit.
+/// Maximum number of operations in all lists of a transaction together, unless `--max-txn-ops` allows more. etcd only
+/// limits each list separately, so in etcd nested transactions multiply the limit.
 const OPERATIONS_MAX: usize = 10_000;
-/// Nesting depth of transactions. Each level adds two nested messages, and the decoder of the log, which must
-/// accept everything that passes here, stops at a depth of 100.
+/// Maximum nesting depth of transactions. Each level adds two nested protobuf messages. The decoder of log entries
+/// stops at a depth of 100, and it must accept every request that passes this check.
 pub(super) const DEPTH_MAX: usize = 40;
 /// Highest values of `RangeRequest.sort_order` and `sort_target`.
 const SORT_ORDER_MAX: i32 = 2;
 const SORT_TARGET_MAX: i32 = 4;
 
-/// Conditions and operations allowed in all lists of a transaction together, if each list may hold
-/// `operations_max`.
+/// Returns the maximum number of conditions and operations in all lists of a transaction together, given the per-list
+/// limit `operations_max`.
 pub(super) fn total_operations_max(operations_max: usize) -> usize {
     OPERATIONS_MAX.max(operations_max.saturating_mul(3))
 }
@@ -235,7 +235,7 @@ mod tests {
             (vec![put_op("a"), delete_op("a", "")], duplicate),
             (vec![put_op("b"), delete_op("a", "c")], duplicate),
             (vec![put_op("c"), delete_op("a", "c")], Ok(())),
-            // A deletion up to the end of the key space covers nothing in this check.
+            // As far as this check is concerned, a deletion up to the end of the key space overlaps no put.
             (vec![put_op("b"), delete_op("a", "\0")], Ok(())),
             (vec![delete_op("a", "c"), delete_op("b", "d")], Ok(())),
             (
@@ -301,7 +301,8 @@ mod tests {
         assert_eq!(txn(&nested(9), 10), Err(BadRequest::TooManyOperations));
     }
 
-    /// Each list may reach the operator's limit, however high it is: conditions do not count against operations.
+    /// Each list may reach the operator's limit, however high that limit is. Conditions do not reduce the number of
+    /// operations allowed.
     #[test]
     fn each_list_may_reach_max_txn_ops() {
         let puts = |count: usize| (0..count).map(|n| put_op(&n.to_string())).collect();

@@ -1,7 +1,7 @@
 //! The cluster service: lists and changes the members.
 //!
-//! A change is checked twice: here, whether the cluster would keep its quorum; and at apply time, whether it is valid
-//! for the membership at that point.
+//! A membership change is checked twice. This module checks that the cluster would keep its quorum. When the change is
+//! applied, the state machine checks that the change is valid for the membership at that point.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl ClusterService {
         ClusterService { member }
     }
 
-    /// Submits a membership change to the log; returns the members after it.
+    /// Submits a membership change to the log. Returns the member list once the change is applied.
     async fn change(
         &self,
         kind: ConfigurationChangeKind,
@@ -47,7 +47,7 @@ impl ClusterService {
             return Err(from_request_error(RequestError::MemberNotFound));
         }
         let change = ConfigurationChange {
-            // Assigned when the change is submitted.
+            // The id is assigned when the change is submitted.
             id: 0,
             kind,
             node_id: NodeId(id.0),
@@ -58,7 +58,7 @@ impl ClusterService {
         Ok(messages(&self.member.state().members))
     }
 
-    /// Responses about members carry no revision.
+    /// The header for responses of the cluster service, which carry no revision.
     fn header(&self) -> Option<ResponseHeader> {
         self.member.header(mvcc::Revision(0))
     }
@@ -78,7 +78,7 @@ fn message(member: &Member) -> MemberMessage {
     }
 }
 
-/// Whether `members` are a quorum of `voters`.
+/// Whether `members` voters form a quorum in a cluster of `voters` voters.
 fn is_quorum(members: usize, voters: usize) -> bool {
     members > voters / 2
 }
@@ -130,7 +130,7 @@ impl QuorumHealth {
 
     /// Checks that removing the voter `leaving` is safe; `None` stands for an unknown member. Removing a member that is
     /// down does not reduce the number of connected voters. A member that has only just connected may be needed for the
-    /// quorum.
+    /// quorum, so it is not treated as down, and its removal may be refused.
     fn check_remove(&self, leaving: Option<&Member>, is_active: bool) -> Result<(), BadRequest> {
         let is_started = leaving.is_some_and(|member| !member.name.is_empty());
         let others = self.voters - usize::from(leaving.is_some());
@@ -144,7 +144,7 @@ impl QuorumHealth {
     }
 }
 
-/// How long another member has been connected to this one; [`Duration::MAX`] for this member itself.
+/// How long the member `id` has been connected to the local member; [`Duration::MAX`] for the local member itself.
 fn active_for(member: &Served, id: MemberId) -> Option<Duration> {
     if id == member.identity().member {
         Some(Duration::MAX)
@@ -249,8 +249,8 @@ impl cluster_server::Cluster for ClusterService {
         let updated = Member {
             id,
             peer_urls: request.peer_urls,
-            // Keep the learner flag: etcd takes it from this change, and could never promote a learner that it had
-            // recorded as a voter.
+            // Keep the learner flag. etcd takes the flag from this change, and would never be able to promote a learner
+            // that it had recorded as a voter.
             learner: state.members.get(id).is_some_and(|member| member.learner),
             name: String::new(),
             client_urls: Vec::new(),
@@ -313,7 +313,8 @@ impl ClusterService {
 
     async fn promote(&self, id: MemberId) -> Result<Vec<MemberMessage>, Status> {
         if self.member.state().members.get(id).is_none() {
-            // Another member may have acknowledged the addition before this one has applied it.
+            // Another member may have acknowledged the addition before the local member has applied it, so catch up
+            // first.
             self.member.linearizable_state().await?;
         }
         let progress = self.member.progress().await?;
@@ -342,8 +343,8 @@ impl ClusterService {
 }
 
 impl Served {
-    /// Promotes a learner on behalf of another member; returns the members after that, in the JSON that members
-    /// exchange. `token` identifies the client; the other member has already checked its permissions.
+    /// Promotes a learner on behalf of another member. Returns the resulting member list in the JSON format of the peer
+    /// protocol. `token` identifies the client, whose permissions the other member has already checked.
     pub(crate) async fn promote_for_peer(
         self: &Arc<Self>,
         id: MemberId,
@@ -364,7 +365,7 @@ impl Served {
     }
 }
 
-/// Validates peer URLs and returns them as they are stored: trimmed.
+/// Validates peer URLs and returns them trimmed, which is the form in which they are stored.
 fn peer_urls(urls: &[String]) -> Result<Vec<String>, Status> {
     let parsed = urls.iter().map(|url| PeerUrl::to_advertise(url));
     match parsed

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::ownership::{OwnershipCall, is_created_at, keys_under, operation};
 use crate::handle::local_member::LocalMember;
 
-/// Responses queued for a slow observer; further ones wait.
+/// Maximum number of responses queued for a slow observer. When the queue is full, sending waits.
 const OBSERVER_QUEUE_MAX: usize = 16;
 
 pub(super) struct ElectionService {
@@ -102,7 +102,7 @@ impl election_server::Election for ElectionService {
                 observed = observe(&call, &request.name, &sender) => observed,
             };
             if let Err(status) = observed {
-                // The observer may have disconnected.
+                // Sending fails if the observer has disconnected, and then nobody needs the error.
                 let _ = sender.send(Err(status)).await;
             }
         });
@@ -159,7 +159,8 @@ async fn proclaim(
 
 type Observer = mpsc::Sender<Result<LeaderResponse, Status>>;
 
-/// Sends every leader and every value it proclaims, until the observer disconnects or a watch is lost.
+/// Sends the observer each leader of the election and each value that the leader proclaims, until the observer
+/// disconnects or a watch is lost.
 async fn observe(call: &OwnershipCall, name: &[u8], observer: &Observer) -> Result<(), Status> {
     loop {
         let mut found = call.first_key(name).await?;
@@ -219,7 +220,8 @@ async fn await_first_candidate(
     Ok(None)
 }
 
-/// Sends the values of one leader; true when its key has been deleted, false when the watch is lost.
+/// Sends the observer the values of one leader. Returns true when the leader's key has been deleted, and false when the
+/// watch is lost.
 async fn follow_leader(
     call: &OwnershipCall,
     key: Bytes,

@@ -32,13 +32,15 @@ pub(super) enum LeaderReply {
 }
 
 impl LeaderReply {
-    /// `None` if the request should be repeated: the member that responded may just have lost its leadership.
+    /// Interprets a member's HTTP response. Returns `None` if the request should be retried, because the member may
+    /// just have lost its leadership.
     fn from_response(response: Response<Bytes>) -> Option<Result<LeaderReply, Status>> {
         let (head, body) = response.into_parts();
         if head.status == StatusCode::OK {
             return Some(Ok(LeaderReply::Ok(body)));
         }
-        // A Holdfast leader adds the gRPC status that its own client would get; an etcd leader does not.
+        // A Holdfast leader adds the gRPC status that a directly connected client would get, so pass that status on. An
+        // etcd leader adds no status.
         if let Some(status) = Status::from_header_map(&head.headers) {
             return Some(Err(Status::new(status.code(), status.message())));
         }
@@ -68,8 +70,8 @@ impl LocalMember {
             authorization: None,
             body: LeaseKeepAliveRequest { id: id.0 }.encode_to_vec().into(),
         };
-        // A stream is not polled while its client does not read. Without a task of its own, the request would hold a
-        // pooled connection that other clients need.
+        // Run the request in a task of its own. A stream is not polled while its client does not read, so the request
+        // would otherwise hold a pooled connection that other clients need.
         let member = self.clone();
         let task = tokio::spawn(async move { member.send_to_leader(&peer_request).await });
         let reply = AbortOnDropHandle::new(task).await;
@@ -117,7 +119,8 @@ impl LocalMember {
         }
     }
 
-    /// Has the leader promote a learner, and waits until that is applied here. `token` identifies the client.
+    /// Asks the leader to promote a learner, and waits until the local member has applied the promotion. `token`
+    /// identifies the client.
     pub(crate) async fn forward_promotion(
         &self,
         id: MemberId,
@@ -131,7 +134,8 @@ impl LocalMember {
         };
         match self.send_to_leader(&peer_request).await? {
             LeaderReply::Ok(_) => {
-                // The promotion stands even if this fails; the caller's list of members is then out of date.
+                // The promotion has taken effect even if this wait fails, so the error is ignored. The caller then gets
+                // an outdated member list.
                 let _ = self.linearizable_state().await;
                 Ok(())
             }
@@ -150,8 +154,8 @@ impl LocalMember {
         }
     }
 
-    /// Sends a request to the leader, trying its URLs in turn and following leader changes, until one responds, all
-    /// fail with permanent errors, or the request times out.
+    /// Sends a request to the leader, trying its URLs in turn and following leader changes. Stops when a URL responds,
+    /// when all URLs have failed with permanent errors, or when the request times out.
     pub(super) async fn send_to_leader(
         &self,
         peer_request: &PeerRequest,
@@ -165,7 +169,7 @@ impl LocalMember {
                 for url in &urls {
                     let result = tokio::select! {
                         result = self.peer_client.post(url, peer_request) => result,
-                        // The old leader may hang forever; there is a new one now.
+                        // The leader has changed and the old leader may never respond, so abandon this attempt.
                         _ = leaders.changed() => break,
                     };
                     match result.map(LeaderReply::from_response) {

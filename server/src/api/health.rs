@@ -1,4 +1,4 @@
-//! gRPC's own health service: reports the server as a whole as serving from the moment it listens.
+//! The standard gRPC health service. It reports the whole server as serving as soon as the server listens.
 
 use std::collections::HashMap;
 

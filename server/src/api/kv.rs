@@ -107,8 +107,8 @@ impl KvService {
         .await
     }
 
-    /// Waits until the published state, and so every later one, may serve a read. The caller is identified only
-    /// afterwards, so that a follower knows the same users and roles as the leader.
+    /// Waits until a read may be served from the published state, and therefore from any later state. The caller is
+    /// identified only after this wait, so that a follower knows the same users and roles as the leader.
     pub(super) async fn await_readable(&self, is_serializable: bool) -> Result<(), Status> {
         if is_serializable {
             Ok(())
@@ -180,14 +180,16 @@ impl KvService {
         self.finish_write(cost, answer, revision).await
     }
 
-    /// The response to a write of this `cost` that has been applied.
+    /// Builds the response to a write that has been applied. `cost` is the write's estimated cost against the database
+    /// quota.
     pub(super) async fn finish_write(
         &self,
         cost: u64,
         result: CommandResult,
         revision: Revision,
     ) -> Result<UnaryResponse, Status> {
-        // If other writes have used up the space meanwhile, the change stands, but the caller gets an error.
+        // Check the database quota again. If other writes have used up the space meanwhile, this write stays applied,
+        // but the client gets an error.
         self.member.check_quota(cost).await?;
         budget::run(&self.member, move |budget| {
             write::respond(&result, revision, budget)
@@ -195,7 +197,7 @@ impl KvService {
         .await
     }
 
-    /// Rejects, before proposing, transactions that etcd versions would treat differently.
+    /// Rejects a transaction before it is proposed if different etcd versions would execute it differently.
     async fn precheck(&self, credentials: Credentials, txn: Txn) -> Result<(), Status> {
         self.member.linearizable_state().await?;
         budget::run(&self.member, move |budget| {
@@ -229,7 +231,7 @@ fn charge_txn(budget: &mut Budget<'_>, view: &View, txn: &Txn) -> Result<(), Bud
     Ok(())
 }
 
-/// Whether a transaction has nothing but ranges.
+/// Whether all operations of a transaction are range reads.
 pub(super) fn is_read_only(request: &TxnRequest) -> bool {
     request
         .success

@@ -1,4 +1,5 @@
-//! Handles the unary KV calls of one connection: short reads immediately, writes once they are applied.
+//! Handles the unary KV calls of one connection. Short reads are answered immediately, and writes once they are
+//! applied.
 //!
 //! This is the fast path of [`KvService`], and shares its validation and response code. Writes that arrive together are
 //! proposed as one batch, and their results come back together. A call falls back to a future of [`KvService`] only if
@@ -39,7 +40,7 @@ pub(super) struct KvHandler {
     outcomes: Arc<OutcomeInbox>,
     /// Reused buffer; empty between calls.
     outcome_buffer: Vec<(RequestId, RequestOutcome)>,
-    /// A lower bound on the deadlines in `pending`.
+    /// A time that is no later than the earliest deadline in `pending`.
     deadline: Option<Instant>,
     headers: HeaderCache,
 }
@@ -50,7 +51,7 @@ struct PendingWrite {
     kind: Option<RequestKind>,
     submitted: Instant,
     trace: Arc<Trace>,
-    /// Its estimated cost against the quota.
+    /// The write's estimated cost against the database quota.
     cost: u64,
 }
 
@@ -96,7 +97,8 @@ impl KvHandler {
     ) -> Result<UnaryReply, Status> {
         let (member, cost) = (&*self.kv.member, request.cost());
         if !member.has_space_for(cost) || request.txn_to_precheck().is_some() {
-            // Slow path: the quota alarm or a precheck must come before the proposal.
+            // The quota alarm must be raised or the transaction prechecked before anything is proposed, so take the
+            // slow path.
             let kv = self.kv.clone();
             return Ok(UnaryReply::Pending(Box::pin(async move {
                 kv.write(credentials, request).await
@@ -157,7 +159,7 @@ impl KvHandler {
     }
 }
 
-/// The reply, unless the attempt must be repeated with a larger budget.
+/// Converts the result of an attempt to a reply. Returns `None` if the attempt must be repeated with a larger budget.
 fn reply_if_done(attempt: Result<UnaryResponse, BudgetError>) -> Option<UnaryReply> {
     match attempt {
         Ok(result) => Some(UnaryReply::Ready(Ok(result))),
@@ -194,7 +196,7 @@ impl crate::http::UnaryHandler for KvHandler {
     fn flush(&mut self) {
         if !self.unsent.is_empty() {
             let unsent = std::mem::take(&mut self.unsent);
-            // The next batch will probably be of similar size.
+            // The next batch will probably be of similar size, so reserve the same capacity.
             self.unsent.reserve(unsent.len());
             self.kv.member.requests.submit_all(unsent, &self.outcomes);
         }

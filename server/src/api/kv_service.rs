@@ -1,5 +1,6 @@
-//! Serves the key-value calls that have a task of their own: large or compressed requests, streams, and those of the
-//! gateway. The generated server is not used, because it would encode responses again, on the runtime's threads.
+//! Serves the key-value calls that have a task of their own: large or compressed requests, streams, and calls from the
+//! JSON gateway. The server that tonic generates is not used, because it would encode each response a second time, on
+//! the runtime's threads.
 
 use std::convert::Infallible;
 use std::io::Write as _;
@@ -79,8 +80,8 @@ async fn compact(
     .await
 }
 
-/// The messages of a range stream. Each is read when the connection can accept it, and holds its memory until it is
-/// sent.
+/// Returns the messages of a range stream. Each message is read only when the connection can accept it, and holds its
+/// memory permit until it is sent.
 fn range_stream(
     kv: KvService,
     cursor: RangeCursor,
@@ -105,7 +106,7 @@ fn range_stream(
     })
 }
 
-/// The bytes to send, with gRPC's prefix.
+/// Converts a response to the bytes to send, including the gRPC prefix. The message is compressed if `is_gzip` is set.
 async fn to_message(
     kv: &KvService,
     encoded: UnaryResponse,
@@ -116,7 +117,7 @@ async fn to_message(
         return Ok(message);
     }
     budget::run(&kv.member, move |budget| {
-        // Compressing takes some thirty times as long as copying.
+        // Compressing takes about thirty times as long as copying, so the size is scaled up for the budget check.
         budget.check_bytes(message.len().saturating_mul(32))?;
         Ok(compress(&message[PREFIX_BYTES..]))
     })
@@ -132,7 +133,7 @@ fn compress(message: &[u8]) -> Bytes {
     framed.into()
 }
 
-/// A response with these messages. An error becomes its status.
+/// Builds a response that streams `messages`. An error in the stream becomes the gRPC status of the response.
 fn respond(
     messages: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
     is_gzip: bool,
@@ -159,7 +160,7 @@ fn respond(
     response
 }
 
-/// Leaves a message undecoded.
+/// A decoder that returns the raw bytes of each message.
 struct RawDecoder;
 
 impl Decoder for RawDecoder {

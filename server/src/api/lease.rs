@@ -29,11 +29,12 @@ use crate::telemetry::trace;
 use crate::threads::requests::SubmitError;
 use crate::threads::views::AppliedState;
 
-/// Quota that a lease costs: etcd's estimate of its record.
+/// The bytes that a lease costs against the database quota. This is etcd's estimate of the size of a lease record.
 const LEASE_COST: u64 = 64;
 /// Maximum responses queued per stream. When a slow client fills the queue, its further renewals wait.
 const RESPONSE_QUEUE_MAX: usize = 16;
-/// Concurrent renewals of one stream; they share one check of whether this member still leads.
+/// Maximum number of concurrent renewals per stream. Concurrent renewals share one check that this member is still the
+/// leader.
 const CONCURRENT_RENEWALS_MAX: usize = 64;
 /// Maximum encoded size of a response, excluding its list of keys or leases.
 const FIXED_FIELDS_BYTES_MAX: usize = 96;
@@ -41,7 +42,7 @@ const FIXED_FIELDS_BYTES_MAX: usize = 96;
 const KEY_PREFIX_BYTES_MAX: usize = 5;
 /// Maximum encoded size of one lease in a list.
 const LEASE_STATUS_BYTES_MAX: usize = 13;
-/// etcd's error when a member that does not lead is asked to renew a lease.
+/// etcd's error message when a member that is not the leader is asked to renew a lease.
 pub(super) const NOT_PRIMARY: &str = "not a primary lessor";
 
 #[derive(Clone)]
@@ -70,7 +71,7 @@ impl LeaseService {
         self.member.forward_renewal(id).await
     }
 
-    /// Responds to the renewals of a stream in order, until it ends or one fails.
+    /// Responds to the renewals of a stream in order, until the stream ends or a renewal fails.
     async fn keep_alive(
         self,
         head: Request<()>,
@@ -87,7 +88,7 @@ impl LeaseService {
         }
     }
 
-    /// Fast path: renews a lease if that needs neither other members nor the log.
+    /// The fast path for a renewal. Returns `None` if renewing the lease would involve other members or the raft log.
     pub(super) fn try_renew_fast(&self, id: i64) -> Option<LeaseKeepAliveResponse> {
         let state = self.member.try_linearizable_state()?;
         if state.auth.is_enabled() || !self.member.refresh_lessor_role() {
@@ -143,7 +144,8 @@ impl LocalMember {
             }
             let mut renewal = self.lessor.renew(id);
             if renewal == LeaseRenewal::Unknown && !is_current {
-                // A follower may have acknowledged the grant before it is applied here.
+                // A follower may have acknowledged the grant before the leader has applied it, so catch up and try
+                // again.
                 self.linearizable_state().await?;
                 renewal = self.lessor.renew(id);
             }
@@ -152,7 +154,7 @@ impl LocalMember {
                 LeaseRenewal::NeedsCheckpointReset(term) => {
                     lease_expiry::checkpoint(self, Term(term), &[(id, 0)]).await?;
                 }
-                // This also returns when this member stops leading; the next iteration notices.
+                // The wait also ends when this member stops being the leader, which the next iteration detects.
                 LeaseRenewal::Expired => self.lessor.await_revocation(id).await,
                 LeaseRenewal::Unknown => return Ok(0),
                 LeaseRenewal::Renewed(_) | LeaseRenewal::NotPrimary => return Err(not_primary()),
@@ -160,8 +162,9 @@ impl LocalMember {
         }
     }
 
-    /// Confirms leadership with ReadIndex, since a new leader may already have revoked the lease. Waits only for the
-    /// entries that affect the lease. Returns whether all other entries up to the read index are applied too.
+    /// Confirms leadership with ReadIndex, since a new leader may already have revoked the lease. Waits only until the
+    /// entries that affect the lease are applied. Returns whether all other entries up to the read index are applied
+    /// too.
     async fn confirm_leadership(&self, id: LeaseId) -> Result<bool, SubmitError> {
         if self.try_linearizable_state().is_some() {
             return Ok(true);
@@ -188,7 +191,7 @@ impl LocalMember {
         if !self.refresh_lessor_role() {
             return Err(not_primary());
         }
-        // Another member may already lead, and have granted or revoked the lease.
+        // A new leader may already have granted or revoked the lease, so do a linearizable read first.
         self.linearizable_state().await?;
         if !self.refresh_lessor_role() {
             return Err(not_primary());
@@ -234,7 +237,8 @@ impl LocalMember {
         if !permit.is_reserved() {
             return Ok(build());
         }
-        // The call may be cancelled meanwhile; the memory is in use until `build` returns.
+        // The call may be cancelled while `build` runs. The memory is in use until `build` returns, so the closure
+        // holds a clone of the permit.
         let permit = permit.clone();
         let client = trace::current().and_then(|trace| trace.client);
         let built = self
@@ -250,7 +254,8 @@ pub(super) fn not_primary() -> Status {
     Status::unknown(NOT_PRIMARY)
 }
 
-/// Whether a call must be forwarded, because this member does not lead or has just stepped down.
+/// Whether `status` says that this member is not the leader or has just stepped down, so that the call must be
+/// forwarded.
 fn is_not_primary(status: &Status) -> bool {
     status.message() == NOT_PRIMARY
 }
@@ -334,8 +339,8 @@ impl lease_server::Lease for LeaseService {
             found => (found?, true),
         };
         let (keys, permit) = if request.keys && found.is_some() {
-            // A follower lists the keys from its own state. So their size is known before they are read, and the
-            // permissions are checked for exactly these keys.
+            // A follower lists the keys from its own state. That way it knows the size of the keys before it reads
+            // them, and it checks the permissions for exactly the keys that it returns.
             if !is_local {
                 self.member.linearizable_state().await?;
             }

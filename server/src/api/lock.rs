@@ -42,7 +42,8 @@ impl lock_server::Lock for LockService {
         let now = now.await?;
         let created = now.kvs.first().map(|pair| pair.create_revision);
         let is_ours = created == Some(queued.revision);
-        // If the key is gone, there is nothing to release: a key found there now belongs to a later call.
+        // Never delete the key from here on. Either this call holds the lock, or its key is gone and any key with the
+        // same name belongs to a later call.
         queued.keep();
         if is_ours {
             Ok(Response::new(LockResponse {

@@ -21,8 +21,8 @@ use crate::threads::requests::SubmitError;
 const MESSAGE_BYTES: usize = 128 << 10;
 /// The stream fails if applied entries cannot be read from the WAL for this long.
 const UNREADABLE_AFTER: Duration = Duration::from_secs(30);
-/// Timeout for the ReadIndex before each message. This timeout plus the one-second wait between messages must fit into
-/// the shutdown grace period of calls.
+/// Timeout for the ReadIndex before each message. This timeout plus the one-second wait between messages must be
+/// shorter than the time that calls are given to finish at shutdown.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Streams the log entries after `request.after_index`. Sends one message at each full second, and more while the
@@ -59,7 +59,7 @@ struct LogStream {
     follower: WalTailer,
     /// The request, kept until its `after_checksum` has been compared with the entry in the log.
     unchecked: Option<PastLogRequest>,
-    /// When reading last made progress or had caught up.
+    /// The last time at which reading the WAL made progress or had nothing left to read.
     read_at: Instant,
     /// Whether applied entries remain to be sent, so that the next message is due at once.
     is_behind: bool,
@@ -138,8 +138,8 @@ impl LogStream {
     }
 }
 
-/// The timestamps of the entries that carry a request. Other entries need none: they change nothing that a restore
-/// keeps.
+/// Returns the timestamps of the entries that carry a request. Other entries need no timestamp, because they change
+/// nothing that a restore keeps.
 fn timestamps(entries: &[wal::Entry]) -> Vec<PastMoment> {
     let mut timestamps: Vec<PastMoment> = Vec::new();
     for entry in entries {

@@ -34,18 +34,19 @@ use crate::threads::requests::SubmitError;
 
 /// Bytes of a snapshot per message; etcd's value.
 const BLOB_SIZE: usize = 32_768;
-/// Messages of a snapshot queued for a slow client.
+/// Maximum number of snapshot messages queued for a slow client.
 const BLOB_QUEUE_MAX: usize = 16;
 /// Maximum concurrent snapshots; further requests wait. Each snapshot occupies a thread, and prevents reuse of the
 /// database pages that it reads.
 const SNAPSHOTS_MAX: usize = 4;
 /// A snapshot is aborted when its client has read nothing for this long.
 const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
-/// Concurrent hashes: each reads the whole database as fast as it can.
+/// Maximum number of concurrent hash computations. Each computation reads the whole database as fast as it can.
 const HASHES_MAX: usize = 1;
 /// Maximum read rate of a snapshot, so that writes keep their share of the disk.
 const SNAPSHOT_BYTES_PER_SECOND: f64 = 256.0 * 1024.0 * 1024.0;
-/// Reported when the database has no quota, as on the command line.
+/// The quota value that is reported when the database has no quota. The command line uses the same value for "no
+/// quota".
 const NO_QUOTA: i64 = -1;
 
 pub(super) struct MaintenanceService {
@@ -92,7 +93,7 @@ impl MaintenanceService {
         Ok(())
     }
 
-    /// Commits everything applied so far; returns the committed state.
+    /// Commits everything applied so far to the database file, and returns the committed state.
     async fn flush(&self) -> Result<Committed, Status> {
         let (sender, committed) = oneshot::channel();
         self.member.send_to_apply(ApplyInput::Flush(sender))?;
@@ -158,7 +159,8 @@ impl maintenance_server::Maintenance for MaintenanceService {
             version: ETCD_VERSION.to_owned(),
             db_size: to_i64(state.size),
             leader,
-            // Applied entries are committed, but the published commit index may lag behind for a moment.
+            // The published commit index may briefly lag behind the applied index. Applied entries are always
+            // committed, so report the higher index.
             raft_index: self.member.consensus.commit().max(state.applied.index),
             raft_term: self.member.consensus.term(),
             raft_applied_index: state.applied.index,
@@ -219,7 +221,8 @@ impl maintenance_server::Maintenance for MaintenanceService {
         drop(state);
         let permit = acquire(&self.hashes).await;
         let member = self.member.clone();
-        // A separate task: if the client disconnects, the hash runs to its end and keeps its permit until then.
+        // Compute the hash in a separate task, so that the permit is held until the computation ends even if the client
+        // disconnects.
         let hash = tokio::spawn(async move {
             let _permit = permit;
             member.hash_kv(Revision(revision)).await
@@ -318,8 +321,9 @@ async fn acquire(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
 
 type SnapshotChunk = Result<SnapshotResponse, Status>;
 
-/// Sends the file in chunks, then its SHA-256 or the error. Reserves a slot for this final message up front: otherwise
-/// a client that stops reading would mistake a truncated snapshot for a complete one.
+/// Sends the database file in chunks, followed by a final message with its SHA-256 or with the error. A queue slot for
+/// the final message is reserved up front. Otherwise a client that stops reading would mistake a truncated snapshot for
+/// a complete one.
 fn send_snapshot(
     committed: &Committed,
     client: &mpsc::Sender<SnapshotChunk>,
@@ -333,7 +337,7 @@ fn send_snapshot(
     last.send(send_chunks(committed, client, stall_max, on_read_error));
 }
 
-/// Sends the file; returns the final message.
+/// Sends the database file in chunks, and returns the final message for the caller to send.
 fn send_chunks(
     committed: &Committed,
     client: &mpsc::Sender<SnapshotChunk>,
@@ -374,7 +378,7 @@ fn send_chunks(
     })
 }
 
-/// The level recorded in a database; below 3.6 there is none.
+/// Returns the storage version (level) recorded in a database. Databases below level 3.6 record none.
 fn storage_version(committed: &Committed) -> Result<String, StorageError> {
     let meta = committed.bucket(schema::META)?;
     let version = meta.map(|meta| meta.get(schema::STORAGE_VERSION));

@@ -60,7 +60,7 @@ impl MemberPages {
     }
 
     fn read(&self) -> Result<(), String> {
-        // Any key will do; it need not exist.
+        // The health check only needs a read to succeed, so the key need not exist.
         let query = RangeQuery::new(KeyRange::Single("health".into()));
         let result = self.member.state().view.range(&query);
         result.map(drop).map_err(|error| error.to_string())
@@ -200,7 +200,7 @@ impl StatusProvider for MemberPages {
 
     fn versions(&self) -> Versions {
         let version = self.member.state().members.version().map(str::to_owned);
-        // The storage version follows the cluster version.
+        // The storage version always follows the cluster version, so the same value is reported for both.
         Versions {
             cluster: version.clone(),
             storage: version,

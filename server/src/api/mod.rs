@@ -82,7 +82,7 @@ impl Api {
     /// All services of one member.
     pub(crate) fn new(member: Arc<LocalMember>) -> Api {
         let received_max = member.limits().request_bytes + MESSAGE_OVERHEAD;
-        // The generated servers have these methods, but no common trait.
+        // The generated servers all have these methods but share no trait, so a macro configures them.
         macro_rules! configured {
             ($server:expr) => {
                 $server
@@ -155,8 +155,8 @@ impl Api {
                     .extensions_mut()
                     .insert(api.member.pin_login(credentials));
             }
-            // Like etcd, compress responses only if the request is compressed: most clients advertise gzip support by
-            // default.
+            // Like etcd, compress responses only if the request is compressed. Advertised gzip support is not enough,
+            // because most clients advertise it by default.
             let headers = request.headers_mut();
             if is_gzip {
                 headers.insert("grpc-accept-encoding", HeaderValue::from_static("gzip"));
@@ -222,7 +222,7 @@ impl Api {
     }
 }
 
-/// Whether a call checks permissions long after it has begun.
+/// Whether calls of this method may still check permissions long after they have started.
 fn is_long_lived(call: &RpcMethod) -> bool {
     let method = call.method.as_str();
     matches!(
@@ -252,7 +252,7 @@ fn admit(member: &LocalMember, metadata: &CallMetadata<'_>) -> Result<(), Status
     }
 }
 
-/// The error for an unknown service or method, in the words of etcd's gRPC library.
+/// The error for an unknown service or method, with the same message as etcd's gRPC library.
 fn unknown_method(path: &str) -> Status {
     let path = path.trim_start_matches('/');
     let (service, method) = path.split_once('/').unwrap_or((path, ""));

@@ -1,5 +1,6 @@
-//! Ownership of a name: the owner is the oldest key with that name as its prefix. Lock and Election are thin layers
-//! over this module, which calls the other services of this member with the client's own metadata.
+//! Implements ownership of a name. The owner of a name is the oldest key that has the name as its prefix. The Lock and
+//! Election services are thin layers over this module, which calls the member's other services with the client's own
+//! metadata.
 
 use std::sync::Arc;
 
@@ -41,11 +42,11 @@ pub(super) struct OwnershipCall {
 /// A key queued for a name.
 pub(super) struct QueuedKey {
     pub(super) key: Bytes,
-    /// The revision that created it.
+    /// The revision at which the key was created.
     pub(super) revision: i64,
-    /// The lease that it is attached to.
+    /// The lease that the key is attached to.
     pub(super) lease: i64,
-    /// The header of the transaction that found or created it.
+    /// The response header of the transaction that found or created the key.
     pub(super) header: Option<ResponseHeader>,
     /// The existing key-value pair, if the key was already queued.
     pub(super) existing: Option<KeyValue>,
@@ -55,7 +56,7 @@ pub(super) struct QueuedKey {
     guard: KeyGuard,
 }
 
-/// Deletes a key when it is dropped.
+/// A guard that deletes a key when the guard is dropped.
 struct KeyGuard(Option<(OwnershipCall, Bytes)>, TaskTrackerToken);
 
 impl OwnershipCall {
@@ -116,7 +117,8 @@ impl OwnershipCall {
         self.range(first_under(name)).await
     }
 
-    /// Joins the queue for a name, or finds the key that the lease already has in it.
+    /// Puts a key for the lease into the queue for a name. If the lease already has a key in that queue, returns the
+    /// existing key.
     pub(super) async fn enqueue(
         &self,
         name: &[u8],
@@ -166,8 +168,8 @@ impl OwnershipCall {
         })
     }
 
-    /// Completes the transaction even if the call is cancelled meanwhile. In that case a key that it created is
-    /// deleted again, and a key that existed before stays.
+    /// Runs the transaction to completion even if the call is cancelled meanwhile. After a cancellation, a key that the
+    /// transaction created is deleted again, while a key that existed before is kept.
     async fn run_enqueue_txn(&self, key: &Bytes, txn: TxnRequest) -> Result<TxnResponse, Status> {
         let (call, key) = (self.clone(), key.clone());
         let (reply, response) = oneshot::channel();
@@ -224,7 +226,8 @@ impl OwnershipCall {
                 return Err(Status::unknown("lost watcher waiting for delete"));
             };
             if response.canceled {
-                // The revision to watch has been compacted: the caller checks again.
+                // Without a reason, the watch was canceled because its start revision was compacted. Return `Ok`, so
+                // that the caller checks the queue again.
                 return if response.cancel_reason.is_empty() {
                     Ok(())
                 } else {
@@ -240,7 +243,7 @@ impl OwnershipCall {
 }
 
 impl QueuedKey {
-    /// Keeps the key, however the call ends.
+    /// Disarms the guard, so that the key is kept however the call ends.
     pub(super) fn keep(self) {
         self.guard.keep();
     }
@@ -300,7 +303,7 @@ fn first_under(name: &[u8]) -> RangeRequest {
     }
 }
 
-/// The condition that a key was created at a revision; 0 means that it does not exist.
+/// Builds the condition that `key` was created at `revision`. Revision 0 means that the key does not exist.
 pub(super) fn is_created_at(key: Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),

@@ -40,7 +40,8 @@ pub(crate) struct PeerHandler {
 }
 
 impl PeerHandler {
-    /// Drops the input if the queue is full, as a network would.
+    /// Queues an input for the raft thread. If the queue is full, the input is dropped, as a congested network would
+    /// drop it.
     fn enqueue(&self, input: RaftInput) {
         let _ = self.raft.try_send(input);
     }
@@ -118,13 +119,13 @@ impl TransportHandler for PeerHandler {
     }
 
     fn report_snapshot(&self, id: NodeId, success: bool) {
-        // This report must not be dropped, or the leader would wait forever. Sending is safe because `raft_thread`
-        // always drains its queue.
+        // This report must not be dropped, or the leader would wait for it forever. Waiting for space in the queue is
+        // safe, because `raft_thread` always drains its queue.
         self.raft.send(RaftInput::SnapshotSent(id, success));
     }
 
     fn report_removed(&self) {
-        // The receiver is dropped only when the member stops anyway.
+        // Sending only fails if the member is already stopping, so the error is ignored.
         let _ = self.failure.send(NodeFailure::Removed);
     }
 
@@ -271,8 +272,9 @@ async fn promote(
         }
     };
     let mut response = error.into_response();
-    // etcd's format cannot represent most errors, so add the gRPC status. A Holdfast follower passes that status to its
-    // client instead of retrying, which is correct unless the leader has changed.
+    // etcd's response format cannot represent most errors, so add the gRPC status. A Holdfast follower passes that
+    // status to its client instead of retrying. After a leader change the follower should retry, so the status is only
+    // added while this member is the leader.
     if member.is_leader() {
         // Encoding can only fail for status details, and this status has none.
         let _ = status.add_header(response.headers_mut());
@@ -304,7 +306,7 @@ async fn time_to_live(member: &LocalMember, body: Bytes) -> Result<Response<Byte
     let Some((ttl, granted_ttl)) = member.time_to_live_as_leader(id).await? else {
         return Err(HttpError::text(StatusCode::NOT_FOUND, "lease not found"));
     };
-    // Only etcd members request the keys.
+    // Only etcd members ask the leader for the keys. A Holdfast follower reads them from its own state.
     let (keys, permit) = if params.keys {
         member.keys_of_lease(id, |_| Ok(())).await?
     } else {

@@ -27,7 +27,7 @@ pub(super) struct RangeRead {
 }
 
 impl RangeRead {
-    /// The response as of `state`.
+    /// Reads the range from `state` and builds the response.
     pub(super) fn respond(
         &self,
         state: &AppliedState,
@@ -69,7 +69,8 @@ impl RangeRead {
         })
     }
 
-    /// Reserves memory for the result read since `started`. Only the last attempt is recorded in the metrics.
+    /// Reserves memory for the result of a read that began at `started`. Only the last attempt of a read is recorded in
+    /// the metrics.
     fn reserve<F: RangeEncoding>(
         &self,
         found: Result<F, ReadError>,

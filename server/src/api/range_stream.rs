@@ -1,4 +1,4 @@
-//! Reads a range in chunks, so that a long list needs little memory on either side.
+//! Reads a range in chunks, so that a large range needs little memory on both the server and the client.
 
 use std::num::NonZeroUsize;
 
@@ -15,10 +15,12 @@ use crate::handle::credentials::Credentials;
 use crate::http::UnaryResponse;
 use crate::rpc::wire;
 
-/// Keys in the first chunk; the size of each chunk determines the number of keys in the next. etcd's value.
+/// Number of keys in the first chunk, as in etcd. The size of each chunk determines the number of keys in the next
+/// chunk.
 const FIRST_CHUNK_KEYS: usize = 10;
 
-/// The unread rest of a range. It holds no database snapshot, so a client that stops reading pins no pages.
+/// The part of a range that has not been read yet. The cursor holds no database snapshot, so a client that stops
+/// reading pins no pages.
 #[derive(Clone)]
 pub(super) struct RangeCursor {
     credentials: Credentials,
@@ -32,7 +34,7 @@ pub(super) struct RangeCursor {
 }
 
 impl RangeCursor {
-    /// Validates a request, and waits until it can be read.
+    /// Validates a request, and waits until this member may serve the read.
     pub(super) async fn open(
         kv: &KvService,
         credentials: Credentials,
@@ -59,8 +61,8 @@ impl RangeCursor {
         Ok(RangeCursor {
             credentials: kv.member.pin_login(credentials),
             request,
-            // A sort target without an order also sorts. The first pair may then be the last one read, so all are sent
-            // in one chunk.
+            // A sort target causes sorting even without a sort order. Unless the target is the key, the pair that sorts
+            // first may be the last one read, so all pairs are sent in one chunk.
             keys: if query.sort_by == SortBy::Key {
                 FIRST_CHUNK_KEYS
             } else {
@@ -71,13 +73,14 @@ impl RangeCursor {
         })
     }
 
-    /// The next chunk, and the cursor for the rest if there is any.
+    /// Returns the next chunk, and a cursor for the rest of the range if any keys remain.
     pub(super) fn next(
         &self,
         budget: &mut Budget<'_>,
     ) -> Result<(UnaryResponse, Option<RangeCursor>), BudgetError> {
         budget.check_range(&self.query.keys)?;
-        // Meanwhile the revision may have been compacted, or the client may have lost its permission.
+        // Since the previous chunk, the revision may have been compacted or the client may have lost its permission, so
+        // check both against the current state.
         let (member, state) = (budget.member, budget.member.views.load());
         let caller = member.caller_in(&state, &self.credentials)?;
         caller.require_read(&state, &self.request.key, &self.request.range_end)?;
@@ -121,7 +124,8 @@ impl RangeCursor {
         Ok((chunk, rest))
     }
 
-    /// The number of keys that brings a chunk of `bytes` closer to `target`.
+    /// Returns the number of keys for the next chunk, adjusted so that the chunk size moves from `bytes` towards
+    /// `target`.
     fn next_keys(&self, bytes: usize, target: usize) -> usize {
         if bytes < target / 2 {
             self.keys.saturating_mul(2)

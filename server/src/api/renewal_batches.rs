@@ -1,4 +1,5 @@
-//! Renewals travel from a follower to the leader in batches, so that their rate does not depend on the round-trip time.
+//! Forwards lease renewals from a follower to the leader in batches, so that the renewal rate does not depend on the
+//! round-trip time.
 //!
 //! This extends etcd's peer protocol. The request is a list of lease ids and the response a list of TTLs, each in eight
 //! bytes, big endian. The leader renews only the leases that it can renew without waiting, and returns 0 for the
@@ -50,13 +51,13 @@ impl LocalMember {
                 return;
             };
             for (caller, ttl) in callers.into_iter().zip(decode(&ttls)) {
-                // The caller may have given up.
+                // Sending fails if the caller has stopped waiting, which is harmless.
                 let _ = caller.send(ttl);
             }
         }
     }
 
-    /// The leader's side: responds to a batch, after one confirmation of its leadership.
+    /// Handles a batch of renewals on the leader. Leadership is confirmed once for the whole batch.
     pub(crate) async fn renew_batch(&self, ids: &[u8]) -> Result<Bytes, Status> {
         if !self.refresh_lessor_role() {
             return Err(not_primary());

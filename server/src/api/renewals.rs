@@ -1,4 +1,5 @@
-//! Handles lease keep-alive streams on the connection's thread: in order, and usually without waiting.
+//! Handles lease keep-alive streams on the connection's thread. Renewals are answered in order, and usually without
+//! waiting.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -22,7 +23,7 @@ pub(super) struct RenewalStream {
     /// Metadata and certificate of the call.
     head: Arc<Request<()>>,
     responses: VecDeque<ResponseSlot>,
-    /// Reused for each response.
+    /// The encoding buffer, which is reused for each response.
     buffer: Vec<u8>,
     is_input_closed: bool,
 }
@@ -109,7 +110,7 @@ impl StreamHandler for RenewalStream {
 
 fn send(response: &LeaseKeepAliveResponse, buffer: &mut Vec<u8>, sink: &mut dyn ResponseSink) {
     buffer.clear();
-    // gRPC's prefix: not compressed, and the length.
+    // Write the gRPC prefix: the flag for an uncompressed message, then the length.
     buffer.put_u8(0);
     buffer.put_u32(u32::try_from(response.encoded_len()).expect("it has few bytes"));
     response.encode_raw(buffer);

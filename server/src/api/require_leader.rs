@@ -1,5 +1,5 @@
-//! Ends streams that require a leader once this member has lost it, so that their clients can switch to a member that
-//! has one.
+//! Ends streams that require a leader once this member has no leader, so that their clients can switch to a member that
+//! has a leader.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use tonic::body::Body;
 
 use crate::threads::requests::SubmitError;
 
-/// Election timeouts without a leader after which a stream ends; etcd's value.
+/// A stream ends after this many election timeouts without a leader, as in etcd.
 const ELECTIONS_MAX: u32 = 3;
 
 /// The response body of a stream that requires a leader.
@@ -25,8 +25,8 @@ pub(super) struct RequireLeaderBody {
 }
 
 impl RequireLeaderBody {
-    /// Ends `response` with etcd's status after a while without a leader. `leaders` holds the leader's id, 0 for
-    /// none.
+    /// Wraps `response` so that it ends with etcd's "no leader" status once there has been no leader for a while.
+    /// `leaders` holds the leader's id, or 0 if there is no leader.
     pub(super) fn wrap(
         response: Response<Body>,
         leaders: watch::Receiver<u64>,

@@ -54,7 +54,7 @@ impl space_server::Space for SpaceService {
             let mut reader = revision_log.reader();
             let mut writers: BTreeMap<String, u64> = BTreeMap::new();
             let on_recent_change = |revision: Revision| {
-                // Treat a read error as an unknown author; the history of a key reports the cause.
+                // Treat a read error as an unknown author. A request for the history of a key reports the error itself.
                 let metadata = reader.get(revision.0).unwrap_or_default();
                 if let Some(user) = metadata.user {
                     *writers.entry(user).or_default() += 1;

@@ -1,5 +1,5 @@
-//! Transactions. Their operations are counted before they are decoded: an operation of two bytes on the wire takes
-//! a hundred times as much memory.
+//! Decodes transaction requests. Operations are counted before they are decoded, because an operation of two bytes on
+//! the wire takes a hundred times as much memory once it is decoded.
 
 use bytes::Bytes;
 use prost::Message;

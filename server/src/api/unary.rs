@@ -71,8 +71,8 @@ impl FastPathService for Api {
     }
 }
 
-/// Admits a call to the fast path. `None` falls back to a separate task, which rejects the call, decompresses it, or
-/// waits for its token.
+/// Admits a call to the fast path. If this returns `None`, the call falls back to a separate task, which rejects the
+/// call, decompresses it, or waits until this member knows the call's token.
 pub(super) fn admit_inline<'h>(
     member: &LocalMember,
     head: &CallHead<'h>,

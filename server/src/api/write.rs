@@ -1,4 +1,4 @@
-//! Write requests: validation before they are proposed, and responses after they are applied.
+//! Validates write requests before they are proposed, and builds their responses after they are applied.
 
 use mvcc::Revision;
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -18,12 +18,13 @@ use crate::telemetry::metrics::MvccMetrics;
 use crate::telemetry::trace;
 use crate::threads::encoded_request::RaftRequestField;
 
-/// Quota that a put costs in addition to its key and value: etcd's estimate of a record's overhead.
+/// The bytes that a put costs against the database quota in addition to its key and value. This is etcd's estimate of a
+/// record's overhead.
 const PUT_OVERHEAD: u64 = 256;
 
 /// A request that changes keys.
 pub(super) trait WriteRequest: RaftRequestField + 'static {
-    /// Its estimated cost against the quota.
+    /// The request's estimated cost against the database quota, in bytes.
     fn cost(&self) -> u64;
 
     /// Applies etcd's validation. `operations_max` limits each list of a transaction.
@@ -38,7 +39,7 @@ pub(super) trait WriteRequest: RaftRequestField + 'static {
     fn record_metric(metrics: &MvccMetrics);
 }
 
-/// Validates a write and identifies its caller, whose permissions are checked when it is applied.
+/// Validates a write and identifies its caller. The caller's permissions are checked later, when the write is applied.
 pub(super) fn admit<R: WriteRequest>(
     member: &LocalMember,
     credentials: &Credentials,
@@ -50,7 +51,7 @@ pub(super) fn admit<R: WriteRequest>(
     Ok(caller)
 }
 
-/// The response to a write that left the store at `revision`.
+/// Builds the response to a write. `revision` is the store's revision after the write.
 pub(super) fn respond(
     answer: &CommandResult,
     revision: Revision,
@@ -66,7 +67,8 @@ pub(super) fn respond(
             budget.encode(&response)
         }
         CommandResult::Txn(txn) => {
-            // Charge first: an oversized result is also too expensive to drop on this thread.
+            // Charge the budget before building the response, because an oversized response would be too expensive even
+            // to drop on this thread.
             budget.charge_keys(txn.pairs().unwrap_or(usize::MAX) as u64)?;
             txn.pairs().ok_or_else(too_many_pairs)?;
             trace::with_current(|trace| trace.record_result(txn.succeeded.into()));

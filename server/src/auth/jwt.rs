@@ -1,4 +1,4 @@
-//! Signed tokens (RFC 7519): the public key is enough to verify them, and no member has to store them.
+//! Signed tokens (RFC 7519). The public key is enough to verify a token, so no member has to store tokens.
 //!
 //! A token holds the user name, the auth revision at which it was issued, and its expiry time.
 
@@ -19,7 +19,7 @@ pub struct JwtOptions {
     pub method: String,
     /// File with the key that verifies signatures, in PEM.
     pub public_key: Option<PathBuf>,
-    /// File with the key that signs, in PEM; for HS256, HS384 and HS512 any bytes.
+    /// File with the signing key, in PEM. For HS256, HS384 and HS512, the file may contain any bytes.
     pub private_key: Option<PathBuf>,
     /// How long a token is valid.
     pub lifetime: Duration,
@@ -41,7 +41,7 @@ struct Claims<'a> {
     exp: u64,
 }
 
-/// The claims that a token must have; its times are checked separately.
+/// The claims that a received token must have. The token's time claims are checked separately.
 #[derive(Debug, Deserialize)]
 struct ReceivedClaims {
     username: String,
@@ -129,13 +129,13 @@ impl JwtTokens {
         let claims = read.map_err(|_| InvalidToken)?.claims;
         Ok(Identity {
             user: claims.username,
-            // Rounded towards zero, and limited to what 64 bits hold.
+            // The cast rounds towards zero and saturates at the limits of a `u64`.
             auth_revision: claims.revision as u64,
         })
     }
 }
 
-/// The auth revision in a token that has not been verified.
+/// Returns the auth revision that a token claims, without verifying the token.
 pub(super) fn claimed_revision(token: &str) -> Option<u64> {
     let token = jsonwebtoken::dangerous::insecure_decode::<ReceivedClaims>(token).ok()?;
     Some(token.claims.revision as u64)
@@ -231,7 +231,7 @@ mod tests {
             let (payload, _) = token.rsplit_once('.').expect("three parts");
             format!("{payload}.")
         };
-        // Unsigned, with a header that says so.
+        // Build an unsigned token whose header declares that it is unsigned.
         let (_, claims) = unsigned.split_once('.').expect("three parts");
         let alg_none = ["eyJhbGciOiJub25lIn0", "eyJhbGciOiJOT05FIn0", "e30"];
         let alg_none = alg_none.map(|header| format!("{header}.{claims}"));

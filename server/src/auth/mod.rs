@@ -42,7 +42,7 @@ impl TokenProvider {
     /// Creates tokens of the configured kind.
     ///
     /// # Errors
-    /// If a key is invalid; the message says how to fix it.
+    /// Fails if a key is invalid. The error message says how to fix the key.
     pub(crate) fn new(setting: &TokenSetting) -> Result<TokenProvider, String> {
         Ok(match setting {
             TokenSetting::Off => TokenProvider::Off,
@@ -60,12 +60,14 @@ impl TokenProvider {
         }
     }
 
-    /// Whether the token may have been issued after the local state, which is given by `auth` and the index `applied`.
+    /// Whether the token may have been issued by a log entry that this member has not applied yet. `auth` is the local
+    /// auth state, and `applied` is the local applied index.
     pub(crate) fn is_ahead(&self, token: &str, auth: &Auth, applied: u64) -> bool {
         match self {
             TokenProvider::Off => false,
             TokenProvider::Simple(tokens) => tokens.is_ahead(token, applied),
-            // Enabling authentication does not raise the revision.
+            // Enabling authentication does not raise the auth revision, so a token with the current revision may also
+            // be ahead if authentication is still off locally.
             TokenProvider::Jwt(_) => jwt::claimed_revision(token).is_some_and(|revision| {
                 revision > auth.revision() || revision == auth.revision() && !auth.is_enabled()
             }),

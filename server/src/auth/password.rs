@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 /// The costs that bcrypt supports. The number of rounds is 2 to the power of the cost.
 pub(crate) const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
-/// bcrypt ignores any further bytes of a password.
+/// The maximum length of a password in bytes. bcrypt ignores any bytes beyond this length.
 const BYTES_MAX: usize = 72;
 
 /// Why a password could not be hashed.
@@ -21,7 +21,8 @@ pub(crate) enum PasswordError {
     Hash,
 }
 
-/// Hashes a password as `$2a$…`. This is slow on purpose, so it belongs on a thread that may block.
+/// Hashes a password in the `$2a$…` format. Hashing is slow on purpose, so call this function on a thread that may
+/// block.
 pub(crate) fn hash(password: &str, cost: u32) -> Result<String, PasswordError> {
     if password.len() > BYTES_MAX {
         return Err(PasswordError::TooLong);
@@ -32,7 +33,7 @@ pub(crate) fn hash(password: &str, cost: u32) -> Result<String, PasswordError> {
     Ok(parts.format_for_version(bcrypt::Version::TwoA))
 }
 
-/// Whether a password matches a hash; as slow as [`hash`].
+/// Whether a password matches a hash. This function is as slow as [`hash`].
 pub(crate) fn matches(password: &str, hash: &str) -> bool {
     bcrypt::verify(password, hash).unwrap_or(false)
 }
@@ -64,7 +65,7 @@ mod tests {
         );
     }
 
-    /// Hashes made by Go's library match here, too.
+    /// Holdfast also verifies hashes that were made by Go's bcrypt library.
     #[test]
     fn go_bcrypt_hashes_verify() {
         let go_hash = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";

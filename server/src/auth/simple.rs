@@ -1,5 +1,5 @@
-//! Random tokens, kept in memory, such as `VfvOfLvVBYRDXaQS.76`: sixteen letters, and the index of the log entry before
-//! the login. Every member learns a token when it applies the login entry.
+//! Random tokens that are kept in memory, such as `VfvOfLvVBYRDXaQS.76`. A token consists of sixteen letters and the
+//! index of the log entry before the login. Every member learns a token when it applies the login entry.
 //!
 //! Only the letters are secret, and only the letters identify a token. The index is not compared, because etcd 3.4 and
 //! earlier versions of Holdfast append the index of the login entry itself.
@@ -14,7 +14,7 @@ use crate::sys::{clock, random};
 
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const LENGTH: usize = 16;
-/// Number of tokens above which expired ones are removed.
+/// The table is not swept for expired tokens until it holds at least this many tokens.
 const SWEEP_THRESHOLD_MIN: usize = 1024;
 
 /// The valid tokens.
@@ -36,7 +36,7 @@ struct TokenEntry {
 }
 
 impl SimpleTokens {
-    /// Starts without tokens.
+    /// Creates an empty token table.
     pub(crate) fn new(lifetime: Duration) -> SimpleTokens {
         SimpleTokens {
             lifetime,
@@ -53,7 +53,7 @@ impl SimpleTokens {
         while part.len() < LENGTH {
             let mut bytes = [0; LENGTH];
             random::fill_secure(&mut bytes)?;
-            // 208 is 4 * 52, so every letter is equally likely.
+            // Only bytes below 208 (4 * 52) are used, so that every letter is equally likely.
             let letters = bytes.iter().filter(|byte| **byte < 208);
             let letters = letters.map(|byte| char::from(LETTERS[usize::from(*byte) % 52]));
             part.extend(letters.take(LENGTH - part.len()));
@@ -64,7 +64,7 @@ impl SimpleTokens {
     pub(super) fn apply_change(&self, change: AuthChange) {
         let mut table = self.lock();
         match change {
-            // Logged by a member that uses another kind of tokens.
+            // An empty token comes from a member that uses another kind of token, so there is nothing to store.
             AuthChange::TokenIssued { token, .. } if token.is_empty() => {}
             AuthChange::TokenIssued { user, token } => {
                 let now = clock::monotonic();
@@ -110,7 +110,7 @@ impl SimpleTokens {
     }
 
     fn lock(&self) -> MutexGuard<'_, TokenTable> {
-        // The table is consistent between any two calls.
+        // The table is consistent between any two calls, so a poisoned lock is safe to use.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

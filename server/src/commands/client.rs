@@ -83,7 +83,8 @@ impl ClientArguments {
         endpoints.filter(|endpoint| !endpoint.is_empty())
     }
 
-    /// The endpoint, for tools that accept only one; `reason` explains why.
+    /// Returns the single endpoint, for tools that accept only one. `reason` tells the user why several endpoints are
+    /// rejected.
     pub(super) fn endpoint(&self, reason: &str) -> Result<&str, CommandError> {
         match &self.endpoints[..] {
             [endpoint] if !endpoint.contains(',') => Ok(endpoint),
@@ -183,7 +184,7 @@ impl ClientArguments {
 }
 
 impl Connection {
-    /// A request with the user's token.
+    /// Builds a request that carries the user's token.
     pub(super) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
@@ -226,7 +227,7 @@ fn prompt_password(user: &str) -> Option<String> {
     silent.local_flags.remove(LocalFlags::ECHO);
     silent.local_flags.insert(LocalFlags::ECHONL);
     tcsetattr(&stdin, SetArg::TCSANOW, &silent).ok()?;
-    // The password can be typed even if the prompt cannot be shown.
+    // Ignore a write error, because the password can be typed even if the prompt cannot be shown.
     let _ = write!(io::stderr(), "Password of {user}: ");
     let line = io::stdin().lines().next();
     tcsetattr(&stdin, SetArg::TCSANOW, &original).ok()?;

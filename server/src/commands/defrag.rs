@@ -34,13 +34,13 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     ))
 }
 
-/// Returns the size of the file before and after.
+/// Defragments the database file. Returns the file's size before and after.
 fn defragment(disk: &Arc<dyn Disk>, path: &Path) -> Result<(u64, u64), CommandError> {
     let before = size(&**disk, path)?;
     let mut store = Store::open(disk.clone(), path)?;
     // Refuse to rewrite a damaged database: the evidence in the old file would be lost.
     storage::check(store.committed())?;
-    // An interrupted run leaves a partial file.
+    // Remove any partial file that an interrupted run has left behind.
     remove_partial_files(&**disk, path);
     if let Err(fault) = store.rewrite() {
         remove_partial_files(&**disk, path);
@@ -63,7 +63,8 @@ fn size(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
     file.size().map_err(StorageError::io("measure", path))
 }
 
-/// Removes partial files, so that a full disk does not stay full. The next start removes what cannot be removed here.
+/// Removes partial files, so that a full disk does not stay full. If a file cannot be removed, the server removes it at
+/// its next start.
 fn remove_partial_files(disk: &dyn Disk, path: &Path) {
     let Some(dir) = path.parent() else { return };
     for name in disk.list(dir).unwrap_or_default() {

@@ -8,7 +8,8 @@ use storage::StorageError;
 use crate::config::ConfigError;
 use crate::serve::EXIT_STORAGE;
 
-/// A tool's error: a message with the next step, and an exit code for its category.
+/// A tool's error. It consists of a message that tells the user what to do next, and the exit code for the error's
+/// category.
 #[derive(Debug)]
 pub struct CommandError {
     text: String,
@@ -16,7 +17,7 @@ pub struct CommandError {
 }
 
 impl CommandError {
-    /// The request is invalid.
+    /// Creates an error for an invalid request.
     pub(super) fn usage(text: impl Into<String>) -> CommandError {
         CommandError {
             text: text.into(),
@@ -24,7 +25,7 @@ impl CommandError {
         }
     }
 
-    /// The environment failed: for example, a member does not respond or a file is missing.
+    /// Creates an error for a failure of the environment, such as a member that does not respond or a missing file.
     pub(super) fn environment(text: impl Into<String>) -> CommandError {
         CommandError {
             text: text.into(),
@@ -32,7 +33,7 @@ impl CommandError {
         }
     }
 
-    /// The data is damaged, in use, or unsuitable.
+    /// Creates an error for data that is damaged, in use, or unsuitable.
     pub(super) fn data(text: impl Into<String>) -> CommandError {
         CommandError {
             text: text.into(),
@@ -40,7 +41,7 @@ impl CommandError {
         }
     }
 
-    /// Appends the next step to the message.
+    /// Appends advice on what to do next to the message.
     pub(super) fn with_advice(self, advice: &str) -> CommandError {
         CommandError {
             text: format!("{}; {advice}", self.text),

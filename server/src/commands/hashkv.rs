@@ -1,4 +1,5 @@
-//! `holdfast hashkv`: the hash of the keys in a database file, the same as from a running member.
+//! `holdfast hashkv`: computes the hash of the keys in a database file. A running member with the same data reports the
+//! same hash.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -172,7 +172,8 @@ fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> TextResult {
         let described = match name {
             schema::KEY => describe_record(&key, &value),
             schema::META => meta_value(&key, &value),
-            // Show members in full: they are short, and the addresses come last.
+            // Show member records in full, because they are short and truncation would cut off the addresses at their
+            // end.
             schema::MEMBERS => format!(
                 "{} = {}",
                 escape_prefix(&key),
@@ -194,7 +195,7 @@ fn bucket_list(committed: &Committed) -> TextResult {
     Ok(names.join(", "))
 }
 
-/// The line for a record of the bucket `key`.
+/// Formats a record of the bucket `key` as one line.
 fn describe_record(key: &[u8], value: &bytes::Bytes) -> String {
     let Some(at) = RecordKey::decode(key) else {
         return format!("{} is not a revision", escape_prefix(key));
@@ -258,7 +259,7 @@ fn log(paths: &DataDirPaths, from: u64, limit: usize) -> TextResult {
     Ok(text)
 }
 
-/// Describes a log record; also returns the index if it is an entry.
+/// Describes a log record. If the record is a raft entry, also returns the entry's index.
 fn describe_log_record(record: &Record) -> (String, Option<u64>) {
     match record {
         Record::Metadata(metadata) => {

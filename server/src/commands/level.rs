@@ -132,7 +132,7 @@ fn name(member: &proto::holdfastpb::MemberLevel) -> String {
     }
 }
 
-/// The highest level that all members support, if it is above the current one.
+/// Returns the highest level that all members support, or `None` if that level is not above the current level.
 fn highest_supported(response: &LevelResponse) -> Option<String> {
     let versions = response
         .members

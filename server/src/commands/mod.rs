@@ -81,7 +81,8 @@ fn parse<A: Parser>(name: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
     parsed.map_err(|error| ToolExit::Arguments(error.format(&mut command)))
 }
 
-/// Treats empty variables as unset, as etcd's tools do: profiles and compose files often set them.
+/// Treats empty environment variables as unset, as etcd's tools do. Shell profiles and compose files often set
+/// variables to empty values.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |argument: &clap::Arg| {
         let variable = argument.get_env().and_then(std::env::var_os);

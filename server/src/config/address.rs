@@ -25,7 +25,7 @@ pub enum AddressError {
     /// Something follows the port.
     #[error("URL must not contain a path: {0}")]
     Path(String),
-    /// A host name where an IP address to listen on is needed.
+    /// The URL has a host name, but listening requires an IP address.
     #[error("expected IP in URL for binding ({0}); use an IP address or localhost")]
     NotAnIp(String),
 }
@@ -92,7 +92,7 @@ pub struct Address {
 /// The target of a URL.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum UrlTarget {
-    /// A port of a host; an IPv6 address has no brackets here, and may have a zone: `fe80::1%eth0`.
+    /// A host and a port. An IPv6 address is stored without brackets, and may have a zone: `fe80::1%eth0`.
     Port(String, u16),
     /// A Unix socket. As in etcd, a relative path starts at the working directory.
     File(PathBuf),
@@ -153,7 +153,7 @@ impl Address {
         &self.text
     }
 
-    /// Whether it uses TLS.
+    /// Whether the URL's scheme uses TLS.
     pub fn is_secure(&self) -> bool {
         self.is_secure
     }
@@ -176,7 +176,7 @@ impl Address {
     }
 
     /// The address to bind for this URL; `None` if the host is a name other than `localhost`. As in etcd, `localhost`
-    /// is 127.0.0.1 even if the system prefers `::1`: clients try that address first.
+    /// means 127.0.0.1 even if the system prefers `::1`, because clients try 127.0.0.1 first.
     pub fn bind_address(&self) -> Option<BindAddress> {
         let (host, port) = match &self.target {
             UrlTarget::File(path) => return Some(BindAddress::File(path.clone())),

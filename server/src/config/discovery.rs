@@ -9,12 +9,12 @@ use super::flags;
 use super::listen_tls::key_pair;
 use super::raw::RawSettings;
 
-/// An existing etcd in which members register under a token.
+/// An existing etcd cluster in which the members of a new cluster register under a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Discovery {
     /// The token, which is also the new cluster's token.
     pub token: String,
-    /// The endpoints of the etcd: URLs or `host:port`.
+    /// The endpoints of the discovery cluster, as URLs or `host:port`.
     pub endpoints: Vec<String>,
     /// Timeout for connecting.
     pub dial_timeout: Duration,
@@ -106,7 +106,7 @@ fn user(settings: &RawSettings) -> Result<Option<DiscoveryUser>, ConfigError> {
     let Some(user) = flags::DISCOVERY_USER.get(settings) else {
         return match password {
             None => Ok(None),
-            // Keep the password out of the message.
+            // Do not quote the flag's value in the error message, because the value is a password.
             Some(_) => Err(ConfigError::new(
                 "--discovery-password needs --discovery-user",
             )),

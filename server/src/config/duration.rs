@@ -47,7 +47,7 @@ pub(super) fn parse(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_nanos(total))
 }
 
-/// Parses one number with its unit at the start of `rest`; returns its length in nanoseconds and the remaining text.
+/// Parses one number with its unit at the start of `rest`. Returns the duration in nanoseconds, and the remaining text.
 fn parse_part<'a>(text: &str, rest: &'a str) -> Result<(u64, &'a str), String> {
     let invalid = || format!("time: invalid duration {text:?}");
     let number_len = rest
@@ -80,7 +80,7 @@ fn parse_part<'a>(text: &str, rest: &'a str) -> Result<(u64, &'a str), String> {
     Ok((nanoseconds, rest))
 }
 
-/// `0.digits` times `length` nanoseconds, rounded down to whole nanoseconds.
+/// Multiplies the decimal fraction `0.digits` by `length` nanoseconds, and rounds down to whole nanoseconds.
 fn fraction_of(digits: &str, length: u64) -> u64 {
     let mut unit = u128::from(length) * 1_000_000;
     let mut sum = 0u128;

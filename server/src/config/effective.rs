@@ -1,4 +1,4 @@
-//! The settings of a server, for programs that need them without starting it.
+//! Reads the settings of a server, for programs that need the settings without starting the server.
 
 use std::ffi::OsString;
 
@@ -11,7 +11,7 @@ use super::{flags, unsupported};
 /// The settings from flags, variables or a file, by flag name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EffectiveSettings {
-    /// Name and value; booleans are `true` or `false`.
+    /// The name and value of each setting. Booleans are `true` or `false`.
     pub settings: Vec<(&'static str, String)>,
     /// Flags, variables and keys that were accepted but have no effect.
     pub ignored: Vec<String>,
@@ -21,7 +21,7 @@ impl EffectiveSettings {
     /// Reads the settings as the server does at startup, but does not validate the values.
     ///
     /// # Errors
-    /// Names the unknown flag, variable or key, or the file that cannot be read.
+    /// Fails if a flag, variable or key is unknown, or if the file cannot be read. The error names the culprit.
     pub fn from_process(
         arguments: &[OsString],
         environment: &[(OsString, OsString)],

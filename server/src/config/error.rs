@@ -1,7 +1,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-/// The source of a setting, named in every error about it.
+/// Where a setting comes from. Every error about a setting names its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     /// A flag on the command line.
@@ -27,8 +27,8 @@ impl Source {
     }
 }
 
-/// An invalid configuration: the setting, its value and what is allowed. The binary prints it to standard error and
-/// exits with [`ConfigError::EXIT_CODE`].
+/// An error in the configuration. The message names the setting, its value and the allowed values. The binary prints
+/// the message to standard error and exits with [`ConfigError::EXIT_CODE`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(String);
@@ -42,7 +42,7 @@ impl ConfigError {
         ConfigError(escape_control(text.as_ref()))
     }
 
-    /// An error about the `value` of the flag `name`, in the notation of its source.
+    /// Creates an error about the `value` of the flag `name`. The message spells the setting as its source does.
     pub(super) fn invalid_value(
         source: &Source,
         name: &str,
@@ -59,7 +59,8 @@ impl ConfigError {
     }
 }
 
-/// Escapes control characters, as in `\r`: a terminal would interpret them, and journalctl would hide the line.
+/// Escapes control characters such as `\r`. Otherwise a terminal would interpret them, and journalctl would hide the
+/// line.
 fn escape_control(text: &str) -> String {
     let mut visible = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -72,7 +73,7 @@ fn escape_control(text: &str) -> String {
     visible
 }
 
-/// `ETCD_QUOTA_BACKEND_BYTES` for `quota-backend-bytes`.
+/// Returns the environment variable for a flag, such as `ETCD_QUOTA_BACKEND_BYTES` for `quota-backend-bytes`.
 pub(super) fn environment_name(flag: &str) -> String {
     format!("ETCD_{}", flag.to_uppercase().replace('-', "_"))
 }

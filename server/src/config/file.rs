@@ -16,11 +16,11 @@ use super::notice::Notice;
 use super::raw::{NO_PROXY, RawSetting, parse_bool};
 use super::unsupported::{self, UnsupportedKind};
 
-/// Maximum size of a configuration file; a larger one is a mistake and would only cost memory.
+/// Maximum size of a configuration file. A larger file must be a mistake, and reading it would only waste memory.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Maximum number of YAML nodes (keys, values, lists and mappings) in a file; far more than there are settings. Even a
-/// short node takes hundreds of bytes during parsing.
+/// Maximum number of YAML nodes (keys, values, lists and mappings) in a file, which is far more than there are
+/// settings. The limit is needed because even a short node takes hundreds of bytes during parsing.
 const FILE_NODES_MAX: usize = 10_000;
 
 /// The settings of a file.
@@ -38,10 +38,11 @@ const DISCOVERY: &str = "discovery-config";
 /// etcd's section for socket options, whose flags have the prefix `socket-`.
 const SOCKET_OPTIONS: &str = "socket-options";
 
-/// Settings of older releases, which etcd ignores in a file. They resemble current ones, but are not typos.
+/// Settings of older etcd releases, which current etcd ignores in a file. They resemble current settings, but must not
+/// be reported as typos.
 const OBSOLETE_KEYS: [&str; 2] = ["ca-file", "peer-ca-file"];
 
-/// Parses `text`, the content of the file `path`: its settings, and notes for the operator.
+/// Parses `text`, the content of the file `path`. Returns the file's settings, and notices for the operator.
 pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Notice>), ConfigError> {
     let parse_error = |error: serde_saphyr::Error| {
         if let serde_saphyr::Error::Budget { .. } = error.without_snippet() {
@@ -62,7 +63,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Notice
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! { max_nodes: FILE_NODES_MAX },
         duplicate_keys: DuplicateKeyPolicy::PassThrough,
-        // etcd reads YAML 1.1.
+        // etcd reads YAML 1.1, in which a number with a leading zero is octal.
         legacy_octal_numbers: true,
     };
     let Entries(entries) =
@@ -143,7 +144,7 @@ struct SettingsCollector {
 }
 
 impl SettingsCollector {
-    /// Drops the pairs whose key is repeated later: as in etcd, the last one wins.
+    /// Drops the pairs whose key is repeated later. As in etcd, the last occurrence of a key wins.
     fn dedup_keep_last<V>(
         &mut self,
         entries: impl Iterator<Item = (String, V)>,
@@ -243,7 +244,7 @@ impl SettingsCollector {
     }
 }
 
-/// Whether a flag is a valid key of the file; some only make sense on a command line.
+/// Whether a flag may be used as a key in the file. Some flags only make sense on a command line.
 fn settable(flag: &FlagSpec) -> bool {
     flag.kind != ValueKind::Switch && flag.name != flags::CONFIG_FILE.name
 }
@@ -293,8 +294,8 @@ fn ignored(key: &str, source: Source) -> Notice {
     }
 }
 
-/// The known key that an unknown one is probably a typo of. Ignoring the typo could start a member with other data or
-/// without its certificates.
+/// Returns the known key of which `name` is probably a misspelling. Typos must be detected, because ignoring one could
+/// start a member with the wrong data or without its certificates.
 fn nearest(name: &str) -> Option<&'static str> {
     let settable = FLAGS.iter().filter(|flag| settable(flag));
     let keys = settable.map(|flag| flag.name);
@@ -305,7 +306,7 @@ fn nearest(name: &str) -> Option<&'static str> {
     )
 }
 
-/// The pairs of a mapping in file order, each value with its line.
+/// The pairs of a mapping in file order. Each value carries its line number.
 struct Entries(Vec<(String, Spanned<Value>)>);
 
 impl<'de> Deserialize<'de> for Entries {
@@ -404,7 +405,8 @@ impl Value {
     }
 }
 
-/// Converts a float such as `4e9` to an integer. Go formats numbers from 1e21 with an exponent, and then rejects them.
+/// Converts a float such as `4e9` to an integer. Numbers of 1e21 and above are rejected, as in etcd, where Go formats
+/// them with an exponent and then fails to parse them.
 fn to_integer(number: f64) -> Option<i128> {
     let is_whole = number.fract() == 0.0 && number.abs() < 1e21;
     is_whole.then_some(number as i128)

@@ -74,7 +74,7 @@ pub(super) struct Time;
 pub(super) struct Interval;
 #[derive(Clone, Copy)]
 pub(super) struct Boolean;
-/// A flag without a value; the server prints something and exits.
+/// A flag without a value, which makes the server print some text and exit.
 #[derive(Clone, Copy)]
 pub(super) struct Switch;
 
@@ -152,7 +152,7 @@ impl Flag<Text> {
 }
 
 impl Flag<List> {
-    /// The non-empty items.
+    /// The non-empty items of the comma-separated list.
     pub(super) fn parts(&self, settings: &RawSettings) -> Vec<String> {
         let parts = self.text(settings).split(',').map(str::trim);
         parts

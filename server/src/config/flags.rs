@@ -1,13 +1,13 @@
 //! The supported flags. Their names are etcd's; the same names are keys of the configuration file and, as `ETCD_…`,
 //! environment variables.
 //!
-//! A flag that is never read causes a dead code warning.
+//! Each flag is a constant, so the compiler warns about dead code if a flag is never read.
 
 use super::flag::{
     Boolean, Count, Flag, FlagSpec, Integer, Interval, List, Number, Switch, Text, Time,
 };
 
-/// Upper bound for `--max-learners`. Each learner costs the leader as much as a voter.
+/// Upper bound for `--max-learners`. Each learner puts as much load on the leader as a voter does.
 const LEARNERS_MAX: u64 = 1_000;
 /// Upper bound for the request size. gRPC frames a message with a 32-bit length, and the receive limit is 512 KiB above
 /// the request size.

@@ -16,7 +16,7 @@ pub(crate) struct NodeIdentity {
 }
 
 impl NodeIdentity {
-    /// The member's id in consensus.
+    /// The member's id as a raft node id.
     pub(crate) fn node(&self) -> NodeId {
         NodeId(self.member.0)
     }

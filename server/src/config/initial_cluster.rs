@@ -16,7 +16,7 @@ const DNS_NAME_BYTES_MAX: usize = 255;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialMember {
     pub name: String,
-    /// Its peer URLs, sorted.
+    /// The member's peer URLs, sorted.
     pub peer_urls: Vec<PeerUrl>,
 }
 
@@ -31,7 +31,8 @@ pub struct DiscoverySrv {
 /// The index of the member `name` in the initial cluster.
 ///
 /// # Errors
-/// If `name` is not listed; the error names both settings.
+/// Fails if `name` is not in the initial cluster. The error names both the name setting and the initial cluster
+/// setting.
 pub fn own_index(name: &str, initial_cluster: &[InitialMember]) -> Result<usize, ConfigError> {
     let index = initial_cluster
         .iter()
@@ -44,10 +45,11 @@ pub fn own_index(name: &str, initial_cluster: &[InitialMember]) -> Result<usize,
     })
 }
 
-/// Checks that the member `name` is in the initial cluster with its advertised URLs; returns its index there.
+/// Checks that the member `name` is in the initial cluster with its advertised URLs. Returns the member's index in the
+/// initial cluster.
 ///
 /// # Errors
-/// Names both settings and the difference between them.
+/// The error names the two settings that disagree, and how they differ.
 pub fn check_own_member(
     name: &str,
     advertised: &[PeerUrl],

@@ -180,7 +180,7 @@ fn self_signed_years(settings: &RawSettings) -> Result<u64, ConfigError> {
     }
 }
 
-/// A certificate and its key; setting only one of them is an error.
+/// Reads the paths of a certificate and its key. Setting only one of the two is an error.
 pub(super) fn key_pair(
     settings: &RawSettings,
     certificate: Flag<Text>,
@@ -205,7 +205,7 @@ fn certificate_unused(settings: &RawSettings, listener: Flag<List>) -> Notice {
     }
 }
 
-/// The first of these listeners with a URL that uses TLS.
+/// Returns the first flag in `listeners` that has a URL with TLS.
 fn first_https(settings: &RawSettings, listeners: &[Flag<List>]) -> Option<Flag<List>> {
     let uses_tls = |flag: &&Flag<List>| {
         let mut urls = flag.text(settings).split(',').map(str::trim);

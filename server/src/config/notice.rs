@@ -12,7 +12,7 @@ pub enum Notice {
         name: String,
         value: String,
     },
-    /// An unknown variable with our prefix.
+    /// An unknown environment variable has the prefix `ETCD_`.
     VariableUnknown {
         /// Its full name.
         name: String,
@@ -32,18 +32,18 @@ pub enum Notice {
         /// The location of its value.
         source: Source,
     },
-    /// A key is in the file more than once, and this value is overridden.
+    /// A key appears in the file more than once, and the value at `source` is overridden.
     KeyRepeated {
         key: String,
         /// The location of its value.
         source: Source,
     },
-    /// A setting of etcd without effect here.
+    /// An etcd setting was given that has no effect in Holdfast.
     FlagIgnored {
-        /// Flag or variable.
+        /// The name of the flag or variable.
         name: String,
     },
-    /// `--max-snapshots` is set, which etcd 3.8 removes.
+    /// `--max-snapshots` is set, although etcd 3.8 removes that flag.
     MaxSnapshotsDeprecated,
     /// A setting was renamed.
     Renamed {
@@ -78,7 +78,7 @@ pub enum Notice {
         /// The largest recommended quota in bytes.
         recommended: u64,
     },
-    /// The request limit is so large that one request can block the others.
+    /// The request size limit is so large that one request can block other requests.
     RequestLimitAboveRecommended {
         /// The limit in bytes.
         bytes: u64,
@@ -112,7 +112,7 @@ impl Notice {
         ))
     }
 
-    /// Logs the notice, with etcd's wording where etcd has the message.
+    /// Logs the notice. If etcd logs an equivalent message, etcd's wording is used.
     pub fn log(&self) {
         match self {
             Notice::VariableUsed { name, value } => tracing::info!(

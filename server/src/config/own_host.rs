@@ -11,7 +11,8 @@ impl Config {
     /// Replaces the default advertised URLs, which are only valid on this host, by URLs with the address `host`, if the
     /// member listens on all addresses. The port is the listener's. Returns whether a URL was replaced.
     ///
-    /// These are etcd's rules, with one exception: an initial cluster that names the default URL keeps it.
+    /// These are etcd's rules, with one exception: the default peer URL is kept if an initial cluster of several
+    /// members contains it.
     pub fn advertise_host(&mut self, host: IpAddr) -> bool {
         let client_url = own_url(&self.listen_client_urls[0], host).filter(|_| {
             is_default(

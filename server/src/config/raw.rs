@@ -1,4 +1,4 @@
-//! The raw settings: the unparsed text and the source of each.
+//! The raw settings: the unparsed text of each setting, and where it came from.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -224,12 +224,12 @@ fn parse_arguments(arguments: &[OsString]) -> Result<Arguments, ConfigError> {
     })
 }
 
-/// Rejects carriage returns, control characters and quotation marks that a value picked up from a file: they would
-/// change the name of a directory, member or host.
+/// Rejects values that contain carriage returns, control characters or quotation marks. Such characters are usually
+/// picked up by accident from a file, and would change the name of a directory, member or host.
 fn reject_stray_characters(settings: &SettingMap) -> Result<(), ConfigError> {
     for (name, RawSetting { text, source }) in settings {
         let is_list = flags::find(name).is_some_and(|flag| flag.kind == ValueKind::List);
-        // JSON values may contain quotation marks and line ends.
+        // JSON values may contain quotation marks and line breaks, so they are not checked.
         let parts: Vec<&str> = match is_list {
             _ if text.starts_with('{') => continue,
             true => text.split(',').map(str::trim).collect(),

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::*;
 
-/// Reads the configuration from `arguments` and `environment`; any path is a file with this content.
+/// Reads the configuration from `arguments` and `environment`. Reading a configuration file returns the given content,
+/// whatever its path.
 fn run(
     arguments: &[&str],
     environment: &[(&str, &str)],
@@ -277,7 +278,7 @@ const ACCEPTED: &[Accepted] = &[
     ("feature-gates", "CompactHashCheck=true", |c| {
         c.corruption_checks.compactions = Some(Duration::from_secs(60));
     }),
-    // The default is a loopback address.
+    // The default peer URL is a loopback address, so this feature gate changes nothing.
     ("feature-gates", "SetMemberLocalAddr=true", |_| {}),
     ("feature-gates", "InitialCorruptCheck=true", |c| {
         c.corruption_checks.at_start = true;
@@ -452,7 +453,7 @@ fn flag_env_variable_and_file_key_are_equivalent() {
     }
 }
 
-/// Flag and value as two arguments, except for booleans.
+/// Returns the flag and its value as two arguments. A boolean flag stays a single argument.
 fn separate_arguments(name: &str, value: &str) -> Vec<&'static str> {
     let flag = flags::find(name).expect("a flag of ours");
     let argument = match flag.kind {
@@ -882,7 +883,7 @@ fn listen_client_urls_require_advertise_client_urls() {
             "{error}"
         );
     }
-    // In a file, each setting has its own default.
+    // In a file, the advertised client URLs keep their default even if the listen URLs are set.
     let config = with_file(&format!("listen-client-urls: {listen}\n"));
     let default = client_url("http://localhost:2379");
     assert_eq!(config.advertise_client_urls, [default]);
@@ -1298,7 +1299,7 @@ fn ignored_etcd_flags_are_accepted_with_warning() {
     let expected = [
         ignored("--logger"),
         ignored("--pre-vote"),
-        // Without a certificate, TLS is off.
+        // Without a certificate TLS is off, so the CA file is ignored.
         ignored("--peer-trusted-ca-file"),
     ];
     assert_eq!(config.notes, expected);
@@ -1615,7 +1616,7 @@ fn config_file_encoding_and_size_are_checked() {
         let read = config(invocation.map_err(|error| error.to_string()));
         assert_eq!(read.name, "größe");
     }
-    // Without a byte order mark, truncated within a character, or in Latin-1.
+    // These files cannot be decoded: they lack a byte order mark, are truncated within a character, or are in Latin-1.
     for bytes in [
         &little[2..],
         &little[..little.len() - 1],

@@ -10,20 +10,20 @@ use rustls::crypto::aws_lc_rs::cipher_suite as suites;
 pub struct TlsSettings {
     /// The server's certificate chain, in PEM.
     pub certificate: PathBuf,
-    /// Its key, in PEM.
+    /// The private key of the server's certificate, in PEM.
     pub key: PathBuf,
     /// CA certificates that verify clients, in PEM. If set, client certificates are required.
     pub ca_file: Option<PathBuf>,
     /// Certificate revocation lists, in PEM or DER.
     pub crl_file: Option<PathBuf>,
-    /// Whether the common name of a client certificate is a user name. Client certificates are then required, too;
-    /// without `ca_file`, the system CA store verifies them.
+    /// Whether the common name of a client certificate is used as a user name. If so, client certificates are required.
+    /// Without `ca_file`, they are verified with the system CA store.
     pub client_auth: bool,
     /// A client certificate must contain one of these host names; empty allows any.
     pub allowed_hostnames: Vec<String>,
     /// A client certificate must have one of these common names; empty allows any.
     pub allowed_common_names: Vec<String>,
-    /// The client certificate for outgoing connections and its key; `None` is the server's own.
+    /// The client certificate and key for outgoing connections. If `None`, the server's own certificate is used.
     pub client_key_pair: Option<(PathBuf, PathBuf)>,
     /// Allowed cipher suites for TLS 1.2; empty allows all.
     pub cipher_suites: Vec<String>,

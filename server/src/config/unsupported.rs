@@ -1,9 +1,9 @@
-//! Settings that are not Holdfast flags: etcd settings without effect here, deprecated names, and typos.
+//! Settings that are not Holdfast flags: etcd settings that have no effect in Holdfast, deprecated names, and typos.
 
 use super::flags::{FLAGS, find};
 
-/// etcd's settings that would create a different cluster than the operator wants if they were ignored. They are
-/// rejected in every source.
+/// etcd settings that must not be ignored, because the result would be a different cluster than the operator wants.
+/// They are rejected as flags, as variables and in the file.
 const REJECTED: &[&str] = &["discovery", "discovery-config"];
 
 /// The alternatives to the [`REJECTED`] settings, for the error message.
@@ -24,7 +24,7 @@ pub(super) fn display_value(name: &str, value: &str) -> String {
     }
 }
 
-/// etcd's settings that have no effect here. They are accepted with a warning, so that files, units and manifests
+/// etcd settings that have no effect in Holdfast. They are accepted with a warning, so that files, units and manifests
 /// written for etcd keep working. This list has the settings that take a value; the booleans are in
 /// [`IGNORED_BOOLEANS`].
 const IGNORED: &[&str] = &[
@@ -119,8 +119,8 @@ pub(super) fn renamed(name: &str) -> Option<&str> {
     is_known.then_some(new)
 }
 
-/// Whether this setting enables etcd 3.5's proxy mode. It must not be ignored: a member started instead of the proxy
-/// would create a cluster of its own.
+/// Whether this setting enables etcd 3.5's proxy mode. Such a setting must not be ignored, because Holdfast would then
+/// start as a member instead of a proxy, and create a cluster of its own.
 pub(super) fn enables_proxy(name: &str, value: &str) -> bool {
     name == "proxy" && !["", "off", "false"].contains(&value)
 }
@@ -130,9 +130,9 @@ pub(super) fn enables_proxy(name: &str, value: &str) -> bool {
 pub(super) enum UnsupportedKind {
     /// A setting of etcd that would be dangerous to ignore.
     Rejected,
-    /// A setting of etcd with a value and without effect here.
+    /// An etcd setting that takes a value and has no effect in Holdfast.
     Ignored,
-    /// A boolean setting of etcd without effect here.
+    /// A boolean etcd setting that has no effect in Holdfast.
     IgnoredBoolean,
     /// Unknown to both etcd and Holdfast.
     Unknown,

@@ -30,9 +30,9 @@ const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 const QUOTA_BYTES_RECOMMENDED_MAX: u64 = 8 << 30;
 /// etcd warns about a larger request limit, because one request of that size blocks all others.
 const REQUEST_BYTES_RECOMMENDED_MAX: u64 = 10 << 20;
-/// etcd's limit: a longer timeout would be an outage, not an election.
+/// The maximum election timeout, as in etcd. With a longer timeout, the loss of a leader would amount to an outage.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
-/// With fewer heartbeats per election timeout than this, followers start needless elections.
+/// Minimum number of heartbeats per election timeout. With fewer heartbeats, followers would start needless elections.
 const ELECTION_PER_HEARTBEAT_MIN: u64 = 5;
 const JWT_LIFETIME_DEFAULT: Duration = Duration::from_secs(5 * 60);
 /// etcd's minimum interval between progress notifications; more frequent ones would only be noise.
@@ -43,11 +43,11 @@ const RETENTION_HOURS_MAX: u64 = i64::MAX as u64 / 3_600_000_000_000;
 pub(super) const URLS_MAX: usize = 64;
 
 impl Config {
-    /// The action that `arguments` (without the program's name) and `environment` request. Reads the configuration file
-    /// if one is set, and nothing else.
+    /// Determines the action that `arguments` (without the program's name) and `environment` request. The only I/O is
+    /// reading the configuration file, if one is set.
     ///
     /// # Errors
-    /// Names the invalid flag, variable or key, its value and what is allowed.
+    /// The error names the invalid flag, variable or key, its value, and the allowed values.
     pub fn from_process(
         arguments: &[OsString],
         environment: &[(OsString, OsString)],
@@ -249,7 +249,8 @@ fn urls<U: Ord>(
 fn advertise_client_urls(settings: &RawSettings) -> Result<Vec<ClientUrl>, ConfigError> {
     let (listen, advertise) = (flags::LISTEN_CLIENT_URLS, flags::ADVERTISE_CLIENT_URLS);
     match (listen.get(settings), advertise.get(settings)) {
-        // In a file, each setting has its own default.
+        // A flag or variable for the listen URLs requires advertised URLs too. A file is exempt, because there each
+        // setting has its own default.
         (Some(set), None) if !matches!(set.source, Source::File { .. }) => Err(listen.invalid(
             settings,
             "--advertise-client-urls is required when --listen-client-urls is set explicitly",
@@ -418,7 +419,7 @@ fn auto_compaction(settings: &RawSettings) -> Result<AutoCompaction, ConfigError
     }
 }
 
-/// The feature gates that have an effect here.
+/// The feature gates that have an effect in Holdfast.
 #[derive(Default)]
 struct FeatureGates {
     compact_hash_check: bool,
@@ -581,7 +582,8 @@ fn log_level(settings: &RawSettings) -> Result<LogLevel, ConfigError> {
     }
 }
 
-/// etcd's rules: names of the standard streams, otherwise files; `/dev/null` disables all other outputs.
+/// Parses the log outputs by etcd's rules. An output is either the name of a standard stream or a file path, and
+/// `/dev/null` disables all other outputs.
 fn log_outputs(settings: &RawSettings) -> Result<Vec<LogOutput>, ConfigError> {
     let flag = flags::LOG_OUTPUTS;
     let names: Vec<&str> = flag.text(settings).split(',').map(str::trim).collect();

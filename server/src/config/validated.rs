@@ -67,7 +67,8 @@ pub struct Config {
     pub max_request_bytes: u64,
     /// Maximum number of operations in one transaction.
     pub max_txn_ops: u64,
-    /// Memory for responses in flight to clients; `None` is a quarter of the machine's or cgroup's memory.
+    /// Maximum memory for responses in flight to clients. If `None`, the limit is a quarter of the machine's or
+    /// cgroup's memory.
     pub response_memory_bytes: Option<u64>,
     /// Which old revisions are compacted automatically.
     pub auto_compaction: AutoCompaction,
@@ -77,7 +78,7 @@ pub struct Config {
     pub peer_tls: Option<ListenTls>,
     /// Whether to accept a connecting member whose certificate does not contain its address.
     pub peer_skip_client_san_verification: bool,
-    /// Local address for connections to other members; `None` is any.
+    /// Local address for connections to other members. If `None`, any local address may be used.
     pub peer_local_address: Option<IpAddr>,
     /// Origins allowed to send cross-origin requests from a browser; `*` is any.
     pub cors: Vec<String>,
@@ -101,7 +102,7 @@ pub struct Config {
     pub warning_unary_request_duration: Duration,
     /// Whether to checkpoint the remaining time of leases.
     pub lease_checkpoint: bool,
-    /// Whether checkpoints persist across restarts in clusters before 3.6, too.
+    /// Whether lease checkpoints persist across restarts even if the cluster version is below 3.6.
     pub lease_checkpoint_persist: bool,
     /// The kind of authentication tokens.
     pub auth_token: TokenSetting,
@@ -131,7 +132,8 @@ pub struct Config {
     pub compaction_sleep_interval: Duration,
     /// How free space of the database file is returned to the file system.
     pub space_return: SpaceReturnPace,
-    /// Free bytes at which the database is defragmented at startup; 0 disables.
+    /// The database is defragmented at startup if it has at least this many free bytes. 0 disables defragmentation at
+    /// startup.
     pub defrag_threshold_bytes: u64,
     /// Whether to disarm the NOSPACE alarm once the database is below its quota again.
     pub nospace_auto_disarm: bool,
@@ -165,7 +167,7 @@ pub struct CorruptionChecks {
 /// Whether the cluster already exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InitialClusterState {
-    /// Its initial members create it when they start.
+    /// The cluster does not exist yet; its initial members create it when they start.
     New,
     /// This member joins a running cluster.
     Existing,
@@ -183,11 +185,11 @@ pub enum Quota {
 /// Which old revisions are compacted automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Never.
+    /// No revisions are compacted automatically.
     Off,
-    /// Revisions that were superseded longer ago than this.
+    /// Compacts the revisions that were superseded longer ago than this duration.
     Periodic(Duration),
-    /// All but this number of the newest revisions.
+    /// Keeps this number of the newest revisions, and compacts all older revisions.
     Revisions(NonZeroU64),
 }
 

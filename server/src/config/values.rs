@@ -17,6 +17,6 @@ pub struct SpaceReturnPace {
     pub enabled: bool,
     /// The approximate number of pages that one commit writes.
     pub pages: u64,
-    /// The maximum percentage of the time that commits of a vacuum pass take; not 0.
+    /// The maximum percentage of time that a vacuum pass spends in commits. Never 0.
     pub disk_percent: u32,
 }

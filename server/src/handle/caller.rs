@@ -8,8 +8,8 @@ use tonic::Status;
 use crate::handle::status::from_request_error;
 use crate::threads::views::AppliedState;
 
-/// The caller of a request. Handlers take it from the request's metadata first, and check its permissions before
-/// they act on its behalf.
+/// The caller of a request. A handler first derives the caller from the request's metadata, and checks the caller's
+/// permissions before acting on the request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Caller {
     identity: Option<Identity>,
@@ -26,13 +26,14 @@ impl Caller {
         Caller { identity }
     }
 
-    /// The identity that the log records, so that every member checks the same one.
+    /// The identity that is recorded in the log entry, so that every member checks the permissions of the same
+    /// identity.
     pub(crate) fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
     }
 
-    /// Accepts any user, and any caller while auth is off. A signed token or a certificate may name a user that no
-    /// longer exists: etcd accepts it, Holdfast does not.
+    /// Accepts any existing user, and any caller while auth is off. A signed token or a certificate may name a user
+    /// that no longer exists. etcd accepts such a caller, but Holdfast does not.
     pub(crate) fn require_user(&self, state: &AppliedState) -> Result<(), Status> {
         state
             .auth

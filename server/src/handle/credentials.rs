@@ -49,7 +49,7 @@ impl<'a> CallMetadata<'a> {
         )
     }
 
-    /// Whether the client wants an error while there is no leader.
+    /// Whether the client has asked for the call to fail while the member has no leader.
     pub(crate) fn requires_leader(&self) -> bool {
         self.has_leader == Some(b"true")
     }
@@ -59,13 +59,14 @@ impl<'a> CallMetadata<'a> {
         self.encoding == Some(b"gzip")
     }
 
-    /// The credentials of the call, on a connection with this certificate.
+    /// Returns the credentials of the call. `certificate` is the client certificate of the call's connection.
     pub(crate) fn credentials(&self, certificate: Option<&ClientCertificate>) -> Credentials {
         let token = self.token.or(self.authorization);
         let token = token.map(|token| token.strip_prefix(b"Bearer ").unwrap_or(token));
         Credentials {
             token: token.map(|token| String::from_utf8_lossy(token).into_owned()),
-            // The gateway forwards the client's metadata; the certificate of its connection does not identify the client.
+            // A call from the gateway carries the client's metadata, but the certificate of its connection does not
+            // identify the client, so the certificate is ignored.
             certificate: certificate.filter(|_| !self.is_from_gateway).cloned(),
             login: None,
         }
@@ -97,7 +98,8 @@ impl Credentials {
 }
 
 impl LocalMember {
-    /// The caller of a request, by its token or certificate. Both are ignored while auth is off.
+    /// Identifies the caller of a request by its token or certificate. The token and the certificate are ignored while
+    /// auth is off.
     pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
         self.caller_in(&self.views.load(), &Credentials::from_request(request))
     }
@@ -133,8 +135,9 @@ impl LocalMember {
         Ok(Caller::identified(identity))
     }
 
-    /// The credentials for a long-lived call, whose client cannot replace its token. If the token is valid now, the
-    /// call stays logged in, with the user's current permissions, until the user is deleted or the password changes.
+    /// Returns the credentials to use for a long-lived call, during which the client cannot replace its token. If the
+    /// token is valid now, the call stays logged in until the user is deleted or the password changes. The user's
+    /// current permissions always apply.
     pub(crate) fn pin_login(&self, credentials: Credentials) -> Credentials {
         let auth = &self.views.load().auth;
         let token = credentials.token.as_ref().filter(|_| auth.is_enabled());

@@ -41,7 +41,7 @@ use crate::threads::requests::{RequestTracker, SubmitError};
 use crate::threads::views::{AppliedState, ConsensusState, Views};
 use crate::threads::watch::WatchHub;
 
-/// Bytes that a client may send in addition to the request itself: etcd's allowance.
+/// Bytes by which a client's message may exceed the request size limit, as in etcd.
 pub(crate) const MESSAGE_OVERHEAD: usize = 512 << 10;
 
 /// Limits set by the operator.
@@ -135,7 +135,8 @@ impl LocalMember {
         &self.metrics
     }
 
-    /// Fails all current and future calls that wait for an entry, because the member can no longer apply any.
+    /// Fails all current and future calls that wait for a log entry to be applied. Called when the member can no longer
+    /// apply entries.
     pub(crate) fn fail_calls(&self) {
         self.requests.stop();
         self.views.close();
@@ -145,7 +146,7 @@ impl LocalMember {
     /// next waiters would wait until those keys' leases expire.
     pub(crate) async fn release_queued_keys(&self) {
         self.queued_keys.close();
-        // Without a quorum, the keys stay.
+        // Without a quorum the keys cannot be deleted, so give up after an election timeout.
         let _ = tokio::time::timeout(self.limits.election_timeout, self.queued_keys.wait()).await;
     }
 
@@ -164,7 +165,7 @@ impl LocalMember {
         self.requests.pending()
     }
 
-    /// The newest state applied by this member; others may be ahead.
+    /// The newest state that this member has applied. Other members may be further ahead.
     pub(crate) fn state(&self) -> Arc<AppliedState> {
         self.views.load_full()
     }
@@ -206,9 +207,9 @@ impl LocalMember {
             .then_some(state)
     }
 
-    /// Returns a read's response, of size `bytes`, if `permit` covers it or memory is available. Otherwise drops the
-    /// response, so that a waiting request holds no memory, and waits for a permit. The caller must then repeat the
-    /// read with the returned permit.
+    /// Returns the response to a read if `permit` covers its size `bytes`, or if enough memory is available. Otherwise
+    /// drops the response, so that a waiting request holds no memory, and waits for a permit. The caller must then
+    /// repeat the read with the returned permit.
     pub(crate) async fn response_with_permit<M>(
         &self,
         permit: MemoryPermit,
@@ -243,14 +244,14 @@ impl LocalMember {
         acquired.map_err(status::from_memory_error)
     }
 
-    /// Maps a failed read to a status. Corruption also stops the member, because nothing that it sends to clients or
-    /// other members could be trusted.
+    /// Maps a failed read to a status. If the read found corruption, this also stops the member, because nothing that
+    /// the member sends to clients or other members could be trusted.
     pub(crate) fn handle_read_error(&self, error: impl Into<ApplyError>) -> Status {
         match error.into() {
             ApplyError::Rejected(refusal) => status::from_request_error(refusal),
             ApplyError::Fatal(fault) => {
                 let data_loss = Status::data_loss(fault.to_string());
-                // The receiver is gone if the member is already stopping.
+                // Sending only fails if the member is already stopping, so the error is ignored.
                 let _ = self.failure.send(fault.into());
                 data_loss
             }
@@ -319,7 +320,7 @@ impl LocalMember {
         })
     }
 
-    /// The replication progress of all members, if this one leads.
+    /// Returns the replication progress of all members, if this member is the leader.
     pub(crate) async fn progress(&self) -> Result<Vec<Progress>, SubmitError> {
         let (reply, progress) = oneshot::channel();
         self.requests.send_input(RaftInput::Progress(reply))?;
@@ -339,7 +340,7 @@ impl LocalMember {
         }
     }
 
-    /// Transfers leadership before the leader stops, so that the cluster is never without one.
+    /// Transfers leadership before the leader stops, so that the cluster is never without a leader.
     pub(crate) async fn transfer_leadership_on_shutdown(&self) {
         let own = self.identity.member;
         if self.consensus.leader() != own.0 || self.consensus.is_sole_leader() {
@@ -382,7 +383,8 @@ impl LocalMember {
         })
     }
 
-    /// Submits a request to the log; returns its result and the revision after it.
+    /// Submits a request to the raft log. Returns the request's result, and the store's revision after the request was
+    /// applied.
     pub(crate) fn submit(
         &self,
         caller: &Caller,
@@ -405,9 +407,9 @@ impl LocalMember {
             .map_err(status::from_request_error)
     }
 
-    /// Like [`LocalMember::submit`], for a request that passed [`LocalMember::check_quota`] with the same `cost`. If other
-    /// writes have used up the space meanwhile, the change stands, but the caller gets an error and the alarm is
-    /// raised.
+    /// Like [`LocalMember::submit`], for a request that passed [`LocalMember::check_quota`] with the same `cost`. If
+    /// other writes have used up the space meanwhile, the request stays applied, but the caller gets an error and the
+    /// NOSPACE alarm is raised.
     pub(crate) fn submit_with_quota(
         &self,
         caller: &Caller,
@@ -422,13 +424,13 @@ impl LocalMember {
         }
     }
 
-    /// Whether `cost` more bytes do not exceed the quota.
+    /// Whether the database can grow by `cost` bytes and stay within its quota.
     pub(crate) fn has_space_for(&self, cost: u64) -> bool {
         let is_full = |quota| cost > 0 && self.views.load().size_against_quota() + cost >= quota;
         !self.limits.quota.is_some_and(is_full)
     }
 
-    /// Returns an error and raises the alarm if `cost` more bytes would exceed the quota.
+    /// Returns an error and raises the NOSPACE alarm if `cost` more bytes would exceed the database quota.
     pub(crate) async fn check_quota(&self, cost: u64) -> Result<(), Status> {
         if self.has_space_for(cost) {
             return Ok(());
@@ -468,7 +470,8 @@ impl LocalMember {
         ))
     }
 
-    /// Makes `revision` the oldest readable one; returns the store's revision after that.
+    /// Compacts the store, so that `revision` becomes the oldest readable revision. Returns the store's revision after
+    /// the compaction.
     pub(crate) async fn compact(
         &self,
         caller: &Caller,
@@ -513,14 +516,15 @@ impl LocalMember {
         self.requests.ping().await
     }
 
-    /// Waits until etcd of the cluster's version can start on this member's log.
+    /// Truncates this member's log if necessary, and waits until an etcd binary of the cluster's version could start
+    /// from that log.
     pub(crate) async fn truncate_log(&self) {
         let (waiting, truncated) = oneshot::channel();
         if self.send_to_apply(ApplyInput::TruncateLog(waiting)).is_ok() {
-            // The sender is dropped if there is nothing to truncate.
+            // The sender is dropped if there is nothing to truncate, so a receive error is not a failure.
             let _ = truncated.await;
         }
-        // Once `raft_thread` responds to the ping, it has saved the snapshot.
+        // Wait until the raft snapshot is saved. `raft_thread` saves the snapshot before it responds to this ping.
         self.ping().await;
     }
 

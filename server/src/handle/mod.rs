@@ -1,4 +1,5 @@
-//! The handle to this member that services and background tasks share, with the caller's identity and errors.
+//! The handle to this member that services and background tasks share. This module also identifies callers and maps
+//! errors to gRPC statuses.
 
 pub(crate) mod caller;
 pub(crate) mod credentials;

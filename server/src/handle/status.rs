@@ -30,7 +30,7 @@ pub enum BadRequest {
     LearnerNotReady,
     /// After the change, the members that have started would not be a quorum.
     NotEnoughStarted,
-    /// This member has lost its connection to too many others.
+    /// This member has lost its connections to too many other members.
     Unhealthy,
     /// Learners do not support this request.
     NotSupportedForLearner,
@@ -42,7 +42,7 @@ pub enum BadRequest {
     InvalidDowngradeFormat,
     /// A cluster can only be downgraded by one minor version.
     InvalidDowngradeTarget,
-    /// Members of etcd 3.4 do not read password hashes in the form that the log carries.
+    /// A password was given, but etcd 3.4 members cannot read password hashes in the form that log entries use.
     PasswordBefore3_5,
     /// A downgrade is already in progress.
     DowngradeInProgress,
@@ -231,7 +231,7 @@ impl From<SubmitError> for Status {
             SubmitError::TooLarge => (Code::InvalidArgument, "etcdserver: request is too large"),
             // etcd's error table lists a different code for this message, but etcd actually sends this code.
             SubmitError::TooManyRequests => (Code::Unknown, "etcdserver: too many requests"),
-            // etcd silently drops such a change and leaves the caller waiting for it.
+            // etcd silently drops such a change and leaves the caller waiting. Holdfast returns an error instead.
             SubmitError::MembersChanging => (
                 Code::Unavailable,
                 "etcdserver: another membership change is not applied yet",

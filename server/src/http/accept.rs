@@ -39,17 +39,18 @@ use super::write_timeout::WriteTimeout;
 use crate::rpc::response_memory::{MemoryPermit, detect_slow_reader};
 use crate::sys::clock;
 
-/// Maximum size of the headers of a request; tokens are the largest.
+/// Maximum size of the headers of a request. The largest headers are authentication tokens.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
 /// Timeout for the TLS handshake and the first bytes of a connection, and for the rest of a partial HTTP/1 request
 /// head.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
-/// At shutdown, calls in flight have this time to finish; streams never end on their own.
+/// The time that calls in flight are given to finish at shutdown. A limit is needed because streams never end on their
+/// own.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after a failed accept, usually for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// How many refused connections of a listener are closed gracefully at a time, and for how long; further ones are
-/// reset.
+/// The maximum number of refused connections that a listener closes gracefully at a time, and the time limit for
+/// closing each. Further refused connections are reset.
 const LINGERING_MAX: usize = 4;
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A listener at its limit of connections warns at most this often.
@@ -70,11 +71,11 @@ pub(crate) struct ListenerConfig {
 /// Whether clients use TLS.
 #[derive(Clone)]
 pub(crate) enum Encryption {
-    /// Never.
+    /// Clients never use TLS.
     Off,
-    /// The client decides.
+    /// Each client decides whether to use TLS.
     Optional(Arc<Tls>),
-    /// Always.
+    /// Clients must use TLS.
     Required(Arc<Tls>),
 }
 
@@ -91,7 +92,7 @@ pub(crate) struct ConnectionLimits {
     pub keepalive_interval: Duration,
     /// Timeout for the response to a ping.
     pub keepalive_timeout: Duration,
-    /// How long the client may read nothing while data is pending; `None` is unlimited.
+    /// How long a client may go without reading while data is waiting to be sent to it. `None` means no limit.
     pub write_stall_max: Option<Duration>,
 }
 
@@ -100,8 +101,8 @@ pub(super) fn calls_runtime(workers: Option<&ConnectionWorkers>) -> Handle {
     workers.map_or_else(Handle::current, |workers| workers.calls.clone())
 }
 
-/// Accepts connections and serves each in its own task until `shutdown` completes. Then waits for the tasks and aborts
-/// those that take too long.
+/// Accepts connections and serves each in its own task until `shutdown` completes. Then waits for the connection tasks,
+/// and aborts any task that takes too long.
 pub(crate) async fn accept_all<H, R, B>(
     listener_config: ListenerConfig,
     shutdown: impl Future<Output = ()>,
@@ -140,7 +141,7 @@ pub(crate) async fn accept_all<H, R, B>(
                 continue;
             }
         };
-        // Closing the connection lets the client try another member at once.
+        // If no slot is free, close the connection, so that the client can try another member at once.
         let Some(slot) = slots.try_acquire() else {
             let now = clock::monotonic();
             if warned.is_none_or(|at| now - at >= LIMIT_WARNING_INTERVAL) {
@@ -191,7 +192,7 @@ async fn close_gracefully(mut stream: Connection, _slot: OwnedSemaphorePermit) {
         stream.shutdown().await?;
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
-    // The connection is dropped in any case.
+    // Errors and timeouts are ignored, because the connection is dropped in any case.
     let _ = timeout(LINGER_TIMEOUT, closed).await;
 }
 
@@ -205,7 +206,8 @@ struct HandshakeContext {
 }
 
 impl HandshakeContext {
-    /// Waits for a handshake; `None` if it times out, or if the connection must be closed for newer ones or a shutdown.
+    /// Waits for a handshake. Returns `None` if the handshake times out, if the connection is evicted to make room for
+    /// newer connections, or if the listener stops.
     async fn finish<T>(&mut self, handshake: impl Future<Output = T>) -> Option<T> {
         let pending = self.pending.register();
         tokio::select! {
@@ -215,7 +217,7 @@ impl HandshakeContext {
         }
     }
 
-    /// Assigns an HTTP/2 connection to a worker thread, if there are any.
+    /// Assigns an HTTP/2 connection to a worker thread, if the listener has worker threads.
     fn assign_worker(&self, is_http2: bool, connection: &mut Connection) -> Option<WorkerSlot> {
         let workers = self.workers.as_ref().filter(|_| is_http2)?;
         let slot = workers.assign(connection);
@@ -248,8 +250,9 @@ struct ConnectionContext {
     http_runtime: Handle,
 }
 
-/// Serves one connection, with TLS if it is required or if it is optional and the client uses it. The connection state
-/// is allocated only after the handshake, since many connections may never complete it.
+/// Serves one connection. TLS is used if the listener requires it, or if it is optional and the client starts a TLS
+/// handshake. The connection state is allocated only after the handshake, since many connections may never complete the
+/// handshake.
 async fn serve_socket<H, R, B>(
     stream: Connection,
     mut context: HandshakeContext,
@@ -317,7 +320,7 @@ async fn serve_socket<H, R, B>(
     run_on_worker(slot, Box::pin(served)).await;
 }
 
-/// Serves a connection on its worker thread, or in the current task if it has none.
+/// Serves a connection on its worker thread, or in the current task if no worker thread is assigned.
 async fn run_on_worker(slot: Option<WorkerSlot>, served: Pin<Box<dyn Future<Output = ()> + Send>>) {
     match slot {
         Some(place) => place.run(served).await,
@@ -425,6 +428,6 @@ async fn serve_connection<S, H, R, B>(
 
 /// Waits until the listener stops.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // An error means that the listener is gone, which also means stop.
+    // An error means that the listener has been dropped, which is treated as a stop too.
     let _ = stop.wait_for(|stop| *stop).await;
 }

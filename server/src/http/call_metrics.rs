@@ -32,8 +32,8 @@ const CANCELED: u32 = 1;
 const UNKNOWN: u32 = 2;
 /// The flag and the length before each message.
 pub(crate) const PREFIX_BYTES: usize = 5;
-/// Timeout for receiving the rest of a partial message, and for the whole request of a call without client streaming:
-/// the partial data stays in memory meanwhile.
+/// Timeout for receiving the rest of a partial message, and for the whole request of a call without client streaming.
+/// The timeout is needed because partial data occupies memory until the rest arrives.
 pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The body of a gRPC request.
@@ -51,11 +51,11 @@ pub(crate) struct CallBody {
 pub(super) enum BodySource {
     /// A client connection.
     Client(RequestBody),
-    /// The JSON gateway, which translated it.
+    /// The JSON gateway, which translated the request from JSON.
     Gateway(UnsyncBoxBody<Bytes, BoxError>),
 }
 
-/// Wraps the body of a gRPC response. Counts the call as handled when it is dropped.
+/// Wraps the body of a gRPC response. The call is counted as handled when this wrapper is dropped.
 #[derive(Debug)]
 pub(crate) struct CallResponse<B> {
     body: B,
@@ -65,7 +65,7 @@ pub(crate) struct CallResponse<B> {
 }
 
 impl<B> CallResponse<B> {
-    /// The response's memory permit, so that a response derived from this one can hold it too.
+    /// Returns the response's memory permit, so that a response derived from this response can hold the permit too.
     pub(super) fn permit(&self) -> MemoryPermit {
         self.permit.clone()
     }
@@ -183,7 +183,8 @@ fn status_of(headers: &HeaderMap) -> Option<u32> {
     )
 }
 
-/// Records the completion of a call on drop. If it has no code by then, the client canceled the call.
+/// Records the completion of a call when the guard is dropped. If no gRPC code has been set by then, the call counts as
+/// canceled by the client.
 #[derive(Debug)]
 struct CompletionGuard {
     counts: Option<Arc<CallMetrics>>,
@@ -220,8 +221,9 @@ impl CompletionGuard {
     }
 }
 
-/// The client address and the metrics for the calls of one connection. Each connection has its own: calls hold a
-/// reference, and a reference count shared by all connections would cause contention between their threads.
+/// The client address and the metrics for the calls of one connection. Each connection has its own instance, because
+/// every call holds a reference, and a reference count shared by all connections would cause contention between their
+/// threads.
 pub(crate) struct CallOrigin {
     /// Provides the metrics and limits.
     pub(crate) provider: Arc<dyn StatusProvider>,
@@ -229,7 +231,8 @@ pub(crate) struct CallOrigin {
     pub(crate) remote: Option<SocketAddr>,
 }
 
-/// A unary call whose request has arrived completely. If it is dropped before it ends, the client canceled it.
+/// A unary call whose request has arrived completely. A call that is dropped before it ends counts as canceled by the
+/// client.
 pub(super) struct UnaryCall {
     origin: Arc<CallOrigin>,
     call: &'static RpcMethod,
@@ -319,7 +322,7 @@ fn record_completion(
     }
 }
 
-/// A call that is logged if it is slow.
+/// The timing data of a call, which is used to log the call if it is slow.
 #[derive(Debug)]
 struct CallTiming {
     call: &'static RpcMethod,
@@ -360,7 +363,8 @@ impl Drop for CompletionGuard {
     }
 }
 
-/// A streaming call whose messages are counted individually. If it is dropped before it ends, the client canceled it.
+/// A streaming call whose messages are counted individually. A call that is dropped before it ends counts as canceled
+/// by the client.
 pub(super) struct StreamCall {
     received_bytes: Counter,
     sent_bytes: Counter,
@@ -492,8 +496,8 @@ impl CallBody {
         })
     }
 
-    /// Whether the one message of a call without client streaming is complete. Like etcd, the server then does not wait
-    /// for the client to half-close the stream.
+    /// Whether this is a call without client streaming whose single message has arrived completely. Like etcd, the
+    /// server then does not wait for the client to half-close the stream.
     fn has_only_message(&self) -> bool {
         !self.is_stream() && self.counter.started_messages > 0 && self.counter.is_between_messages()
     }

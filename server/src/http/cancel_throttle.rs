@@ -6,21 +6,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 
-/// Canceled calls on a connection before the server throttles it. Clients cancel in bulk when they exit or when their
-/// timeouts fire together.
+/// Number of canceled calls on a connection at which the server starts to throttle the connection. The limit leaves
+/// room for ordinary clients, which cancel in bulk when they exit or when their timeouts fire together.
 const CANCELED_MAX: u32 = 100;
 
-/// The number of canceled calls on a connection, minus the completed ones. It is capped at twice the limit, so that
-/// throttling ends soon after a burst.
+/// The number of canceled calls on a connection, minus the number of completed calls. The count is capped at twice the
+/// limit, so that throttling ends soon after a burst.
 #[derive(Clone, Default)]
 pub(super) struct CancelThrottle(Arc<AtomicU32>);
 
-/// A call in progress; if it is dropped before the response, it was canceled.
+/// Tracks a call in progress. If the guard is dropped before the call has a response, the call counts as canceled.
 struct CancelGuard<'c>(&'c CancelThrottle);
 
 impl CancelThrottle {
-    /// Runs a call. On a throttled connection, it first yields once, so that a call that is already canceled does not
-    /// start.
+    /// Runs a call. On a throttled connection, this function first yields once, so that a call that is already canceled
+    /// never starts.
     pub(super) async fn run<T>(&self, answer: impl Future<Output = T>) -> T {
         let running = CancelGuard(self);
         if self.0.load(Ordering::Relaxed) >= CANCELED_MAX {
@@ -47,7 +47,7 @@ impl Drop for CancelGuard<'_> {
     }
 }
 
-/// Yields once: hyper then checks whether the call was canceled, and drops it.
+/// Yields once, which lets hyper check whether the call was canceled and drop the call if so.
 async fn yield_once() {
     let mut paused = false;
     poll_fn(|context| {

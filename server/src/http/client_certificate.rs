@@ -1,6 +1,7 @@
 //! The identity in a client certificate.
 
-/// A client certificate that was verified with the trusted CAs. It is an extension of each request on the connection.
+/// A client certificate that was verified with the trusted CAs. It is attached to each request on the connection as a
+/// request extension.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClientCertificate {
     /// The common name of the subject, used as the user name.

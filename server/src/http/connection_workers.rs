@@ -1,8 +1,8 @@
 //! Worker threads for HTTP/2 client connections.
 //!
-//! Such a connection does many short pieces of work. On the shared work-stealing runtime, each of them would also wake
-//! idle threads, which mostly find nothing to steal: that can cost more than the work itself. So a connection is pinned
-//! to one thread, and long-running work is offloaded.
+//! An HTTP/2 connection does many short pieces of work. On the shared work-stealing runtime, each piece would also wake
+//! idle threads, which mostly find nothing to steal. Those wakeups can cost more than the work itself. So each
+//! connection is pinned to one thread, and long-running work is offloaded.
 
 use std::io;
 use std::num::NonZeroUsize;
@@ -25,7 +25,7 @@ pub(crate) struct ConnectionWorkers {
 
 struct Worker {
     runtime: Handle,
-    /// Cloned for each connection, so the reference count is the load.
+    /// Cloned for each connection, so the reference count tells how many connections the worker serves.
     connections: Arc<()>,
     /// The thread ends when this is dropped.
     _shutdown: oneshot::Sender<()>,
@@ -51,7 +51,7 @@ impl ConnectionWorkers {
     /// driver.
     ///
     /// # Errors
-    /// On an OS error, the connection is unchanged.
+    /// Fails on an OS error, in which case the connection is unchanged.
     pub(super) fn assign(&self, connection: &mut Connection) -> io::Result<WorkerSlot> {
         let workers = self.workers.iter();
         let worker = workers.min_by_key(|worker| Arc::strong_count(&worker.connections));
@@ -82,14 +82,14 @@ impl Worker {
 }
 
 impl WorkerSlot {
-    /// Serves the connection on its worker until it ends or this future is dropped.
+    /// Serves the connection on its worker thread until the connection ends or this future is dropped.
     pub(super) async fn run(self, served: impl Future<Output = ()> + Send + 'static) {
         let connection_count = self.connection_count;
         let task = self.runtime.spawn(async move {
             served.await;
             drop(connection_count);
         });
-        // As in every task, a panic ends the connection and has already been logged.
+        // A join error is ignored. As in any task, a panic ends the connection, and the panic has already been logged.
         let _ = AbortOnDropHandle::new(task).await;
     }
 }

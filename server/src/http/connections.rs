@@ -5,9 +5,10 @@ use std::sync::Arc;
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// File descriptors reserved for the member: log, snapshots, database, other members.
+/// File descriptors that the member reserves for its log, snapshots and database, and for connections to other members.
 const RESERVED_FILES: u64 = 150;
-/// A connection costs tens of kilobytes; no legitimate use needs more connections than this.
+/// Upper limit for the number of connections. Each connection costs tens of kilobytes, and no legitimate use needs more
+/// connections than this.
 const CONNECTIONS_MAX: u64 = 65_536;
 /// The peer listeners and the metrics listeners each get this fraction (1/n) of the slots.
 const SHARE_DIVISOR: u64 = 16;
@@ -26,7 +27,8 @@ pub(crate) struct FileLimitError {
     limit: u64,
 }
 
-/// The slots of each kind of listener, so that clients cannot lock out members or monitoring.
+/// The connection slots for each kind of listener. They are separate so that clients cannot lock out members or
+/// monitoring.
 #[derive(Debug)]
 pub(crate) struct ConnectionBudget {
     /// For the client listeners.
@@ -41,7 +43,7 @@ impl ConnectionBudget {
     /// Divides the file descriptor limit of the process, minus the reserved descriptors, among the listeners.
     ///
     /// # Errors
-    /// If the limit leaves no connection.
+    /// Fails if the file descriptor limit is too low to allow any connection.
     pub(crate) fn from_rlimit() -> Result<ConnectionBudget, FileLimitError> {
         let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
         let available = limit.saturating_sub(RESERVED_FILES);
@@ -58,7 +60,7 @@ impl ConnectionBudget {
     }
 }
 
-/// Limits the total number of connections of the listeners that share it.
+/// A pool of slots that limits the total number of connections of all listeners that share the pool.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionSlots {
     free: Arc<Semaphore>,

@@ -25,7 +25,8 @@ pub(crate) trait StatusProvider: Send + Sync + 'static {
     /// Updates the metrics that are only computed on demand. Called before each scrape.
     fn refresh_metrics(&self) {}
 
-    /// The metrics labeled with key prefixes, in the text format, if clients of this listener may currently see them.
+    /// Returns the metrics that are labeled with key prefixes, in the Prometheus text format. Returns `None` if clients
+    /// of this listener may not currently see those metrics.
     fn prefix_metrics(&self) -> Option<String> {
         None
     }
@@ -58,7 +59,7 @@ pub(crate) trait StatusProvider: Send + Sync + 'static {
     /// The content of `/debug/vars`: a JSON object with one variable per line.
     fn variables(&self) -> String;
 
-    /// The versions for `/version`, apart from the server's own.
+    /// The cluster and storage versions for `/version`. The server's own version is not included.
     fn versions(&self) -> Versions;
 }
 
@@ -156,7 +157,7 @@ pub(crate) fn redirect(uri: &Uri) -> Option<Response<Bytes>> {
     if clean == path {
         return None;
     }
-    // Browsers read `/\host` as the URL of another host.
+    // Browsers read `/\host` as the URL of another host, so escape backslashes.
     let mut location = clean.replace('\\', "%5C");
     if let Some(query) = uri.query() {
         location = format!("{location}?{query}");
@@ -320,7 +321,7 @@ async fn health(provider: &dyn StatusProvider, query: &Query) -> BufferedRespons
     }
 }
 
-/// The first reason why `/health` is false.
+/// Returns the first reason for `/health` to report the member as unhealthy, or `None` if it is healthy.
 async fn unhealthy_reason(provider: &dyn StatusProvider, query: &Query) -> Option<String> {
     let alarms = provider.alarms();
     for (raised, name) in [(alarms.no_space, "NOSPACE"), (alarms.corrupt, "CORRUPT")] {

@@ -1,8 +1,9 @@
 //! HTTP/1 clients that close their sending side after the request, as `nc -N` and socat do.
 //!
-//! The server cannot distinguish these clients from clients that have disconnected. hyper cancels either every request
-//! at EOF, or none. But a probe needs its response, while a watch or a waiting lock must end with its client. So each
-//! request's handler decides, and EOF is hidden from hyper if the request should complete.
+//! The server cannot distinguish these clients from clients that have disconnected. hyper can only be configured to
+//! cancel all requests at EOF, or none. But a health probe needs its response, while a watch or a waiting lock must end
+//! when its client is gone. So each request's handler decides, and the EOF is hidden from hyper if the request should
+//! complete.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use std::time::Duration;
 use http::Request;
 use tokio::sync::Notify;
 
-/// How long a request may take after the end of input. This ends requests whose client is gone after all.
+/// How long a request may take after the client has closed its sending side. The timeout ends requests whose client has
+/// in fact disconnected.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of one connection.
@@ -35,7 +37,8 @@ impl HalfClose {
         }
     }
 
-    /// Begins the next request, which the end of input cancels unless its handler calls [`HalfClose::allow`].
+    /// Prepares for the next request. The end of input cancels that request unless its handler calls
+    /// [`HalfClose::allow`].
     pub(super) fn start_request<B>(&self, request: &mut Request<B>) {
         self.0.is_allowed.store(false, Ordering::Relaxed);
         request.extensions_mut().insert(self.clone());
@@ -45,7 +48,7 @@ impl HalfClose {
     pub(super) fn filter_read(&self, read: io::Result<()>, bytes: usize) -> Poll<io::Result<()>> {
         let is_end = match &read {
             Ok(()) => bytes == 0,
-            // TLS without a close_notify.
+            // A TLS client that closes without a close_notify causes this error, which also counts as the end of input.
             Err(error) => error.kind() == ErrorKind::UnexpectedEof,
         };
         if is_end && self.0.is_allowed.load(Ordering::Relaxed) {

@@ -1,5 +1,5 @@
-//! The timeout for the head of an HTTP/1 request. It starts at the first byte of the head: an idle connection may wait
-//! for its next request indefinitely.
+//! The timeout for the head of an HTTP/1 request. The timeout starts at the first byte of the head, so an idle
+//! connection may wait for its next request indefinitely.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -24,7 +24,8 @@ impl ReceivedBytes {
     }
 }
 
-/// hyper requests a sleep when it starts waiting for a head, and polls it after each read.
+/// A timer whose sleeps start only when the next byte is received. hyper requests a sleep when it starts waiting for a
+/// request head, and polls the sleep after each read.
 pub(super) struct HeadTimer(pub(super) ReceivedBytes);
 
 impl Timer for HeadTimer {
@@ -60,7 +61,7 @@ impl Future for HeadSleep {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         if self.running.is_none() && self.received.bytes() == self.received_before {
-            // The next received byte wakes the task.
+            // No waker is registered here, because the socket wakes the task when the next byte arrives.
             return Poll::Pending;
         }
         let duration = self.duration;

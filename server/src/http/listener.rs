@@ -13,7 +13,7 @@ use tokio_util::either::Either;
 
 use crate::config::{BindAddress, UrlTarget};
 
-/// Connections that wait to be accepted. The kernel limits this to `net.core.somaxconn`.
+/// Maximum number of connections that wait to be accepted. The kernel caps this value at `net.core.somaxconn`.
 const BACKLOG: u32 = i32::MAX as u32;
 /// Idle time before the first TCP keepalive probe, and the interval between probes; etcd's value. Without probes,
 /// firewalls and load balancers drop connections that are idle for minutes, and the connection of a dead host would
@@ -52,7 +52,7 @@ impl Listener {
         }
     }
 
-    /// The next connection with its remote address; `None` for Unix sockets.
+    /// Accepts the next connection. Also returns its remote address, which is `None` for Unix sockets.
     pub(super) async fn accept(&self) -> io::Result<(Connection, Option<SocketAddr>)> {
         match self {
             Listener::Port(listener) => {
@@ -60,7 +60,7 @@ impl Listener {
                 if let Err(error) = set_socket_options(&stream) {
                     tracing::debug!(%error, "cannot set the options of a connection");
                 }
-                // A dual-stack socket reports IPv4 addresses in IPv6 form.
+                // A dual-stack socket reports IPv4 addresses in IPv6 form, so convert them back.
                 let from = SocketAddr::new(from.ip().to_canonical(), from.port());
                 Ok((Either::Left(stream), Some(from)))
             }
@@ -74,7 +74,7 @@ impl Listener {
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // If this fails, the next attempt to open the socket reports it.
+        // A failure is ignored here, because the next attempt to open the socket reports the problem.
         let _ = std::fs::remove_file(&self.0);
     }
 }
@@ -82,7 +82,7 @@ impl Drop for SocketFile {
 /// Registers a connection with the I/O driver of the current runtime.
 ///
 /// # Errors
-/// On an OS error, the connection is unchanged.
+/// Fails on an OS error, in which case the connection is unchanged.
 pub(super) fn reregister(connection: &mut Connection) -> io::Result<()> {
     *connection = match connection {
         Either::Left(stream) => {
@@ -97,7 +97,7 @@ pub(super) fn reregister(connection: &mut Connection) -> io::Result<()> {
     Ok(())
 }
 
-/// Connects to the target of a URL; over TCP, from the address `local` if it is set.
+/// Connects to the target of a URL. A TCP connection uses `local` as its source address, if `local` is set.
 pub(crate) async fn dial(target: &UrlTarget, local: Option<IpAddr>) -> io::Result<Connection> {
     match (target, local) {
         (UrlTarget::Port(host, port), None) => TcpStream::connect((host.as_str(), *port))
@@ -137,7 +137,7 @@ fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     }
     let dual_stack = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), address.port());
     match listen_on(dual_stack, reuse_port) {
-        // The system may have no IPv6, or the port may be in use there.
+        // The system may have no IPv6, or the IPv6 port may be in use, so fall back to IPv4 only.
         Err(_) if address.is_ipv4() => listen_on(address, reuse_port),
         listening => listening,
     }
@@ -148,12 +148,12 @@ fn listen_on(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => {
             let socket = TcpSocket::new_v6()?;
-            // The system default may differ.
+            // Enable dual-stack mode explicitly, because the system default may be IPv6 only.
             setsockopt(&socket, Ipv6V6Only, &false)?;
             socket
         }
     };
-    // After a restart, connections of the previous process may still be closing.
+    // Set `SO_REUSEADDR`, because after a restart connections of the previous process may still be closing.
     socket.set_reuseaddr(true)?;
     if reuse_port {
         socket.set_reuseport(true)?;
@@ -170,7 +170,8 @@ async fn listen_unix(path: &Path) -> io::Result<Listener> {
     Ok(Listener::File(file, socket.listen(BACKLOG)?))
 }
 
-/// Removes the socket file of a killed server. Unlike etcd, it keeps files of other types and sockets that are in use.
+/// Removes the socket file that a killed server left behind. Unlike etcd, Holdfast does not remove files of other types
+/// or sockets that are in use.
 async fn remove_stale_socket(path: &Path) -> io::Result<()> {
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     match UnixStream::connect(path).await {
@@ -230,7 +231,7 @@ mod tests {
         drop(first);
         assert!(!path.exists());
 
-        // The socket file of a killed server.
+        // Leave a stale socket file behind, as a killed server would.
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         assert!(path.exists());
         drop(Listener::open(&bind_address, false).await.unwrap());

@@ -1,5 +1,5 @@
-//! Rejects certificates without an allowed name during the handshake, as etcd does: the TLS alert then shows the client
-//! that its certificate is the cause.
+//! Rejects certificates without an allowed name during the TLS handshake, as etcd does. The resulting TLS alert tells
+//! the client that its certificate is the cause.
 
 use certificates::CertVerifier;
 use rustls::client::danger::HandshakeSignatureValid;

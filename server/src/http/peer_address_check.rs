@@ -19,7 +19,7 @@ struct SubjectAltNames {
 /// addresses is valid from everywhere.
 pub(super) async fn check(leaf: &CertificateDer<'_>, address: IpAddr) -> Result<(), String> {
     let sans = SubjectAltNames::from_certificate(leaf)?;
-    // An IPv6 listener reports IPv4 addresses in IPv6 form.
+    // An IPv6 listener reports IPv4 addresses in IPv6 form, so convert them back.
     let address = address.to_canonical();
     let has_no_names = sans.addresses.is_empty() && sans.hosts.is_empty();
     if has_no_names || sans.addresses.contains(&address) {
@@ -28,7 +28,7 @@ pub(super) async fn check(leaf: &CertificateDer<'_>, address: IpAddr) -> Result<
     if matches_any_host(&sans.hosts, address).await {
         return Ok(());
     }
-    // Go's wording, which runbooks search for.
+    // The error uses Go's wording, because operators' runbooks search for that text.
     Err(if sans.hosts.is_empty() {
         let valid: Vec<String> = sans.addresses.iter().map(ToString::to_string).collect();
         let valid = valid.join(", ");
@@ -70,8 +70,8 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or(v6).ok()
 }
 
-/// Whether one of these hosts has the address. Wildcards such as `*.x` cannot be resolved, so they are matched with the
-/// names from a reverse lookup.
+/// Whether one of `hosts` resolves to `address`. Wildcards such as `*.x` cannot be resolved, so they are matched
+/// against the names from a reverse lookup of the address.
 async fn matches_any_host(hosts: &[String], address: IpAddr) -> bool {
     for host in hosts.iter().filter(|host| !host.starts_with("*.")) {
         let resolved = tokio::net::lookup_host((host.as_str(), 0)).await;

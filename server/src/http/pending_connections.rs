@@ -1,5 +1,5 @@
-//! Limits connections that have not completed their handshake. Each costs a file descriptor and some memory, and needs
-//! no authentication.
+//! Limits the number of connections that have not completed their handshake. Each such connection costs a file
+//! descriptor and some memory, and anyone can open one without authenticating.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,7 +23,7 @@ struct PendingQueue {
     by_arrival: BTreeMap<u64, Arc<Notify>>,
 }
 
-/// A pending connection; it counts until it is dropped.
+/// A pending connection, which counts against the limit until this value is dropped.
 pub(super) struct PendingConnection {
     owner: PendingConnections,
     number: u64,
@@ -39,7 +39,7 @@ impl PendingConnections {
         }
     }
 
-    /// Adds a connection; above the limit, the oldest one is closed.
+    /// Adds a connection. If that exceeds the limit, the oldest pending connection is closed.
     pub(super) fn register(&self) -> PendingConnection {
         let evicted = Arc::new(Notify::new());
         let mut queue = self.lock();
@@ -59,7 +59,7 @@ impl PendingConnections {
     }
 
     fn lock(&self) -> MutexGuard<'_, PendingQueue> {
-        // The state is consistent between any two calls.
+        // The state is consistent between any two calls, so a poisoned lock is safe to use.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,5 +1,5 @@
-//! Detects TLS, HTTP/1 and HTTP/2 from the first bytes of a connection. Reading these bytes here distinguishes a client
-//! that never finishes sending them from an idle client.
+//! Detects TLS, HTTP/1 and HTTP/2 from the first bytes of a connection. Because this module reads those bytes itself,
+//! the server can tell a client that never finishes sending them from a client that is merely idle.
 
 use std::io;
 use std::pin::Pin;
@@ -11,10 +11,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 /// The first bytes of every HTTP/2 connection.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The first byte of every TLS handshake, and of no HTTP request.
+/// The first byte of every TLS handshake. No HTTP request starts with this byte.
 const HANDSHAKE: u8 = 0x16;
 
-/// A connection that replays the first bytes after detection.
+/// A connection whose first bytes were read to detect the protocol. Later reads return those bytes again.
 pub(super) struct SniffedStream<S> {
     peeked: BytesMut,
     stream: S,

@@ -38,7 +38,7 @@ pub(crate) enum Protocols {
 }
 
 impl Protocols {
-    /// The name in etcd's log.
+    /// The name that etcd's log messages use for this set of protocols.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Protocols::All => "grpc+http",
@@ -172,7 +172,8 @@ where
         gateway::drain(request.into_body()).await;
         redirect.map(|body| ResponseBody::Page(Full::new(body)))
     } else if policy.gateway && gateway::is_gateway_path(request.uri().path()) {
-        // Health checks share this runtime, and must not wait for the call or its JSON.
+        // Run the gateway call on the runtime for calls. Health checks share the current runtime, and must not wait for
+        // the call or its JSON conversion.
         let served = calls.spawn(async move { gateway::serve(grpc, &*provider, request).await });
         let served = AbortOnDropHandle::new(served).await;
         served

@@ -1,5 +1,5 @@
-//! Opens the sockets for a list of URLs. `http` and `https` may share one: the client's first bytes identify the
-//! protocol.
+//! Opens the sockets for a list of URLs. An `http` and an `https` URL may share a socket, because the client's first
+//! bytes identify the protocol.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::http::{
 /// An open socket.
 pub(crate) struct Socket {
     pub(crate) listening: ListenerConfig,
-    /// Its URLs, for the log.
+    /// The URLs that the socket serves, for log messages.
     pub(crate) urls: String,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct SocketOptions {
 /// Opens one socket for each distinct address in `urls`.
 ///
 /// # Errors
-/// The URLs of the socket that could not be opened, and the cause.
+/// The error holds the URLs of the socket that could not be opened, and the cause.
 pub(crate) async fn open(
     urls: &[&Address],
     options: &SocketOptions,
@@ -68,7 +68,7 @@ fn group_by_address<'u>(urls: &[&'u Address]) -> Vec<(BindAddress, Vec<&'u Addre
             None => groups.push((bind_address, vec![url])),
         }
     }
-    // Bind wildcards last: they take the addresses of their port that are still free.
+    // Bind wildcard addresses last, so that they take only those addresses of their port that are still free.
     let is_wildcard = |bind_address: &BindAddress| match bind_address {
         BindAddress::Port(address) => address.ip().is_unspecified(),
         BindAddress::File(_) => false,

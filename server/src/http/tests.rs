@@ -25,7 +25,7 @@ use tokio_stream::Stream;
 use super::*;
 use crate::telemetry::metrics::Metrics;
 
-/// Timeout for every step; all of them normally take much less.
+/// Timeout for each step of a test. Steps normally take much less time.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A member whose state the test sets.
@@ -469,7 +469,7 @@ async fn livez_and_readyz_run_their_checks() {
             .await,
         ok
     );
-    // The path of a single check runs it even if it is excluded.
+    // Requesting the path of a single check runs that check even if the query excludes it.
     assert_eq!(
         server
             .get("/readyz/data_corruption?exclude=data_corruption")
@@ -639,7 +639,8 @@ async fn calls_are_counted_by_method_code_message_and_byte() {
     server.stop().await;
 }
 
-/// Waits for metrics: a client may receive the response before the server has dropped the call.
+/// Waits until the metrics contain `lines`. Waiting is needed because a client may receive the response before the
+/// server has dropped and counted the call.
 async fn wait_for_lines(server: &TestServer, lines: &[String]) {
     let mut text = String::new();
     let all = async {
@@ -699,7 +700,7 @@ async fn server_survives_rejecting_oversized_headers() {
         "GET /version HTTP/1.1\r\nhost: h\r\nx: {}\r\n\r\n",
         "y".repeat(200_000)
     );
-    // The server may close before it has read everything.
+    // The server may close the connection before it has read everything, so a write error is ignored.
     let _ = with_timeout(stream.write_all(head.as_bytes())).await;
     let mut response = Vec::new();
     let _ = with_timeout(stream.read_to_end(&mut response)).await;
@@ -746,7 +747,8 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Clients cancel in bulk, and all their timeouts fire at once after a machine was suspended.
+/// A burst of cancellations is legitimate: clients cancel in bulk, and all their timeouts fire at once after a machine
+/// was suspended.
 #[tokio::test]
 async fn burst_of_canceled_calls_keeps_connection_open() {
     const CALLS: u32 = 4_000;
@@ -757,7 +759,7 @@ async fn burst_of_canceled_calls_keeps_connection_open() {
     const GO_AWAY: u8 = 7;
     let server = start_client_listener(8).await;
     let path = b"/grpc.health.v1.Health/Check";
-    // POST, http, the path, and the content type.
+    // The HPACK-encoded request head: method POST, scheme http, the path, and the content type.
     let mut head = vec![0x83, 0x86, 0x04, path.len() as u8];
     head.extend(path);
     head.extend([0x0f, 0x10, 16]);

@@ -23,7 +23,7 @@ use super::name_verifier::AllowedNameVerifier;
 use super::peer_address_check;
 use crate::config::{TlsSettings, cipher_suite};
 
-/// The ALPN protocols; gRPC needs the first.
+/// The ALPN protocols that a listener offers. gRPC needs `h2`.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Why TLS cannot be set up.
@@ -50,11 +50,12 @@ struct LoadedConfig {
     stamps: Vec<FileStamp>,
 }
 
-/// Detects a changed file: its modification time, size and inode, as a symlink may point to another file.
+/// The modification time, size and inode of a file, used to detect changes. The inode is included because a symlink may
+/// be pointed at another file.
 type FileStamp = Option<(SystemTime, u64, u64)>;
 
 impl Tls {
-    /// Loads all files.
+    /// Loads all TLS files that `settings` names.
     pub(crate) fn new(settings: TlsSettings) -> Result<Tls, TlsError> {
         let stamps = settings.stamps();
         let config = settings.load()?;
@@ -66,7 +67,7 @@ impl Tls {
         })
     }
 
-    /// Marks the listener as one for members instead of clients.
+    /// Marks the listener as a peer listener, which serves other members instead of clients.
     #[must_use]
     pub(crate) fn for_peers(self) -> Tls {
         Tls {
@@ -75,7 +76,8 @@ impl Tls {
         }
     }
 
-    /// Accepts a certificate only from the hosts in its subject alternative names.
+    /// Makes the listener accept a certificate only if the connection comes from a host in the certificate's subject
+    /// alternative names.
     #[must_use]
     pub(crate) fn verify_remote_address(self) -> Tls {
         Tls {
@@ -84,13 +86,13 @@ impl Tls {
         }
     }
 
-    /// The acceptor for the next connection; reloads changed files.
+    /// Returns the acceptor for the next connection, after reloading any files that have changed.
     pub(super) fn acceptor(&self) -> TlsAcceptor {
         let stamps = self.settings.stamps();
-        // The state is consistent even after a panic.
+        // The state is consistent even after a panic, so a poisoned lock can be used.
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if stamps != current.stamps {
-            // Retry only after another change.
+            // Store the new stamps even if the reload fails, so that it is retried only after a file changes again.
             current.stamps = stamps;
             match self.settings.load() {
                 Ok(config) => {
@@ -143,7 +145,8 @@ impl Tls {
 }
 
 impl TlsSettings {
-    /// The identity in a certificate, or why it is rejected although its chain is valid.
+    /// Returns the identity in a certificate whose chain is valid, or the reason why the certificate is rejected
+    /// anyway.
     pub(super) fn check_allowed_names(
         &self,
         leaf: &CertificateDer<'_>,
@@ -289,7 +292,8 @@ impl TlsSettings {
     }
 }
 
-/// Generates a self-signed certificate for `hosts`, unless there is one: `cert.pem` and `key.pem` in `dir`.
+/// Generates a self-signed certificate for `hosts` as `cert.pem` and `key.pem` in `dir`, unless the certificate already
+/// exists.
 pub(crate) fn self_signed(
     dir: &Path,
     hosts: Vec<String>,

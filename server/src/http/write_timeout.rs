@@ -19,7 +19,7 @@ pub(super) struct WriteTimeout<S> {
     stream: S,
     /// How long a write may be blocked; `None` is unlimited.
     timeout: Option<Duration>,
-    /// Runs while a write is blocked.
+    /// The timer for the timeout. It runs only while a write is blocked.
     timer: Option<Pin<Box<Sleep>>>,
     received: ReceivedBytes,
     pub(super) sent: Arc<AtomicU64>,

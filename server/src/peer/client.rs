@@ -17,17 +17,19 @@ use super::{BoxBody, CLUSTER_ID, full_body};
 use crate::config::ListenTls;
 use crate::config::identity::ClusterId;
 
-/// Maximum size of a response; the largest one is a list of members. The keys of a lease are never requested.
+/// Maximum size of a response. The largest response is the list of members, because this client never requests the keys
+/// of a lease.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Maximum connections for unbatched lease renewals. The leader accepts a limited number of connections from all
 /// members together, and raft connections must always find a slot.
 const RENEWAL_CONNECTIONS_MAX: usize = 16;
-/// Connections for other forwarded calls.
+/// Maximum connections for forwarded calls other than unbatched lease renewals.
 const CALL_CONNECTIONS_MAX: usize = 4;
 /// Connections for this member's own queries: one or two to each member.
 const QUERY_CONNECTIONS_MAX: usize = 16;
 
-/// A client for requests to other members. It has a pool for each kind, so that renewals never queue behind slow calls.
+/// A client for requests to other members. Each kind of request has its own connection pool, so that lease renewals
+/// never queue behind slow calls.
 pub(crate) struct PeerClient {
     dialer: Dialer,
     renewal_batches: Pool,
@@ -68,7 +70,7 @@ impl Pool {
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<(String, SendRequest<BoxBody>)>> {
-        // The list is consistent between any two calls.
+        // A panic cannot leave the list inconsistent, so a poisoned lock can be used.
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -88,13 +90,13 @@ pub(crate) struct PeerRequest {
 impl PeerRequest {
     /// The path of lease renewals.
     pub(crate) const RENEWAL: &str = "/leases";
-    /// The path of batches of renewals; etcd does not have it.
+    /// The path of batched lease renewals. etcd does not serve this path.
     pub(crate) const RENEWAL_BATCH: &str = "/leases/batch";
 }
 
 impl PeerClient {
-    /// Uses the settings `tls` for https URLs and connects from `local_address` if it is set, with the timeout
-    /// `dial_timeout`.
+    /// Creates a client that uses the settings `tls` for https URLs. The client connects from `local_address` if that
+    /// is set, with the timeout `dial_timeout`.
     pub(crate) fn new(
         tls: Option<ListenTls>,
         local_address: Option<IpAddr>,
@@ -109,7 +111,8 @@ impl PeerClient {
         }
     }
 
-    /// Sends a POST request. It may arrive twice if a pooled connection breaks.
+    /// Sends a POST request. The peer may receive the request twice, because the request is sent again if a pooled
+    /// connection breaks.
     pub(crate) async fn post(
         &self,
         url: &str,
@@ -181,7 +184,8 @@ impl PeerClient {
             .map_err(|error| error.to_string())
     }
 
-    /// A connection returns to the pool only after a complete response; cancelling a request closes it.
+    /// Sends a request. The connection returns to the pool only after a complete response; cancelling the request
+    /// closes the connection.
     async fn send(
         &self,
         pool: &Pool,
@@ -192,7 +196,7 @@ impl PeerClient {
         let request = request.body(body);
         let request = request.map_err(|error| DialError::permanent(error.to_string()))?;
         let _permit = pool.permits.acquire().await.expect("never closed");
-        // The peer may have closed an idle connection, or restarted: then a new connection is tried.
+        // The peer may have closed the idle connection or restarted, so a failure is retried on a new connection.
         if let Some(mut connection) = pool.take(url)
             && let Ok(response) = exchange(&mut connection, request.clone()).await
         {

@@ -1,4 +1,5 @@
-//! A member whose clock differs from the majority's stamps entries with the majority's time.
+//! Clock correction: if this member's clock differs from the clocks of the majority, the member stamps log entries with
+//! the majority's time.
 
 /// Clock differences up to this many milliseconds are tolerated, because each change of the correction counts as a
 /// clock step.

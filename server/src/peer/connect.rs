@@ -25,12 +25,12 @@ use crate::http::{Connection, dial, load_trusted_cas};
 
 /// Idle time before the first TCP keepalive probe, and the interval between probes.
 pub(super) const KEEPALIVE_SECONDS: u32 = 15;
-/// Closes a connection if the peer acknowledges no data, or its receive window stays closed, for this long. This is
-/// longer than a busy disk can block the receiver of a snapshot.
+/// A connection is closed if the peer acknowledges no data, or its receive window stays closed, for this many
+/// milliseconds. The timeout is longer than a busy disk can block the receiver of a snapshot.
 pub(super) const TCP_USER_TIMEOUT_MS: u32 = 120_000;
 
-/// Connects to other members. Certificates are reloaded each time: connecting is rare, and a renewed certificate must
-/// take effect immediately.
+/// Connects to other members. The certificates are reloaded for each connection, because connecting is rare and a
+/// renewed certificate must take effect immediately.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     tls: Option<ListenTls>,
@@ -39,7 +39,7 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    /// Uses the settings `tls` for https URLs; `timeout` limits each attempt.
+    /// Creates a dialer that uses the settings `tls` for https URLs. `timeout` limits each connection attempt.
     pub(crate) fn new(tls: Option<ListenTls>, timeout: Duration) -> Dialer {
         Dialer {
             tls,
@@ -48,7 +48,7 @@ impl Dialer {
         }
     }
 
-    /// Connects from this local address, which the other member may check against the certificate.
+    /// Sets the local address to connect from. The other member may check this address against the certificate.
     pub(crate) fn with_local_address(self, local_address: Option<IpAddr>) -> Dialer {
         Dialer {
             local_address,
@@ -82,7 +82,8 @@ impl Dialer {
     }
 }
 
-/// Enables `TCP_NODELAY`, and detects dead hosts even while only waiting for a response.
+/// Enables `TCP_NODELAY`, and sets the options that detect a dead host even while this member is only waiting for a
+/// response.
 pub(super) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     setsockopt(stream, KeepAlive, &true)?;
@@ -102,12 +103,12 @@ pub(crate) struct DialError {
     pub(crate) is_permanent: bool,
 }
 
-/// The kind of failure, which determines the next attempt.
+/// The kind of a connection failure, which determines the backoff before the next attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DialFailure {
     /// The host refused the connection: no server is listening.
     Refused,
-    /// One side rejects the other; this needs an operator to fix.
+    /// One member rejects the other. Only an operator can fix the cause.
     Rejected,
     /// A temporary failure.
     Other,
@@ -117,7 +118,8 @@ impl DialError {
     fn from_io(error: &io::Error) -> DialError {
         DialError {
             reason: match error.kind() {
-                // A server removes the file of its Unix socket when it stops.
+                // A server removes the file of its Unix socket when it stops, so a missing file counts as a refused
+                // connection.
                 ErrorKind::ConnectionRefused | ErrorKind::NotFound => DialFailure::Refused,
                 _ => DialFailure::Other,
             },
@@ -125,7 +127,8 @@ impl DialError {
         }
     }
 
-    /// A TLS handshake also fails when the other member stops in the middle of it; that error is transient.
+    /// Converts a failed TLS handshake. Only TLS errors are permanent, because a handshake also fails when the other
+    /// member stops in the middle of it.
     fn from_handshake(error: &io::Error) -> DialError {
         DialError {
             is_permanent: is_tls_error(error),
@@ -154,7 +157,8 @@ fn is_tls_error(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|it| it.is::<rustls::Error>())
 }
 
-/// A request failed. In TLS 1.3, a client only learns from its first request that the server rejects its certificate.
+/// Converts the error of a failed request. A TLS error among the causes counts as a rejection: in TLS 1.3, a client
+/// only learns from its first request that the server rejects its certificate.
 impl From<hyper::Error> for DialError {
     fn from(error: hyper::Error) -> DialError {
         let mut cause = error.source();
@@ -246,7 +250,8 @@ pub(crate) fn client_config(tls: &DiscoveryTls) -> Result<ClientConfig, String> 
     Ok(builder.with_client_cert_resolver(pair))
 }
 
-/// Accepts every certificate. As anyone can create one, verifying that the server has its key would prove nothing.
+/// A verifier that accepts every certificate. Anyone can create a certificate, so verifying that the server has the
+/// matching key would prove nothing.
 #[derive(Debug)]
 struct NoVerification(Arc<CryptoProvider>);
 

@@ -56,7 +56,8 @@ pub(crate) async fn serve(
         if request.method() == Method::GET && !is_stream {
             HalfClose::allow(&request);
         }
-        // A follower that runs etcd keeps up to 1,024 idle connections for lease calls. They must not lock out raft.
+        // A follower that runs etcd keeps up to 1,024 idle connections for lease calls. When slots are scarce, such a
+        // connection is closed after the response, so that raft connections still find a slot.
         let must_close = request.uri().path().starts_with("/leases") && slots.are_scarce();
         route(shared.clone(), transport.clone(), request).map(move |mut response| {
             if must_close {
@@ -224,7 +225,7 @@ async fn handle_message(
             .record_received(peer.id, length);
     }
     if envelope.kind() == EnvelopeKind::Snapshot {
-        // A snapshot must not be applied without its database.
+        // A snapshot must not be applied without its database, so a snapshot message is rejected on this route.
         return bad("wrong raft message type");
     }
     if is_acceptable(shared, &envelope) {
@@ -242,7 +243,8 @@ fn is_acceptable(shared: &TransportState, envelope: &Envelope) -> bool {
     envelope.to() == shared.settings.id && !shared.handler.is_removed(envelope.from())
 }
 
-/// Receives the leader's database, stores and syncs it next to the member's own, and only then processes the message.
+/// Receives a snapshot from the leader. The database is stored and synced next to this member's own database before the
+/// raft message is processed.
 async fn handle_snapshot(
     shared: &TransportState,
     request: Request<RequestBody>,
@@ -306,7 +308,8 @@ async fn handle_snapshot(
     }
 }
 
-/// Reads the message that precedes a database; also returns the bytes of the database received with it.
+/// Reads the raft message at the start of a snapshot request. Also returns the first bytes of the database, if they
+/// arrived together with the message.
 async fn read_snapshot_message(body: &mut RequestBody) -> Result<(Envelope, BytesMut), String> {
     let mut received = BytesMut::new();
     loop {

@@ -50,21 +50,21 @@ use crate::telemetry::metrics::Metrics;
 pub(crate) struct TransportSettings {
     /// The id of this member.
     pub id: NodeId,
-    /// The id of its cluster.
+    /// The id of this member's cluster.
     pub cluster: u64,
-    /// Its advertised peer URLs.
+    /// The peer URLs that this member advertises.
     pub peer_urls: Vec<String>,
     /// TLS settings for https URLs.
     pub tls: Option<ListenTls>,
     /// Timeout for connecting.
     pub dial_timeout: Duration,
-    /// Local address for connections; `None` is any.
+    /// The local address of outgoing connections; `None` allows any address.
     pub local_address: Option<IpAddr>,
-    /// How long sending a snapshot may make no progress.
+    /// Sending a snapshot fails if it makes no progress for this long.
     pub snapshot_timeout: Duration,
     /// The directory for received databases.
     pub snapshot_dir: PathBuf,
-    /// The disk of that directory.
+    /// The disk that holds `snapshot_dir`.
     pub disk: Arc<dyn Disk>,
     /// The metrics to update.
     pub metrics: Arc<Metrics>,

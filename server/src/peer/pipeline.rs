@@ -85,7 +85,8 @@ async fn post_one(
     }
 }
 
-/// In etcd's protocol, 403 means that the sender was removed from the cluster.
+/// Reports this member's removal if `status` is 403. In etcd's protocol, 403 means that the sender was removed from the
+/// cluster.
 pub(super) fn check_removed(shared: &TransportState, status: StatusCode) {
     if status == StatusCode::FORBIDDEN {
         shared.handler.report_removed();

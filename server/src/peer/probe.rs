@@ -36,7 +36,7 @@ pub(super) async fn probe(shared: Arc<TransportState>, peer: Arc<Peer>) {
             shared.set_clock_offset(&peer, 0);
             continue;
         };
-        // The error of the measurement grows with the round-trip time.
+        // The error of the measurement grows with the round-trip time, so the offset from a slow probe is not used.
         if probe_result.round_trip < CLOCK_DIFFERENCE_MAX {
             shared.set_clock_offset(&peer, probe_result.clock_offset());
         }

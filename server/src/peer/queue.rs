@@ -1,7 +1,7 @@
 //! The queue of outgoing messages of a stream.
 //!
-//! The messages of one raft round are enqueued as a batch. Otherwise the first would wake the writer and be sent alone,
-//! and the peer would sync its log for that one message.
+//! The messages of one raft round are enqueued as a batch. Otherwise the first message would wake the stream's writer
+//! and be sent alone, and the peer would sync its log for that one message.
 
 use std::sync::Arc;
 use std::vec;
@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc};
 #[derive(Clone)]
 pub(super) struct Sender<M> {
     batches: mpsc::UnboundedSender<Vec<M>>,
-    /// Has a permit for each message that still fits.
+    /// One permit for each message that still fits in the queue.
     capacity: Arc<Semaphore>,
 }
 

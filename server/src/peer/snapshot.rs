@@ -23,10 +23,10 @@ use crate::telemetry::metrics::InFlightGuard;
 
 /// Maximum number of snapshots sent concurrently; etcd's value.
 pub(super) const SNAPSHOTS_MAX: usize = 16;
-/// A snapshot is sent in chunks of this size, and only a few are buffered.
+/// A snapshot is sent in chunks of this size. Only a few chunks are buffered at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 const BUFFERED_CHUNKS_MAX: usize = 4;
-/// Rate limit for a snapshot in bytes per second, to spare disk and network.
+/// Rate limit for a snapshot in bytes per second, to limit the load on the disk and the network.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 256 << 20;
 
 /// Sends a snapshot and reports the result.
@@ -76,12 +76,13 @@ pub(super) async fn send_snapshot(
     }
 }
 
-/// A snapshot that is being sent. Reports the result on drop, even if the member is removed: otherwise the leader would
-/// wait forever.
+/// A snapshot that is being sent. Dropping this value reports the result, even if the receiving member has been
+/// removed: otherwise the leader would wait for the result forever.
 struct SnapshotTransfer<'s> {
     shared: &'s TransportState,
     to: NodeId,
-    /// Dropped before the result is reported, so that the metrics are up to date by then.
+    /// Counts the snapshot as in flight. The guard is dropped before the result is reported, so that the metrics are up
+    /// to date by then.
     inflight: Option<InFlightGuard>,
     started: Instant,
     success: bool,
@@ -157,14 +158,15 @@ async fn wait_for_stall(progressed: &mut watch::Receiver<()>, timeout: Duration)
     loop {
         match tokio::time::timeout(timeout, progressed.changed()).await {
             Ok(Ok(())) => {}
-            // Everything was sent; only the response is missing.
+            // The whole snapshot was sent, so the receiver now has `timeout` to respond.
             Ok(Err(_)) => return tokio::time::sleep(timeout).await,
             Err(_) => return,
         }
     }
 }
 
-/// Reads the database in chunks with a rate limit that spares the disk, until the end or until the receiver is closed.
+/// Sends `head` and then the database to `chunks`, rate-limited to reduce the load on the disk. Stops at the end of the
+/// database, or when the channel is closed.
 fn read_chunks(database: &Committed, head: Bytes, chunks: &mpsc::Sender<Result<Bytes, BoxError>>) {
     if chunks.blocking_send(Ok(head)).is_err() {
         return;

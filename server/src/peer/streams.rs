@@ -1,4 +1,5 @@
-//! The two streams between members. The receiver of the messages opens a stream, the sender writes to it.
+//! The two streams between members. The member that receives the messages opens a stream, and the member that sends
+//! them writes to the response body.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -36,21 +37,21 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1667);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between connection attempts; etcd's value.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum backoff if one side rejects the other. Each attempt costs both sides a handshake (ten per second kept a
-/// tenth of a core busy), and only an operator can fix the cause.
+/// Maximum backoff when one member rejects the other. Frequent retries would be wasteful: each attempt costs both
+/// members a handshake (ten per second kept a tenth of a core busy), and only an operator can fix the cause.
 const REDIAL_REJECTED_MAX: Duration = Duration::from_secs(5);
 
 /// The kind of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StreamKind {
-    /// The leader's entries.
+    /// The stream for the leader's log entries.
     Appends,
-    /// Everything else.
+    /// The stream for all other messages.
     Messages,
 }
 
 impl StreamKind {
-    /// The prefix of its path.
+    /// The prefix of the stream's URL path.
     pub(super) fn path(self) -> &'static str {
         match self {
             StreamKind::Appends => "/raft/stream/msgapp/",
@@ -81,7 +82,8 @@ impl OutboundStream {
     }
 
     /// Waits until the next dial attempt is due, or until the peer opens its stream, which shows that the peer is
-    /// reachable. This way, a peer that has just started counts as connected here before it reports readiness.
+    /// reachable. Because of the early redial, this member counts a newly started peer as connected before that peer
+    /// reports readiness.
     pub(super) async fn wait_for_redial(&self, until: Instant) {
         tokio::select! {
             () = tokio::time::sleep_until(until) => {}
@@ -126,7 +128,8 @@ struct StreamWriter {
 }
 
 impl StreamWriter {
-    /// The queued messages, or a heartbeat if the stream is idle; `None` at the end.
+    /// Returns the encoded queued messages, or a heartbeat if the stream is idle. Returns `None` once the queue is
+    /// closed.
     async fn next(&mut self) -> Option<Bytes> {
         let mut out = BytesMut::new();
         match tokio::time::timeout(HEARTBEAT_INTERVAL, self.messages.recv()).await {
@@ -154,7 +157,7 @@ impl StreamWriter {
     }
 }
 
-/// Opens a stream and handles its messages; reconnects when it ends.
+/// Opens a stream and handles its messages. Reconnects whenever the stream ends.
 pub(super) async fn read(shared: Arc<TransportState>, peer: Arc<Peer>, kind: StreamKind) {
     let mut last_warning = String::new();
     let mut pause = REDIAL_INTERVAL;
@@ -189,12 +192,14 @@ pub(super) async fn read(shared: Arc<TransportState>, peer: Arc<Peer>, kind: Str
             }
             peer.mark_url_failed(&url);
         }
-        // After a long-lived stream, reconnect immediately to detect whether the member is down.
+        // The pause counts from the start of the attempt, so a long-lived stream is reconnected immediately. That
+        // quickly shows whether the member is down.
         peer.outbound(kind).wait_for_redial(started + pause).await;
     }
 }
 
-/// The backoff before the next attempt. `reason` is why the last one failed, `last` the previous backoff.
+/// The backoff before the next connection attempt. `reason` says why the previous attempt failed, and `last` is the
+/// previous backoff.
 pub(super) fn next_backoff(reason: Option<DialFailure>, last: Duration) -> Duration {
     match reason {
         Some(DialFailure::Rejected) => (last * 2).min(REDIAL_REJECTED_MAX),
@@ -260,7 +265,7 @@ pub(super) fn with_raft_headers(
         .header(PEER_URLS, settings.peer_urls.join(","))
 }
 
-/// Handles all messages of a stream; returns why it ended.
+/// Handles all messages of a stream, and returns the reason why the stream ended.
 async fn receive_messages(
     shared: &TransportState,
     peer: &Peer,
@@ -294,7 +299,8 @@ async fn receive_messages(
             match read {
                 Ok(None) => break None,
                 Ok(Some(Frame::Heartbeat)) => {}
-                // A snapshot must not be applied without its database.
+                // A snapshot must not be applied without its database, so snapshot messages are not accepted from a
+                // stream.
                 Ok(Some(Frame::Envelope(envelope)))
                     if envelope.kind() == EnvelopeKind::Snapshot =>
                 {

@@ -20,7 +20,7 @@ use crate::http::{ConnectionLimits, ConnectionSlots, Encryption, Listener, Liste
 
 const CLUSTER: u64 = 0xabc;
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Write timeout; the other tests read immediately.
+/// The write timeout. It can be short, because the tests that do not stall on purpose read immediately.
 const STALL_MAX: Duration = Duration::from_millis(500);
 
 /// Records all calls of the handler.
@@ -289,7 +289,7 @@ async fn removed_member_is_notified() {
     two.shutdown().await;
 }
 
-/// [M1] The responses of etcd 3.5.30 to the same requests.
+/// [M1] The expected responses are those of etcd 3.5.30 to the same requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_requests_get_same_responses_as_etcd() {
     let (one, two) = connected_pair().await;
@@ -381,7 +381,7 @@ async fn invalid_requests_get_same_responses_as_etcd() {
     )
     .await;
     check("POST", raft, &[], good, (204, "")).await;
-    // etcd would accept this request.
+    // Unlike Holdfast, etcd would accept this snapshot message without a database.
     check(
         "POST",
         raft,
@@ -534,8 +534,8 @@ async fn snapshot_is_stored_before_its_message_is_stepped() {
     two.shutdown().await;
 }
 
-/// [D19] If the disk is too full for a leader's database, no partial file remains; once there is space, the next one is
-/// received completely.
+/// [D19] If the disk is too full for a leader's database, no partial file remains. Once there is space, the next
+/// database is received completely.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_disk_leaves_no_partial_snapshot() {
     let disk = SimulatedDisk::new();
@@ -568,7 +568,8 @@ async fn full_disk_leaves_no_partial_snapshot() {
     two.shutdown().await;
 }
 
-/// [M5] Otherwise the receiver would skip entries that its database does not have.
+/// [M5] If a snapshot message were accepted without a database, the receiver would skip entries that its own database
+/// does not have.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_message_without_database_is_rejected() {
     let (one, two) = connected_pair().await;
@@ -626,7 +627,7 @@ fn snapshot_mark() -> SnapshotMark {
 }
 
 fn snapshot_for(to: u64) -> Envelope {
-    // `MsgSnap` from 1 in term 1.
+    // `MsgSnap` from member 1 in term 1.
     let bytes = Bytes::copy_from_slice(&[8, 7, 0x10, to as u8, 0x18, 1, 0x20, 1]);
     let envelope = Envelope::decode(bytes).unwrap();
     envelope.with_snapshot(&snapshot_mark(), Bytes::from_static(b"tree"))
@@ -666,7 +667,7 @@ async fn removing_peer_aborts_its_snapshot() {
             })
             .await;
         assert!(metric(&format!("{inflight} 0")));
-        // Read the data in flight, then the end.
+        // Read the data that is still in flight, until the connection is closed.
         let mut rest = Vec::new();
         let ended = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut rest)).await;
         assert!(ended.is_ok(), "the connection stays open");
@@ -678,7 +679,7 @@ async fn removing_peer_aborts_its_snapshot() {
     one.shutdown().await;
 }
 
-/// The timeout matters because raft sends no other snapshot until this one has ended.
+/// A stalled snapshot must time out, because raft sends no other snapshot until the current transfer has ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_to_stalled_receiver_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -721,7 +722,7 @@ async fn peer_sockets_have_keepalive_and_user_timeout() {
     );
 }
 
-/// A member that stops reading must not block its messages forever.
+/// If a peer stops reading, the messages to that peer must not be blocked forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stream_closes_when_peer_stops_reading() {
     let one = TestPeer::start(1).await;
@@ -743,7 +744,7 @@ async fn stream_closes_when_peer_stops_reading() {
         .unwrap();
     let unread = connection.send_request(request).await.unwrap();
     assert_eq!(unread.status(), 200);
-    // More than any buffer can hold: `MsgHeartbeat` with a context of one mebibyte.
+    // Send more data than any buffer can hold, as `MsgHeartbeat` messages with a context of one mebibyte.
     const LENGTH: u32 = 1 << 20;
     let mut large = vec![8, 8, 0x10, 2, 0x18, 1, 0x20, 1, 0x62];
     large.extend([0x80, 0x80, 0x40]);
@@ -819,7 +820,7 @@ async fn incoming_stream_triggers_immediate_redial() {
     assert_eq!(started.elapsed(), Duration::from_millis(10));
 }
 
-/// [GR-9] The listener has 100 slots.
+/// [GR-9] The listener has 100 slots, yet each of 150 connections that stay idle after a lease call gets its response.
 #[tokio::test]
 async fn idle_connections_for_lease_calls_leave_slots_free() {
     let peer = TestPeer::start(1).await;

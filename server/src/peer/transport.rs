@@ -53,14 +53,14 @@ pub(super) struct Peer {
     /// The stream, opened by the peer, on which all other messages are sent.
     pub(super) messages: OutboundStream,
     posts: mpsc::Sender<Envelope>,
-    /// Since when its messages have been arriving.
+    /// Since when messages from the peer have been arriving.
     active_since: Mutex<Option<Instant>>,
-    /// Its running tasks; `None` after it was removed.
+    /// The tasks that run for this peer; `None` after the peer was removed.
     tasks: Mutex<Option<Vec<AbortHandle>>>,
-    /// Whether the peer is not yet a member according to the local log. Messages are sent to it, but no streams are
-    /// opened to it.
+    /// Whether the peer is not yet a member according to the local log. This member sends messages to such a peer, but
+    /// opens no streams to it.
     is_remote: bool,
-    /// Milliseconds by which its clock is ahead of this member's; 0 if unknown.
+    /// Milliseconds by which the peer's clock is ahead of this member's; 0 if unknown.
     clock_offset: AtomicI64,
 }
 
@@ -70,7 +70,7 @@ struct UrlPicker {
 }
 
 impl Transport {
-    /// Starts without other members; its tasks run on `runtime`.
+    /// Starts a transport that has no peers yet. The transport's tasks run on `runtime`.
     pub(crate) fn start(
         settings: TransportSettings,
         handler: Arc<dyn TransportHandler>,
@@ -99,7 +99,7 @@ impl Transport {
             |envelope: &Envelope| envelope.kind() == EnvelopeKind::AppendResponse;
         let mut lost = Vec::new();
         let peers = self.shared.peers();
-        // Messages that remain after the loop are addressed to removed members.
+        // Messages that remain after the loop are addressed to removed members, so they are dropped.
         for peer in peers.values() {
             let mut own: Vec<_> = envelopes.extract_if(.., |it| it.to() == peer.id).collect();
             if let Some(last) = own.iter().rposition(is_append_response) {
@@ -235,7 +235,7 @@ impl Transport {
 }
 
 impl TransportState {
-    /// Permits to send snapshots.
+    /// The semaphore that limits how many snapshots are sent concurrently.
     pub(super) fn snapshots(&self) -> Arc<Semaphore> {
         self.snapshots.clone()
     }
@@ -320,7 +320,7 @@ impl TransportState {
     }
 
     fn peers(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<Peer>>> {
-        // The state is consistent between any two calls.
+        // A panic cannot leave the map inconsistent, so a poisoned lock can be used.
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -343,7 +343,7 @@ impl Peer {
         appends_lost + others_lost
     }
 
-    /// Its stream of this kind.
+    /// The outbound stream of the given kind to this peer.
     pub(super) fn outbound(&self, kind: StreamKind) -> &OutboundStream {
         match kind {
             StreamKind::Appends => &self.appends,

@@ -73,7 +73,7 @@ impl Authors {
         let mut runs = RecordTable::open(disk, dir, FILE_NAME, RECORDS_MAX);
         if let Err(error) = names.read() {
             tracing::warn!(%error, path = %names.path.display(), "cannot read the author names of earlier revisions");
-            // Without the names file, the user indexes in the records are meaningless.
+            // Without the names file, the user indexes in the records are meaningless, so the records are discarded.
             runs.best_effort(|runs| runs.truncate(0));
         }
         Authors {
@@ -131,7 +131,7 @@ impl RecordTable<AuthorRun> {
             last: authored.last.0,
             user: 0,
         };
-        // After a restart, already recorded entries are replayed.
+        // After a restart, entries that are already recorded are replayed, so there may be nothing new to record.
         if run.last < run.first {
             return Ok(());
         }
@@ -167,7 +167,7 @@ impl UserNames {
         let mut text = vec![0; usize::try_from(file.size()?).map_err(io::Error::other)?];
         file.read_at(&mut text, 0)?;
         for line in text.split_inclusive(|byte| *byte == b'\n') {
-            // A power loss can leave half a line.
+            // A power loss can leave half a line, so reading stops at the first invalid line.
             let Ok(name) = serde_json::from_slice(line) else {
                 break;
             };

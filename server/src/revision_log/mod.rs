@@ -136,7 +136,8 @@ impl RevisionLog {
     }
 }
 
-/// Caches the last lookup, which usually covers the following revisions too.
+/// Looks up the time and author of revisions. The reader caches its last lookup, which usually covers the following
+/// revisions too.
 pub(crate) struct MetadataReader<'a> {
     revision_log: &'a RevisionLog,
     time: ValidUntil<Option<ClockReading>>,

@@ -12,8 +12,8 @@ use proto::holdfastpb::LogStamp;
 use state_machine::{STAMP_FIELD, stamp_of};
 use timespec::timeline::{ClockId, ClockReading};
 
-/// If the wall clock jumps by more than this relative to the monotonic clock, it was stepped. Slewing affects both
-/// clocks equally.
+/// If the wall clock jumps by more than this relative to the monotonic clock, the wall clock was stepped. Slewing does
+/// not count as a step, because it affects both clocks equally.
 const STEP_MIN: Duration = Duration::from_millis(500);
 
 /// Extracts the stamp from an encoded request, if it has one.

@@ -83,7 +83,8 @@ impl<R: Record> RecordTable<R> {
                 records: file.size()? / R::BYTES as u64,
                 file,
             };
-            // A power loss can leave zeros at the end.
+            // A power loss can leave zeros at the end of the file, so trailing records that start with zeros are
+            // ignored.
             while part.records > 0
                 && Self::read_bytes(&part, part.records - 1..part.records)?[..NUMBER_BYTES]
                     == [0; 8]
@@ -103,7 +104,7 @@ impl<R: Record> RecordTable<R> {
         self.dir.join(format!("{}.old", self.name))
     }
 
-    /// Runs `action`, and only logs a failure: clients are not affected.
+    /// Runs `action`. A failure is only logged, because it does not affect clients.
     pub(super) fn best_effort(
         &mut self,
         action: impl FnOnce(&mut RecordTable<R>) -> io::Result<()>,

@@ -47,7 +47,8 @@ pub(crate) struct TimeRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RevisionAt {
     Exact(i64),
-    /// A lower bound: this member had applied this revision by that time, but other members may have been ahead.
+    /// A lower bound: this member had applied the revision by the requested time, but other members may have been
+    /// ahead.
     AtLeast(i64),
     Unknown(LocateError),
 }
@@ -61,7 +62,8 @@ pub(crate) struct RevisionTimes {
 struct TimeFiles {
     /// The records on disk; a damaged record reads as `None`.
     table: RecordTable<Option<TimeRecord>>,
-    /// An in-memory index over a prefix of the records. Each lookup by time first extends it to all records.
+    /// An in-memory index over the oldest records of the table. Each lookup by time first extends the index to cover
+    /// all records.
     timeline: Timeline,
     /// The value of [`RecordTable::rotations`] when `timeline` was last reset.
     rotations: u64,
@@ -103,7 +105,7 @@ impl RevisionTimes {
     }
 
     /// Records a marker before `first`, the first record of a new incarnation. The marker is needed because
-    /// `--force-new-cluster` on a lagging member loses changes made before that point.
+    /// `--force-new-cluster` on a lagging member loses some changes of the previous incarnation.
     pub(super) fn record_incarnation(&self, first: TimeRecord) {
         self.record(TimeRecord {
             time: ClockReading {
@@ -154,7 +156,7 @@ impl RevisionTimes {
                 table.get(table.find_first_in(start as u64..end as u64, is_later)?)?
             }
             Err(LocateError::Before) => match table.get(0)?.flatten() {
-                // The store was empty before the first entry.
+                // The store was empty before the first record, so the revision at any earlier time is known too.
                 Some(first) if first.revision_before == 1 && !first.is_local() => Some(Some(first)),
                 _ => return Ok(RevisionAt::Unknown(LocateError::Before)),
             },
@@ -245,7 +247,8 @@ impl TimeFiles {
             for record in self.table.read(index..end)? {
                 let pair = before.zip(record);
                 if pair.is_none_or(|(before, record)| {
-                    // A new incarnation may have lost changes, except for the first one after an upgrade.
+                    // A new incarnation may have lost changes, so it interrupts the timeline. The first incarnation
+                    // after an upgrade is an exception.
                     let is_forced = record.time.clock == NEW_INCARNATION && !before.is_local();
                     is_forced || before.last_revision != record.revision_before
                 }) {

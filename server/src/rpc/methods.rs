@@ -30,7 +30,7 @@ static METHODS: LazyLock<HashMap<String, RpcMethod, RandomState>> = LazyLock::ne
 /// One method of a service.
 #[derive(Debug)]
 pub(crate) struct RpcMethod {
-    /// Such as `/etcdserverpb.KV/Put`.
+    /// The gRPC path, such as `/etcdserverpb.KV/Put`.
     pub path: String,
     /// The service, with its package.
     pub service: String,
@@ -38,9 +38,9 @@ pub(crate) struct RpcMethod {
     pub method: String,
     /// Which side streams messages.
     pub streaming: StreamingMode,
-    /// A dense index, starting at 0.
+    /// The index of the method. Methods are numbered from 0 without gaps.
     pub(crate) number: usize,
-    /// The permission it requires, and its gateway paths.
+    /// The permission that the method requires, and the method's gateway paths.
     pub(crate) rules: &'static Rules,
     descriptor: MethodDescriptor,
 }

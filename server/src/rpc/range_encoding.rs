@@ -12,8 +12,8 @@ const KVS: u32 = 2;
 const MORE: u32 = 3;
 const COUNT: u32 = 4;
 
-/// Smaller pairs are copied straight into the connection's output buffer. Larger ones would be retained until the
-/// client has read them.
+/// A single key-value pair below this size is copied straight from the store into the connection's output buffer. A
+/// larger pair is not passed on that way, because the connection would retain it until the client has read it.
 const COPIED_ONCE_BYTES_MAX: usize = 4 << 10;
 
 /// A range result that can be encoded as a `RangeResponse`.
@@ -106,8 +106,9 @@ impl RangeEncoding for OwnedRange {
 }
 
 impl OwnedRange {
-    /// Returns the message, and its tail separately if copying that can be deferred. `allocate` creates the buffer,
-    /// given the size of the whole message (`length`) and of the part written to the buffer.
+    /// Returns the encoded message. If copying the last part of the message can be deferred, that part is returned
+    /// separately. `allocate` creates the buffer; its arguments are the size of the whole message (`length`) and the
+    /// size of the part written to the buffer.
     pub(crate) fn encode(
         &self,
         length: usize,
@@ -142,7 +143,7 @@ pub(crate) struct HeaderCache {
 }
 
 impl HeaderCache {
-    /// This header as the first field of a response.
+    /// Returns `header`, encoded as the first field of a response.
     pub(crate) fn encoded(&mut self, header: Option<ResponseHeader>) -> &[u8] {
         if self.header != header {
             self.bytes.clear();

@@ -1,6 +1,7 @@
-//! Limits the memory for responses that are being sent. The response to a range may be as large as the database,
-//! and is held until its client has read it, which may take long. Responses beyond the limit wait for memory, in
-//! order and for a limited time; meanwhile, clients that read too slowly are disconnected.
+//! Limits the memory for responses that are being sent. The response to a range request may be as large as the
+//! database, and stays in memory until the client has read it, which may take a long time. Responses beyond the limit
+//! wait for memory, in order and for a limited time. While responses wait, clients that read too slowly are
+//! disconnected.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,9 +17,9 @@ use tokio::time;
 
 use crate::sys::clock;
 
-/// Smaller responses are not counted: the limit on concurrent calls already bounds their memory.
+/// Responses below this size are not counted, because the limit on concurrent calls already bounds their memory.
 const COUNTED_FROM_BYTES: u64 = 16 << 10;
-/// The largest response that never waits.
+/// The size of the largest response that never waits for memory.
 pub(crate) const UNCOUNTED_BYTES_MAX: u64 = COUNTED_FROM_BYTES - 1;
 /// By default, responses may use the process's available memory divided by this.
 const MEMORY_DIVISOR: u64 = 4;
@@ -36,7 +37,8 @@ const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the throughput of a connection with an overdue response is measured.
 const RATE_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a response waits for memory: long enough for a stalled client with 12 MiB to be disconnected.
+/// The longest time that a response waits for memory. In this time, a stalled client that holds 12 MiB of responses is
+/// disconnected.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// If no waiting response has obtained memory for this long, further responses are refused at once.
 const STALL_MAX: Duration = Duration::from_secs(5);
@@ -58,7 +60,7 @@ struct Waiters {
     last_progress: Option<time::Instant>,
 }
 
-/// Counts as one of the [`Waiters`] until it is dropped.
+/// A guard that is counted in [`Waiters`] until the guard is dropped.
 struct Waiter<'a>(&'a ResponseMemory);
 
 impl Drop for Waiter<'_> {
@@ -95,7 +97,7 @@ struct InFlightResponse {
 
 impl InFlightResponses {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, InFlightResponse>> {
-        // A panic leaves the map either completely changed or unchanged.
+        // A panic cannot leave the map partly changed, so a poisoned lock can be used.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -128,7 +130,7 @@ impl MemoryPermit {
 /// Why a response gets no memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ResponseMemoryError {
-    /// It is too large for any client.
+    /// The response is too large for any client.
     #[error("grpc: trying to send message larger than max ({bytes} vs. {RESPONSE_BYTES_MAX})")]
     TooLarge { bytes: u64 },
     /// The memory did not become free in time.
@@ -140,7 +142,7 @@ pub(crate) enum ResponseMemoryError {
 }
 
 impl ResponseMemory {
-    /// Limits responses to this many bytes.
+    /// Creates a limit of `bytes` for all responses together.
     pub(crate) fn new(bytes: u64) -> ResponseMemory {
         let units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).max(1);
         ResponseMemory {
@@ -151,7 +153,8 @@ impl ResponseMemory {
         }
     }
 
-    /// The size that a response should have now, if the server can choose it.
+    /// The size to aim for when the server can choose the size of a response. It depends on how much memory is free
+    /// now.
     pub(crate) fn spare_bytes(&self) -> u64 {
         let free = self.free.available_permits() as u64 * UNIT_BYTES;
         (free / SPARE_DIVISOR).max(UNCOUNTED_BYTES_MAX)
@@ -172,7 +175,7 @@ impl ResponseMemory {
         Ok(taken.map(|permit| self.wrap_permit(permit)))
     }
 
-    /// Waits for memory for a response of this size. One that exceeds the whole limit is sent alone.
+    /// Waits for memory for a response of this size. A response that exceeds the whole limit is sent alone.
     ///
     /// # Errors
     /// If the response is too large for any client; after [`WAIT_MAX`]; or immediately, if the queue has made no
@@ -195,8 +198,8 @@ impl ResponseMemory {
         Ok(self.wrap_permit(permit.expect("the semaphore is never closed")))
     }
 
-    /// Like [`ResponseMemory::acquire`], but without a timeout. It requeues after each rejection, so that a large
-    /// response does not block smaller ones forever.
+    /// Like [`ResponseMemory::acquire`], but without a timeout. After each rejection the response rejoins the back of
+    /// the queue, so that a large response does not block smaller ones forever.
     ///
     /// # Errors
     /// If the response is too large for any client.
@@ -236,7 +239,8 @@ impl ResponseMemory {
         MemoryPermit(Some(Arc::new(Reservation { permit, in_flight })))
     }
 
-    /// Periodically notifies overdue connections; runs while a response waits for memory.
+    /// Periodically notifies the connections that have overdue responses. This future runs while a response waits for
+    /// memory.
     async fn evict_slow_clients(&self) -> Infallible {
         loop {
             time::sleep(CHECK_INTERVAL).await;
@@ -256,7 +260,7 @@ impl ResponseMemory {
     }
 }
 
-/// Bytes that hold memory until they are dropped.
+/// Bytes that keep their memory reservation until they are dropped.
 struct ReservedBytes {
     bytes: Bytes,
     #[expect(dead_code, reason = "released when this is dropped")]
@@ -279,7 +283,8 @@ impl MemoryPermit {
         }
     }
 
-    /// Records that the response is being sent. `connection` is notified if its client is late while others wait.
+    /// Records that the response is being sent. `connection` is notified if the client reads the response too late
+    /// while other responses wait for memory.
     pub(crate) fn mark_sending(&self, connection: &Arc<Notify>) {
         if let Some(taken) = &self.0 {
             let response = InFlightResponse {
@@ -306,15 +311,15 @@ impl MemoryPermit {
     }
 }
 
-/// Returns when a connection must be closed: `late` keeps being notified, and the byte count `sent` grows too slowly.
-/// One late response does not prove that the client is slow, because it may share a fast connection with many other
-/// responses.
+/// Returns when a connection must be closed, because `late` keeps being notified and the byte count `sent` grows too
+/// slowly. One late response does not prove that the client is slow, because that response may share a fast connection
+/// with many other responses.
 pub(crate) async fn detect_slow_reader(late: &Notify, sent: &AtomicU64) {
     loop {
         late.notified().await;
         let (start, before) = (time::Instant::now(), sent.load(Ordering::Relaxed));
         time::sleep(RATE_INTERVAL).await;
-        // Only a new notification shows that a response is still late.
+        // Discard any earlier notification, because only a new notification shows that a response is still late.
         let _earlier = late.notified().now_or_never();
         let is_late = time::timeout(2 * CHECK_INTERVAL, late.notified())
             .await

@@ -71,7 +71,8 @@ pub(crate) fn txn(result: &TxnResult, header: Option<ResponseHeader>) -> TxnResp
     }
 }
 
-/// Headers inside a transaction hold only a revision; those of a nested one are empty.
+/// Converts the result of one operation in a transaction. The operation's header holds only a revision, and the header
+/// of a nested transaction is empty.
 fn operation(result: &OperationResult) -> ResponseOp {
     let at = |revision: &Revision| {
         Some(ResponseHeader {
@@ -83,7 +84,8 @@ fn operation(result: &OperationResult) -> ResponseOp {
         OperationResult::Range(result) => {
             Operation::ResponseRange(range(result, at(&result.revision)))
         }
-        // The caller gets an error instead.
+        // This empty response is a placeholder: if a range was skipped, the client gets an error instead of the
+        // transaction's response.
         OperationResult::SkippedRange => Operation::ResponseRange(RangeResponse::default()),
         OperationResult::Put(result, revision) => Operation::ResponsePut(put(result, at(revision))),
         OperationResult::DeleteRange(result, revision) => {

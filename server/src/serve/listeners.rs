@@ -28,7 +28,7 @@ use crate::tasks::{corruption, publish};
 
 /// After this many election timeouts, a starting member has caught up with its cluster, or probably has no quorum.
 const CATCH_UP_ELECTIONS: u32 = 5;
-/// Pauses before an address is tried again.
+/// The pause before another attempt to bind an address.
 const ADDRESS_PAUSE: Duration = Duration::from_secs(1);
 const ADDRESS_PAUSE_MAX: Duration = Duration::from_secs(15);
 
@@ -52,7 +52,8 @@ impl Listeners {
     fn shutdown_signal(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut stopped = self.stop.subscribe();
         async move {
-            // The sender outlives all listeners; if it were gone, stopping would be right, too.
+            // The sender outlives all listeners. If the sender were dropped, the listener should stop too, so the error
+            // is ignored.
             let _ = stopped.wait_for(|stopped| *stopped).await;
         }
     }

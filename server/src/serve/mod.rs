@@ -34,27 +34,27 @@ use crate::threads::failure::NodeFailure;
 /// Exit code if the disk has failed, or if its data is corrupted or not for this server. A restart would not help,
 /// so a service manager must not attempt one.
 pub const EXIT_STORAGE: u8 = 3;
-/// If a start takes longer than systemd would wait, its timeout is extended in steps of this length.
+/// If startup takes longer than systemd would wait, systemd's start timeout is extended in steps of this length.
 const START_EXTENSION: Duration = Duration::from_secs(30);
-/// How long a member continues after its removal; etcd's value.
+/// How long a member keeps running after its removal; etcd's value.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Why the server stopped.
 #[derive(Debug, thiserror::Error)]
 enum ServeError {
-    /// It failed to start.
+    /// The server failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// One of its threads failed.
+    /// One of the member's threads failed.
     #[error(transparent)]
     Failure(#[from] NodeFailure),
     /// A system call failed.
     #[error("cannot {action}: {source}")]
     System { action: String, source: io::Error },
-    /// The cluster has removed this member, so it is done.
+    /// The cluster has removed this member, so the server exits successfully.
     #[error(transparent)]
     Removed(NodeFailure),
-    /// Its data differs from that of other members.
+    /// This member's data differs from the data of other members.
     #[error("this member refuses to serve: {0}")]
     Corrupt(String),
     /// The cluster did not accept what this member published.
@@ -102,7 +102,8 @@ pub fn run(mut config: Config) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(ServeError::Removed(removed)) => {
             tracing::warn!("{removed}");
-            // For systemd, a process that exits before it is ready has failed, and is restarted again and again.
+            // systemd treats a process that exits before it is ready as failed, and restarts it again and again. So the
+            // removed member reports readiness before it exits.
             if let Ok(notify) = ServiceNotify::from_env() {
                 notify.ready("removed from its cluster");
             }
@@ -115,12 +116,12 @@ pub fn run(mut config: Config) -> ExitCode {
     }
 }
 
-/// The runtimes for clients. Tasks on one runtime delay each other, so both are separate from the control plane's
-/// runtime, which runs peer traffic, the metrics listeners and the member's background work.
+/// The two runtimes for clients. Tasks on one runtime delay each other, so these runtimes are separate from the control
+/// plane's runtime, which runs peer traffic, the metrics listeners and the member's background work.
 struct ClientRuntimes {
-    /// Accepts connections, and runs TLS handshakes and HTTP/1, which includes health checks.
+    /// The runtime that accepts connections, and runs TLS handshakes and HTTP/1, which includes health checks.
     listeners: Handle,
-    /// Runs gRPC calls that have a task, and gateway requests.
+    /// The runtime for gateway requests, and for gRPC calls that run in their own task.
     calls: Handle,
 }
 
@@ -258,7 +259,7 @@ fn defragment_at_start(config: &Config, member: &Arc<LocalMember>) {
     });
 }
 
-/// Reports the feature gates of etcd that have an effect here.
+/// Reports, as metrics, those etcd feature gates that have an effect in Holdfast.
 fn report_features(config: &Config, metrics: &Metrics) {
     let checks = &config.corruption_checks;
     for (name, is_enabled) in [
@@ -271,7 +272,7 @@ fn report_features(config: &Config, metrics: &Metrics) {
     }
 }
 
-/// The background work of a serving member, which never ends.
+/// Runs the background tasks of a serving member. Never returns.
 async fn run_background_tasks(
     config: &Config,
     member: &Arc<LocalMember>,
@@ -295,7 +296,8 @@ async fn run_background_tasks(
 async fn handle_failure(failure: NodeFailure) -> ServeError {
     match failure {
         NodeFailure::Removed => {
-            // The client that requested the removal gets its response, and the other members learn of it.
+            // Wait before stopping, so that the client that requested the removal gets its response, and the other
+            // members learn of the removal.
             tokio::time::sleep(REMOVAL_GRACE_PERIOD).await;
             ServeError::Removed(failure)
         }
@@ -303,7 +305,7 @@ async fn handle_failure(failure: NodeFailure) -> ServeError {
     }
 }
 
-/// Reports to systemd's watchdog that the member works: all its threads have responded.
+/// Pings systemd's watchdog each time all threads of the member have responded.
 async fn feed_watchdog(notify: &ServiceNotify, member: &LocalMember) {
     let Some(interval) = notify.watchdog_ping_interval() else {
         return std::future::pending().await;

@@ -4,8 +4,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::ServeError;
 
-/// Ignores SIGHUP. Hooks send it after renewing a certificate or rotating a log, and systemd would treat termination by
-/// SIGHUP as a clean exit. Certificates are reloaded automatically.
+/// Ignores SIGHUP. Hooks send this signal after renewing a certificate or rotating a log, and systemd would treat
+/// termination by SIGHUP as a clean exit. No signal is needed to reload certificates, because they are reloaded
+/// automatically.
 pub(super) fn ignore_sighup() -> Result<(), ServeError> {
     let hangups = signal(SignalKind::hangup());
     let mut hangups = hangups.map_err(ServeError::system("wait for SIGHUP"))?;

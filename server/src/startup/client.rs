@@ -106,7 +106,7 @@ fn normalize_url(url: &str) -> String {
     }
 }
 
-/// The text of an error with all its causes: a connection error alone says little.
+/// The text of an error with all its causes. The causes are included because a connection error alone has few details.
 pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -35,7 +35,7 @@ pub(crate) struct OpenedDataDir {
     pub log: wal::Log,
     /// The initial state of consensus.
     pub initial: consensus::InitialState,
-    /// The other members of a cluster that this one joins. Its log does not contain them yet.
+    /// The other members of the cluster that this member is joining. The local log does not contain them yet.
     pub remotes: Vec<Member>,
     /// Whether the log holds requests of etcd's v2 API.
     pub has_v2_requests: bool,
@@ -68,7 +68,7 @@ fn create(
     disk: &Arc<dyn Disk>,
     querier: &dyn ClusterQuerier,
 ) -> Result<OpenedDataDir, StartError> {
-    // 1. A database without a log is only accepted if an interrupted start has left it.
+    // 1. A database without a log is accepted only if it is left over from an interrupted start.
     let has_file = disk.exists(&paths.db);
     if Store::exists(&**disk, &paths.db)? {
         refuse_database_without_log(paths, disk)?;
@@ -76,14 +76,14 @@ fn create(
         refuse_truncated_database(paths, &**disk)?;
     }
 
-    // 2. The identity of this member.
+    // 2. Determine the identity of this member.
     let BootstrapState {
         identity,
         entries,
         remotes,
     } = bootstrap::bootstrap(config, querier)?;
 
-    // 3. Everything on the disk.
+    // 3. Create the files on disk.
     let metadata = wal::Metadata {
         node_id: wal::NodeId(identity.member.0),
         cluster_id: wal::ClusterId(identity.cluster.0),
@@ -260,7 +260,7 @@ fn plan_force_new_cluster(
     bootstrap::plan_single_member(&found).map_err(refused)
 }
 
-/// Appends the entries that make this member the only one, durably.
+/// Durably appends the entries that make this member the only member of its cluster.
 fn write_force_new_cluster(
     log: &mut wal::Log,
     found: consensus::InitialState,

@@ -20,14 +20,15 @@ use crate::config::Discovery;
 use crate::startup::bootstrap::{DiscoveryService, KeyListing, ListedKey};
 use crate::startup::client::{self, ClientTimeouts, DialTarget};
 
-/// A discovery service. Its methods block, so they must not be called on a runtime's thread.
+/// A client of the discovery service. Its methods block, so they must not be called on a runtime's thread.
 pub(crate) struct DiscoveryClient<'r> {
     discovery: Discovery,
     runtime: &'r Runtime,
 }
 
 impl DiscoveryClient<'_> {
-    /// The service with these settings. Each request uses a new connection: there are only a few.
+    /// Creates a client with these settings. Each request uses a new connection, because discovery needs only a few
+    /// requests.
     pub(crate) fn new(discovery: Discovery, runtime: &Runtime) -> DiscoveryClient<'_> {
         DiscoveryClient { discovery, runtime }
     }
@@ -172,7 +173,7 @@ impl DiscoveryService for DiscoveryClient<'_> {
                     ..WatchCreateRequest::default()
                 })),
             };
-            // The watch runs only while the request stream is open.
+            // The watch runs only while the request stream is open, so the stream stays pending after its one request.
             let requests = tokio_stream::once(create).chain(tokio_stream::pending());
             let request = connection.request_without_timeout(requests);
             let response = WatchClient::new(connection.channel).watch(request).await;

@@ -9,8 +9,8 @@ use nix::sys::stat::{major, minor};
 
 use crate::startup::data_dir::DataDirPaths;
 
-/// Warns once if the member writes to such a file system. Must run after the syncs at startup, which increment the fast
-/// commit counter.
+/// Warns once if the member writes to an affected file system. This function must run after the syncs at startup,
+/// because those syncs increment the fast commit counter that it reads.
 pub(crate) fn warn_if_affected(paths: &DataDirPaths) {
     let dirs = [&paths.data, &paths.wal];
     if let Some(advice) = dirs.iter().find_map(|path| advice(path, Path::new("/"))) {
@@ -62,8 +62,8 @@ fn is_affected_kernel(release: &str) -> bool {
     }
 }
 
-/// Whether ext4 has counted fast commits since it was mounted. Without the feature the count is 0. With it, every sync
-/// after a file has grown is a fast commit, unless ext4 falls back to a full commit.
+/// Whether ext4 has counted any fast commits since the file system was mounted. Without `fast_commit`, the count is 0.
+/// With that feature, every sync after a file has grown is a fast commit, unless ext4 falls back to a full commit.
 fn makes_fast_commits(statistics: &str) -> bool {
     let counted = statistics
         .lines()

@@ -19,8 +19,8 @@ use crate::startup::discovery_client::DiscoveryClient;
 
 /// Timeout for version queries; a running member answers immediately.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Attempts to resolve a member's name, as in etcd: the names of members that start together may only appear in DNS
-/// during startup.
+/// Number of attempts to resolve a member's name, as in etcd. Retries are needed because the names of members that
+/// start together may only appear in DNS during startup.
 const RESOLVE_TRIES: usize = 30;
 const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ pub(crate) struct NetworkQuerier {
 }
 
 impl NetworkQuerier {
-    /// Uses the settings `tls` for https URLs.
+    /// Creates a querier that uses the settings `tls` for https URLs.
     ///
     /// # Errors
     /// If the system has no resources for a runtime.
@@ -236,7 +236,7 @@ mod tests {
             "invalid type",
         );
 
-        // A server that does not answer, and one that does not exist.
+        // Query a server that does not answer, and a server that does not exist.
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", silent.local_addr().unwrap());
         let error = querier

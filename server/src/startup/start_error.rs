@@ -22,7 +22,7 @@ pub(crate) enum StartError {
 }
 
 impl StartError {
-    /// The directory or file at `path` cannot be used; `reason` says why, and how to fix it.
+    /// Creates the error for a directory or file at `path` that cannot be used. `reason` gives the cause and the fix.
     pub(crate) fn refused(path: &Path, reason: String) -> StartError {
         let path = path.to_owned();
         DataDirError::Unusable { path, what: reason }.into()

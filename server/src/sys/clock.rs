@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The time of day, which an operator may set back. For logs and ids, never for timeouts.
+/// The wall-clock time, which an operator may set back. Use it for logs and ids, never for timeouts.
 #[expect(
     clippy::disallowed_methods,
     reason = "the only place that reads the clock"
@@ -11,7 +11,7 @@ pub(crate) fn wall() -> SystemTime {
     SystemTime::now()
 }
 
-/// The time since an arbitrary moment, which only increases. For measurements and timeouts.
+/// The monotonic time, which never decreases. Use it for measurements and timeouts.
 #[expect(
     clippy::disallowed_methods,
     reason = "the only place that reads the clock"
@@ -34,7 +34,7 @@ pub(crate) fn since_unix_epoch() -> Duration {
 
 /// Reads another clock, and pairs the reading with the monotonic time of the same moment.
 pub(crate) fn with_monotonic<T>(read: impl Fn() -> T) -> (T, Instant) {
-    /// A reading that takes longer was interrupted by a pause of the thread, and is repeated.
+    /// If a reading takes longer than this, the thread was paused in between, so the reading is repeated.
     const READING_MAX: Duration = Duration::from_millis(50);
     loop {
         let (before, reading) = (monotonic(), read());

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 /// Prints `text`, the result of the program, unchanged.
 pub fn print(text: &str) -> ExitCode {
     let mut stdout = io::stdout().lock();
-    // Flush explicitly: an error on exit would go unnoticed.
+    // Flush explicitly, because an error from the implicit flush at exit would go unnoticed.
     let printed = stdout.write_all(text.as_bytes());
     exit_code(printed.and_then(|()| stdout.flush()))
 }
@@ -22,8 +22,8 @@ pub(crate) fn exit_code(printed: io::Result<()>) -> ExitCode {
     }
 }
 
-/// Prints an error. If standard error cannot be written, the exit code still reports the failure; `eprintln` would
-/// panic.
+/// Prints an error. Unlike `eprintln`, this function does not panic if standard error cannot be written; the exit code
+/// still reports the failure.
 pub fn print_error(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }

@@ -38,8 +38,8 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Adds an item without waking. Returns true if the queue was empty; the caller must then wake the consumer after
-    /// adding its batch.
+    /// Adds an item without waking the consumer. Returns true if the queue was empty; the caller must then wake the
+    /// consumer once the caller has added all its items.
     #[must_use]
     pub(crate) fn add(&self, item: T) -> bool {
         let mut items = self.items();

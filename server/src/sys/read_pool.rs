@@ -1,4 +1,5 @@
-//! Runs reads whose cost grows with the data on a bounded number of threads, away from connections and runtimes.
+//! Runs reads whose cost grows with the amount of data. They use a bounded number of separate threads, so that they do
+//! not block connections or runtimes.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -51,7 +52,8 @@ impl ReadPool {
         })))
     }
 
-    /// Queues `work`. It is skipped if the receiver is dropped first; if it panics, the receiver gets an error.
+    /// Queues `work`. The work is skipped if the returned receiver is dropped before the work starts. If the work
+    /// panics, the receiver gets an error.
     pub(crate) fn submit<T: Send + 'static>(
         &self,
         client: ClientAddr,
@@ -60,7 +62,7 @@ impl ReadPool {
         let (sender, result) = oneshot::channel();
         let job = Box::new(move || {
             if !sender.is_closed() {
-                // The call may have been canceled meanwhile.
+                // The call may have been canceled meanwhile, so a send error is ignored.
                 let _ = sender.send(work());
             }
         });
@@ -68,7 +70,7 @@ impl ReadPool {
             let queue = self.0.clone();
             tokio::task::spawn_blocking(move || {
                 while let Some(job) = next_job(&queue) {
-                    // The panic hook has logged it.
+                    // The panic hook has already logged any panic, so the result is ignored.
                     let _ = catch_unwind(AssertUnwindSafe(job));
                 }
             });
@@ -78,7 +80,7 @@ impl ReadPool {
 }
 
 impl Queue {
-    /// Returns whether the caller must start a worker.
+    /// Queues a job for `client`. Returns whether the caller must start a worker.
     fn push(&mut self, client: ClientAddr, job: Job) -> bool {
         let jobs = self.jobs.entry(client).or_default();
         if jobs.is_empty() {
@@ -91,7 +93,7 @@ impl Queue {
     }
 }
 
-/// The next job of a worker; with `None`, the worker must end.
+/// Returns the next job for a worker. If the result is `None`, the worker must exit.
 fn next_job(queue: &Mutex<Queue>) -> Option<Job> {
     let mut queue = lock(queue);
     let Some(client) = queue.round_robin.pop_front() else {
@@ -109,7 +111,7 @@ fn next_job(queue: &Mutex<Queue>) -> Option<Job> {
 }
 
 fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
-    // No job runs under the lock.
+    // No job runs under the lock, so a panicking job cannot leave the queue inconsistent.
     queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -19,7 +19,7 @@ pub(crate) struct ServiceNotify {
 }
 
 impl ServiceNotify {
-    /// The connection that the environment of this process names.
+    /// Connects to the socket that `NOTIFY_SOCKET` names, if that variable is set.
     ///
     /// # Errors
     /// If the address in `NOTIFY_SOCKET` is invalid, or no socket can be created.
@@ -58,12 +58,12 @@ impl ServiceNotify {
         })
     }
 
-    /// Whether a service manager listens, which restarts this process if it ends.
+    /// Whether this process runs under a service manager, which restarts the process if it ends.
     pub(crate) fn has_manager(&self) -> bool {
         self.socket.is_some()
     }
 
-    /// Reports that the server is ready; `status` says what it serves.
+    /// Reports that the server is ready. `status` describes what the server is serving.
     pub(crate) fn ready(&self, status: &str) {
         self.send(&format!("READY=1\nSTATUS={}", one_line(status)));
     }

@@ -68,13 +68,13 @@ impl Tool {
         Tool::ALL.into_iter().find(|tool| tool.name() == word)
     }
 
-    /// Its name on the command line.
+    /// The tool's name on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.name_and_summary().0
     }
 
-    /// Its description in `holdfast --help`, one line.
+    /// The tool's one-line description in `holdfast --help`.
     #[must_use]
     pub fn summary(self) -> &'static str {
         self.name_and_summary().1

@@ -26,7 +26,7 @@ const PERIODIC_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 /// How many times per interval the revision is sampled.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 
-/// Runs until it is dropped.
+/// Runs automatic compaction in the given mode until the future is dropped.
 pub(crate) async fn run(mode: AutoCompaction, member: Arc<LocalMember>) {
     match mode {
         AutoCompaction::Off => std::future::pending().await,
@@ -61,7 +61,7 @@ async fn by_revisions(keep: NonZeroU64, member: &LocalMember) {
     }
 }
 
-/// Compacts, if this member leads; returns whether history before `revision` is now compacted.
+/// Compacts at `revision` if this member is the leader. Returns whether the history before `revision` is now compacted.
 async fn compact(revision: Revision, member: &LocalMember) -> bool {
     if !member.is_leader() {
         return false;
@@ -109,8 +109,8 @@ impl RevisionSamples {
         }
     }
 
-    /// Records the current revision. Returns the revision to compact at, if an interval has passed and the
-    /// revision of one period ago is not the one compacted last.
+    /// Records the current revision. Returns the revision of one period ago as the revision to compact at, provided
+    /// that an interval has passed and the last compaction was at a different revision.
     fn sample(&mut self, now: Instant, revision: Revision) -> Option<Revision> {
         self.samples.push_back((now, revision));
         let old_enough = |sample: &(Instant, Revision)| now.duration_since(sample.0) >= self.period;
@@ -129,7 +129,7 @@ impl RevisionSamples {
         Some(old)
     }
 
-    /// Records a successful compaction. Otherwise the next check retries it.
+    /// Records a successful compaction. If a compaction is not recorded, the next check retries it.
     fn record_compaction(&mut self, now: Instant, at: Revision) {
         self.last = Some((now, at));
     }

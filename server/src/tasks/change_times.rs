@@ -21,7 +21,8 @@ use crate::revision_log::RevisionAt;
 pub(crate) const REVISION_ROUTE: &str = "/holdfast/revision";
 /// The peer route that exports the timestamp records up to a log index. The request body is that index, in decimal.
 pub(crate) const TIMES_ROUTE: &str = "/holdfast/times";
-/// Maximum records per response, to stay below the peer client's size limit. Covers a day of continuous writes.
+/// Maximum records per response, so that a response stays below the peer client's size limit. This many records cover a
+/// day of continuous writes.
 const EXPORTED_RECORDS_MAX: u64 = 86_400;
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of attempts to fetch the timestamps of the revisions in a snapshot, and the pause between attempts.
@@ -167,8 +168,8 @@ impl LocalMember {
     }
 }
 
-/// After each received snapshot, fetches the timestamps of its revisions from other members, so that the timestamps
-/// survive even if all members are replaced one by one. Runs until it is dropped.
+/// After each received snapshot, fetches the timestamps of the snapshot's revisions from other members, so that the
+/// timestamps survive even if all members are replaced one by one. Runs until the future is dropped.
 pub(crate) async fn run(member: Arc<LocalMember>) {
     let mut snapshots = member.revision_log.watch_snapshots();
     loop {

@@ -1,10 +1,11 @@
 //! The cluster version, on which all members agree. The leader maintains it.
 //!
-//! It limits what the members may write, and so determines which etcd can open their data. A new cluster starts at the
-//! version of its oldest member. A cluster taken over from an older etcd keeps its version, so that it can return to
-//! that etcd, until [`set_level`] changes it; only a cluster at 3.4 moves to 3.5 automatically, once its last 3.4
-//! member is gone. A downgrade lowers the version, and cancelling it restores the version. An etcd leader raises it by
-//! its own rules, which Holdfast accepts.
+//! The cluster version limits what the members may write, and so determines which etcd releases can open their data. A
+//! new cluster starts at the version of its oldest member. A cluster taken over from an older etcd keeps its version
+//! until [`set_level`] changes the version, so that the cluster can return to that etcd. Only a cluster at 3.4 moves to
+//! 3.5 automatically, once its last 3.4 member is gone. A downgrade lowers the version, and cancelling the downgrade
+//! restores the version. A leader that runs etcd raises the version by etcd's own rules, and Holdfast accepts the
+//! result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,11 +24,11 @@ use crate::http::is_holdfast_header;
 use crate::tasks::member_attributes::{ClusterUpdate, publish_update};
 use crate::threads::views::AppliedState;
 
-/// How often the leader checks; etcd's value.
+/// How often the leader checks the cluster version; etcd's value.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for a version query; a running member responds immediately.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
-/// The version that an etcd leader sets in a new cluster until it has reached all members.
+/// The version that an etcd leader sets in a new cluster until the leader has contacted all members.
 const PLACEHOLDER_VERSION: Version = (3, 0);
 
 /// Major and minor number.
@@ -37,9 +38,9 @@ type Version = (u64, u64);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerVersion {
     pub member: state_machine::Member,
-    /// The release of etcd that it reports; `None` if it does not respond.
+    /// The etcd release that the member reports; `None` if the member does not respond.
     pub etcd: Option<String>,
-    /// Whether it runs Holdfast, which supports every level from 3.5 on.
+    /// Whether the member runs Holdfast, which supports every level from 3.5 on.
     pub is_holdfast: bool,
 }
 
@@ -49,7 +50,7 @@ impl ServerVersion {
     }
 }
 
-/// Runs until it is dropped.
+/// Periodically checks and updates the cluster version, until the future is dropped.
 pub(crate) async fn run(member: Arc<LocalMember>) {
     loop {
         if member.is_leader() {
@@ -76,8 +77,8 @@ fn active_downgrade(state: &AppliedState) -> Option<(Version, Version)> {
     state.downgrade.enabled.then_some((version, target))
 }
 
-/// Lowers the version for a downgrade that has just started: the operator may stop members as soon as that request
-/// is answered.
+/// Lowers the cluster version for a downgrade that has just started. This cannot wait for the periodic check, because
+/// the operator may stop members as soon as the downgrade request is answered.
 pub(crate) async fn start_downgrade(member: &LocalMember) {
     if let Some((version, target)) = active_downgrade(&member.state()) {
         lower_version(member, version, target).await;
@@ -116,7 +117,7 @@ async fn raise_if_supported(member: &LocalMember) {
     if let Some(oldest) = oldest
         && let Some(version) = next_version(&member.state().members, oldest)
     {
-        // The next check retries.
+        // An error is ignored, because the next periodic check tries again.
         let _ = set_version(member, version, Some(oldest)).await;
     }
 }
@@ -195,7 +196,7 @@ pub(crate) async fn set_level(member: &LocalMember, target: Version) -> Result<(
 async fn lower_version(member: &LocalMember, version: Version, target: Version) {
     let (major, minor) = target;
     if version == (major, minor + 1) && target >= CURRENT_ENTRY_FORMAT_SINCE {
-        // The next check retries.
+        // An error is ignored, because the next periodic check tries again.
         let _ = set_version(member, target, Some(target)).await;
     }
 }

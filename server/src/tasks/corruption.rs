@@ -21,7 +21,7 @@ use crate::config::CorruptionChecks;
 use crate::handle::caller::Caller;
 use crate::handle::local_member::{HashKv, LocalMember};
 
-/// A member may have to read its whole history before it responds.
+/// Timeout for a hash request. It is long because a member may have to read its whole history before responding.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Another member's response.
@@ -43,7 +43,7 @@ struct PeerHashHeader {
 /// Compares this member's hash with its peers' hashes once, before it serves clients.
 ///
 /// # Errors
-/// Names the member that differs.
+/// If the hashes differ. The error names the member whose hash differs.
 pub(crate) async fn check_at_start(member: &LocalMember) -> Result<(), String> {
     let own = member.hash_kv(Revision(0)).await;
     let own = own.map_err(|status| status.message().to_owned())?;
@@ -92,18 +92,19 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
     tokio::join!(whole, compactions);
 }
 
-/// Compares whole histories.
+/// Compares the hash of this member's whole history with the hashes of the other members.
 async fn compare_full_history(member: &LocalMember) {
     let Ok(before) = member.hash_kv(Revision(0)).await else {
         return;
     };
     let responses = fetch_peer_hashes(member, before.current).await;
-    // After a linearizable read, a peer can only have been ahead if it is corrupted.
+    // A linearizable read brings this member up to date. Afterwards, a peer that reported a later revision must be
+    // corrupted.
     if member.linearizable_state().await.is_err() {
         return;
     }
     let Ok(after) = member.hash_kv(before.current).await else {
-        // Compacted in the meantime; leave it to the next check.
+        // The revision was compacted in the meantime, so the comparison is left to the next check.
         return;
     };
     let view = member.state().view.clone();

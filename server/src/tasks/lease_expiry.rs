@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// to apply.
 const BATCH_KEYS: usize = 2048;
 
-/// Revokes expired leases and writes checkpoints while this member leads. Runs until it is dropped.
+/// Revokes expired leases and writes checkpoints while this member is the leader. Runs until the future is dropped.
 pub(crate) async fn run(member: Arc<LocalMember>) {
     tokio::join!(revoke_expired(&member), write_checkpoints(&member));
 }
@@ -38,7 +38,7 @@ async fn revoke_expired(member: &LocalMember) {
             if !revoke(member, term, &expired).await {
                 break;
             }
-            // Yield explicitly: if all due leases had been renewed, this iteration awaited nothing.
+            // If all due leases had been renewed, this iteration awaited nothing, so yield to let other tasks run.
             tokio::task::yield_now().await;
         }
     }
@@ -64,7 +64,7 @@ async fn revoke(member: &LocalMember, term: Term, mut leases: &[LeaseId]) -> boo
     while !leases.is_empty() && member.lessor.is_primary_in(term) {
         let batch;
         (batch, leases) = leases.split_at(batch_length(member, leases));
-        // As root, the member may delete all keys attached to a lease.
+        // Revoke as root, so that the member may delete all keys attached to a lease.
         let root = member.state().auth.root_identity();
         let requests = &member.requests;
         let mut pending = Vec::new();
@@ -99,7 +99,7 @@ fn report(
     result: Result<Result<(), RequestError>, SubmitError>,
 ) -> bool {
     match result {
-        // Another caller may have revoked it first.
+        // Another caller may have revoked the lease first, so a missing lease counts as success.
         Ok(Ok(()) | Err(RequestError::LeaseNotFound)) => {
             member.metrics.lease.expired.inc();
             tracing::debug!(lease = format!("{:016x}", id.0), "lease expired");
@@ -126,7 +126,8 @@ fn revocation(id: LeaseId) -> InternalRaftRequest {
     }
 }
 
-/// Stores the remaining time of leases by the clocks of the leader of `term`; 0 removes a checkpoint.
+/// Stores the remaining time of leases, as measured by the leader of `term`. A remaining time of 0 removes the lease's
+/// checkpoint.
 pub(crate) async fn checkpoint(
     member: &LocalMember,
     term: Term,

@@ -18,11 +18,11 @@ use crate::handle::local_member::LocalMember;
 pub(crate) enum ClusterUpdate {
     /// The name and the client URLs of a member.
     Attributes {
-        /// The member.
+        /// The member's id.
         id: MemberId,
-        /// Its name.
+        /// The member's name.
         name: String,
-        /// Its client URLs.
+        /// The member's client URLs.
         client_urls: Vec<String>,
     },
     /// The cluster version, `X.Y.0`.

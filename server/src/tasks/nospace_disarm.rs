@@ -12,10 +12,11 @@ use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The database must be smaller than this percentage of its quota, so that the alarm does not flap.
+/// The alarm is disarmed only if the database is smaller than this percentage of its quota, so that the alarm does not
+/// flap.
 const QUOTA_PERCENT: u64 = 90;
 
-/// Runs until it is dropped.
+/// Disarms NOSPACE alarms when the database is small enough, if `enabled` is set. Runs until the future is dropped.
 pub(crate) async fn run(enabled: bool, member: Arc<LocalMember>) {
     let Some(quota) = member.limits().quota.filter(|_| enabled) else {
         return std::future::pending().await;

@@ -39,7 +39,7 @@ enum NextScan {
 }
 
 impl PrefixSizes {
-    /// The metrics of the last scan. Starts the next one if it is due.
+    /// Returns the metrics of the last scan. Also starts the next scan if one is due.
     pub(crate) fn metrics(self: &Arc<PrefixSizes>, member: &Arc<LocalMember>) -> String {
         let mut state = self.lock();
         let is_due = match state.next {

@@ -13,7 +13,8 @@ use crate::tasks::member_attributes::{ClusterUpdate, publish_update};
 /// Pause between attempts while there is no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Returns once everything is published, which requires a leader.
+/// Publishes the member's attributes and, if needed, the cluster version. Returns once both are published, which
+/// requires a leader.
 pub(crate) async fn publish(config: &Config, member: &LocalMember) -> Result<(), Status> {
     let urls: Vec<String> = config
         .advertise_client_urls
@@ -38,13 +39,14 @@ pub(crate) async fn publish(config: &Config, member: &LocalMember) -> Result<(),
                 return Ok(());
             }
             _ => {
-                // The addition of this member is not applied yet, or there is no leader.
+                // The entry that adds this member is not applied yet, or there is no leader, so wait and try again.
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
         };
         match publish_update(member, update, members.version_numbers()).await {
-            // No leader, or the existing log is still being applied ("too many requests").
+            // There is no leader, or the existing log is still being applied ("too many requests"), so wait and try
+            // again.
             Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }

@@ -70,7 +70,7 @@ pub(crate) fn start(
 
 type LogWriter = Box<dyn Write + Send>;
 
-/// Opens an output; returns whether it is the journal.
+/// Opens an output. Returns its writer, and whether the output is the journal.
 fn open(output: &LogOutput) -> Result<(LogWriter, bool), LogError> {
     match output {
         LogOutput::Stderr => {
@@ -179,7 +179,7 @@ fn level_name(level: Level) -> &'static str {
     }
 }
 
-/// `{"level":"info","ts":"…","caller":"file.rs:1","msg":"…",fields}`, in this order.
+/// Writes an event as `{"level":"info","ts":"…","caller":"file.rs:1","msg":"…",fields}`, with the keys in this order.
 fn write_json(line: &mut String, event: &Event<'_>, now: Duration) -> fmt::Result {
     let metadata = event.metadata();
     let mut parts = EventFields::of(event, as_json);
@@ -202,7 +202,7 @@ fn write_json(line: &mut String, event: &Event<'_>, now: Duration) -> fmt::Resul
     Ok(())
 }
 
-/// `2026-01-01T00:00:00.000000Z info msg key=value`, or without the time.
+/// Writes an event as `2026-01-01T00:00:00.000000Z info msg key=value`. The time is omitted if `now` is `None`.
 fn write_text(line: &mut String, event: &Event<'_>, now: Option<Duration>) -> fmt::Result {
     let mut parts = EventFields::of(event, as_text);
     if let Some(now) = now {

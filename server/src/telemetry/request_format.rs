@@ -26,7 +26,7 @@ const LOGGABLE_FIELDS: [&str; 13] = [
     "ver",
     "version",
 ];
-/// The field whose size is shown.
+/// The name of the field whose size is logged instead of its content.
 const VALUE: &str = "value";
 /// Longer requests are truncated, to keep the log readable.
 const BYTES_MAX: usize = 4096;
@@ -55,7 +55,7 @@ fn format_encoded(name: &str, data: &[u8]) -> String {
     text
 }
 
-/// The header comes first, as in etcd, although its field number is the highest.
+/// Writes the fields of a message. The header comes first, as in etcd, although its field number is the highest.
 fn write_fields(text: &mut String, message: &DynamicMessage) -> fmt::Result {
     if message.descriptor().name() == "TxnRequest" {
         return write_txn(text, message);
@@ -81,7 +81,7 @@ fn write_fields(text: &mut String, message: &DynamicMessage) -> fmt::Result {
     Ok(())
 }
 
-/// Each list of a transaction is in one pair of brackets, such as `compare:<> success:<a b> failure:<>`.
+/// Writes a transaction. Each of its lists is in one pair of brackets, such as `compare:<> success:<a b> failure:<>`.
 fn write_txn(text: &mut String, txn: &DynamicMessage) -> fmt::Result {
     for (number, field) in txn.descriptor().fields().enumerate() {
         let between = if number == 0 { "" } else { " " };

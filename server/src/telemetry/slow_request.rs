@@ -1,4 +1,5 @@
-//! Logs requests that took too long: etcd's two lines with their fields, and where the time was spent.
+//! Logs requests that took too long. The log has the same two lines and fields as etcd's, and also shows where the time
+//! was spent.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -37,7 +38,7 @@ pub(crate) fn log_apply(
         );
 }
 
-/// The content of an entry, which need not be a request of the v3 API.
+/// Formats the content of an entry for the log. The entry need not be a request of the v3 API.
 fn entry_text(entry: &Entry) -> String {
     match entry.kind {
         EntryKind::Normal if Command::is_v2_request(&entry.data) => "v2_request".to_owned(),
@@ -214,7 +215,7 @@ impl RequestStats {
         }
     }
 
-    /// Only the operations that were executed count.
+    /// The statistics of a transaction. Only the operations that were executed are counted.
     fn txn(txn: &TxnRequest, succeeded: i64) -> RequestStats {
         let operations = match succeeded {
             0 => &txn.failure,

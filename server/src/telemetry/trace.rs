@@ -42,7 +42,7 @@ impl Stage {
         Stage::Respond,
     ];
 
-    /// The name in metrics.
+    /// The name of the stage in metrics.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Stage::Receive => "receive",
@@ -71,7 +71,7 @@ pub(crate) struct LoggedBatch {
 pub(crate) struct UncommittedBatches(VecDeque<LoggedBatch>);
 
 impl UncommittedBatches {
-    /// Adds a batch whose first entry has the index `first`. It replaces any entries from that index on.
+    /// Adds a batch whose first entry has the index `first`. The batch replaces any earlier entries from that index on.
     pub(crate) fn push(&mut self, first: Index, batch: LoggedBatch) {
         let replaced = self.0.iter_mut().rev();
         for earlier in replaced.take_while(|earlier| earlier.last >= first) {
@@ -96,7 +96,7 @@ impl UncommittedBatches {
 pub(crate) struct CommittedEntries {
     /// The entries, in log order.
     pub entries: Vec<Entry>,
-    /// When they became known to be committed.
+    /// When this member learned that the entries were committed.
     pub at: Instant,
     /// The batches in which the entries were written to the log. Entries written before this process started have none.
     pub logged: Vec<LoggedBatch>,
@@ -105,15 +105,15 @@ pub(crate) struct CommittedEntries {
 /// The timestamps of an entry, from the log write until it is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntryTimings {
-    /// The batch in which it was logged.
+    /// The batch in which the entry was written to the log.
     pub logged: LoggedBatch,
-    /// When it became known to be committed.
+    /// When this member learned that the entry was committed.
     pub committed: Instant,
-    /// When its effect became readable.
+    /// When the entry's effect became visible to reads.
     pub applied: Instant,
 }
 
-/// The request of a call, kept as it is until it must be logged.
+/// The request of a call. It is stored unformatted, and only formatted if it must be logged.
 #[derive(Debug, Clone)]
 pub(crate) enum TracedRequest {
     /// A proposed request, as its encoded log entry.
@@ -141,18 +141,18 @@ pub(crate) struct Trace {
 }
 
 tokio::task_local! {
-    /// The call that this task handles.
+    /// The trace of the call that this task handles.
     pub(crate) static CURRENT: Arc<Trace>;
 }
 
-/// The call that this task handles, if it is traced.
+/// The trace of the call that this task handles, if the call is traced.
 pub(crate) fn current() -> Option<Arc<Trace>> {
     CURRENT.try_with(Arc::clone).ok()
 }
 
-/// Records something about the call that this task handles, if it is traced.
+/// Runs `note` on the trace of the call that this task handles, if the call is traced.
 pub(crate) fn with_current(note: impl FnOnce(&Trace)) {
-    // Internal requests have no trace.
+    // Internal requests have no trace, so the error is ignored.
     let _ = CURRENT.try_with(|trace| note(trace));
 }
 
@@ -183,7 +183,7 @@ impl Trace {
         self.started
     }
 
-    /// Records the request of the call; only the first one counts.
+    /// Records the request of the call. If the call has several requests, only the first request is kept.
     pub(crate) fn record_request(&self, request: impl FnOnce() -> TracedRequest) {
         self.request.get_or_init(request);
     }
@@ -302,7 +302,7 @@ mod tests {
         uncommitted.push(Index(7), batch(9));
         assert_eq!(uncommitted.take_committed(Index(4)), [batch(3), batch(6)]);
         assert_eq!(uncommitted.take_committed(Index(5)), [batch(6)]);
-        // Another leader replaces what is not committed.
+        // A new leader replaces the uncommitted entries.
         uncommitted.push(Index(6), batch(8));
         assert_eq!(
             uncommitted.take_committed(Index(8)),

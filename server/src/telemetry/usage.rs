@@ -78,8 +78,8 @@ impl UsageByDir {
         }
     }
 
-    /// The usage of prefixes that together cover all keys, largest first. A prefix that holds nearly everything is
-    /// split.
+    /// The usage of a set of prefixes that together cover all keys, largest first. A prefix that holds nearly all the
+    /// data is split into longer prefixes.
     pub(crate) fn rows(&self) -> Vec<(Vec<u8>, KeyUsage)> {
         let mut all = KeyUsage::default();
         self.0.values().for_each(|usage| all.add(*usage));

@@ -1,8 +1,8 @@
 //! Owns the state machine: receives committed entries, sends responses, publishes new views.
 //!
-//! After each batch of entries it publishes the new state, and then sends the responses: a client that has its
-//! response finds the effect in every later read. `commit_thread` gets the changes from time to time, and
-//! compaction runs in small steps in between.
+//! After each batch of entries, the thread publishes the new state before it sends the responses, so a client that has
+//! its response sees the effect in every later read. The thread periodically passes the changes to `commit_thread`, and
+//! runs compaction in small steps between batches.
 //!
 //! [`member::ApplyLoop`], which the simulation also runs, decides when to apply and commit. This file adds the channels
 //! and the clock, and notifies the components that track the state.
@@ -47,9 +47,9 @@ use member_changes::MemberChanges;
 mod alarm_report;
 mod member_changes;
 
-/// Batches of entries applied before the responses are sent and a new state is published.
+/// Maximum number of entry batches that are applied before a new state is published and the responses are sent.
 const INPUT_BATCH_MAX: usize = 64;
-/// How long to wait for input when nothing is due; any length would do.
+/// How long to wait for input when no work is due. The exact value does not matter.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A caller that waits for a commit.
@@ -59,7 +59,7 @@ pub(crate) struct ApplyThread {
     apply_loop: ApplyLoop<CommitWaiter>,
     /// Directory of the database and of databases received in a leader's snapshot.
     snapshot_dir: PathBuf,
-    /// Entries that take longer to apply are logged.
+    /// Entries that take longer than this to apply are logged.
     slow_apply: Duration,
     started: Instant,
     inbox: Receiver<ApplyInput>,
@@ -97,27 +97,27 @@ pub(crate) struct ApplyThreadInit {
     pub snapshot_dir: PathBuf,
     /// When the database file is shrunk.
     pub space_return: SpaceReturnPace,
-    /// Entries that take longer to apply are logged.
+    /// Entries that take longer than this to apply are logged.
     pub slow_apply: Duration,
 }
 
 /// Channels to the other threads.
 pub(crate) struct ApplyChannels {
-    /// To the other members.
+    /// The transport to the other members.
     pub transport: Transport,
     /// Reports the removal of this member.
     pub failure: UnboundedSender<NodeFailure>,
     /// Requests from other threads.
     pub inbox: Receiver<ApplyInput>,
-    /// To `raft_thread`.
+    /// The channel to `raft_thread`.
     pub raft: RaftSender,
-    /// To `commit_thread`, which takes one job at a time.
+    /// The channel to `commit_thread`, which takes one job at a time.
     pub jobs: SyncSender<CommitJob>,
-    /// From `commit_thread`.
+    /// The results of the jobs of `commit_thread`.
     pub outcomes: Receiver<Result<JobResult, storage::StorageError>>,
-    /// To `compaction_thread`, which takes one step at a time.
+    /// The channel to `compaction_thread`, which takes one step at a time.
     pub compaction_steps: SyncSender<CompactionStep>,
-    /// From `compaction_thread`.
+    /// The results of the steps of `compaction_thread`.
     pub compaction_results: Receiver<Result<ScanResult, mvcc::MvccError>>,
     /// The requests that wait for responses.
     pub requests: Arc<RequestTracker>,
@@ -188,7 +188,7 @@ impl ApplyThread {
         clock::monotonic() - self.started
     }
 
-    /// Runs until it receives [`ApplyInput::Stop`].
+    /// Runs the thread's loop until the thread receives [`ApplyInput::Stop`].
     pub(crate) fn run(mut self) -> Result<(), StateMachineError> {
         loop {
             match self.inbox.recv_timeout(self.next_wait()) {
@@ -226,7 +226,8 @@ impl ApplyThread {
             .unwrap_or(IDLE_TIMEOUT)
     }
 
-    /// Takes the queued inputs, applies them, publishes the state and responds; false when the thread must stop.
+    /// Takes the queued inputs, applies them, publishes the state and responds. Returns false when the thread must
+    /// stop.
     fn process_inputs(&mut self, first: ApplyInput) -> Result<bool, StateMachineError> {
         let mut responses = Vec::new();
         let mut pings = Vec::new();
@@ -278,12 +279,12 @@ impl ApplyThread {
             self.publish();
             self.count_puts(&keys);
             self.watches.publish(self.views.load().view.clone(), keys);
-            // Update this before responding: consensus accepts one membership change at a time, and a client may
-            // request the next one as soon as it has its result. `raft_thread` polls this index whenever it wakes; it
-            // needs a notification only while it is waiting to start an election.
+            // Update the applied index before responding: consensus accepts one membership change at a time, and a
+            // client may request the next change as soon as it has its result. `raft_thread` polls this index whenever
+            // it wakes, so that thread needs a notification only while it is waiting to start an election.
             self.consensus.set_applied(last);
             if self.consensus.leader() == 0 {
-                // `raft_thread` exits before this thread only during shutdown.
+                // `raft_thread` exits before this thread only during shutdown, so a lost notification does not matter.
                 self.raft.send(RaftInput::Applied);
             }
             let now = clock::monotonic();
@@ -295,7 +296,7 @@ impl ApplyThread {
             self.requests.complete(responses);
         }
         for reply in pings {
-            // The caller may have given up.
+            // The caller may have stopped waiting, so a send error is ignored.
             let _ = reply.send(());
         }
         if let Some(received) = install {
@@ -407,7 +408,8 @@ impl ApplyThread {
             }
         }
         if self.apply_loop.is_compaction_reading() {
-            // Discard the result: it belongs to the state that is being replaced.
+            // Discard the result of the running compaction step, because it belongs to the state that is being
+            // replaced.
             let _ = self.compaction_results.recv();
         }
         let name = member::snapshot_db_name(wal::Index(mark.index.0));
@@ -429,7 +431,7 @@ impl ApplyThread {
         self.members
             .apply_snapshot(&members, &self.apply_loop.machine().members());
         self.lessor.reset(self.apply_loop.machine().leases());
-        // The validity of tokens depends on entries that this member will never receive.
+        // The validity of tokens depends on entries that this member will never receive, so all tokens are revoked.
         self.tokens
             .apply_changes(vec![AuthChange::AllTokensRevoked]);
         self.alarms.update(self.apply_loop.machine().alarms());
@@ -486,7 +488,7 @@ impl ApplyThread {
                     self.raft.send(RaftInput::SaveSnapshot(snapshot));
                 }
                 for waiting in after.waiters {
-                    // The caller may have given up.
+                    // The caller may have stopped waiting, so a send error is ignored.
                     let _ = waiting.send(committed.clone());
                 }
             }
@@ -509,12 +511,12 @@ impl ApplyThread {
     fn notify_compaction_waiters(&mut self) {
         for waiting in self.apply_loop.take_compacted() {
             let committed = self.apply_loop.machine_mut().store().committed().clone();
-            // The caller may have given up.
+            // The caller may have stopped waiting, so a send error is ignored.
             let _ = waiting.send(committed);
         }
     }
 
-    /// Hands the next job to `commit_thread`, if it is idle and there is one.
+    /// Hands the next job to `commit_thread`, if that thread is idle and a job is due.
     fn start_job(&mut self) {
         let now = self.now();
         let is_disk_busy = self.job.is_some();
@@ -559,7 +561,7 @@ impl ApplyThread {
     }
 
     fn start(&mut self, job: CommitJob, running: RunningJob) {
-        // `commit_thread` ends early only after a fault, which arrives through `outcomes`.
+        // `commit_thread` ends early only after a fault, which arrives through `outcomes`, so a send error is ignored.
         let _ = self.jobs.send(job);
         self.job = Some(running);
     }
@@ -572,7 +574,8 @@ impl ApplyThread {
         let started = clock::monotonic();
         match self.apply_loop.compact(self.now())? {
             CompactionAction::Idle => {}
-            // `compaction_thread` ends before this one only if it panics, which ends the member.
+            // `compaction_thread` ends before this thread only if it panics. That panic stops the member, so a send
+            // error is ignored.
             CompactionAction::Scan(step) => drop(self.compaction_steps.send(step)),
             // Publish now. Otherwise the old index would stay in memory until the next write, and freeing it would
             // delay that write.
@@ -613,7 +616,8 @@ impl ApplyThread {
         Ok(())
     }
 
-    /// Commits the applied changes, unless consensus stopped early: then the next start replays them from the log.
+    /// Commits the applied changes before the thread exits. If consensus stopped early, the changes are not committed,
+    /// and the next start replays them from the log.
     fn stop(mut self) -> Result<(), StateMachineError> {
         while !self.is_consensus_stopped
             && (self.job.is_some() || self.apply_loop.machine().has_batch())

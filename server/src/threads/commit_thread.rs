@@ -14,9 +14,9 @@ pub(crate) struct CommitThread {
     /// The database file.
     pub store: Store,
     pub jobs: Receiver<CommitJob>,
-    /// Receives the result of each job.
+    /// The channel on which this thread sends the result of each job.
     pub outcomes: Sender<Result<JobResult, StorageError>>,
-    /// Is woken when there is a result.
+    /// The input channel of `apply_thread`, used to wake that thread when a job has a result.
     pub apply: Sender<ApplyInput>,
     pub metrics: Arc<Metrics>,
     /// Records the time of each revision.
@@ -27,8 +27,8 @@ impl CommitThread {
     /// Runs until the channel of jobs is closed.
     pub(crate) fn run(mut self) {
         while let Ok(job) = self.jobs.recv() {
-            // Flush the revision log before the commit: after a crash, only the entries missing from the database are
-            // applied again.
+            // Flush the revision log before the commit. After a crash, only the entries missing from the database are
+            // applied again, so the records of committed entries would not be recreated.
             self.revision_log.flush();
             let started = clock::monotonic();
             let (outcome, vacuum) = match job {
@@ -51,7 +51,8 @@ impl CommitThread {
                 took,
             });
             let failed = outcome.is_err();
-            // If the receiver is gone, the member is stopping. Any changes lost here are still in the raft log.
+            // If the receiver is gone, the member is stopping. A send error is ignored, because any lost changes are
+            // still in the raft log.
             let _ = self.outcomes.send(outcome);
             let _ = self.apply.send(ApplyInput::Wake);
             if failed {

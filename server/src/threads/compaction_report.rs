@@ -1,4 +1,5 @@
-//! Reports on a running compaction: etcd's log line at its end, and how long it delays other work.
+//! Reports on a running compaction: records how long the compaction delays other work, and writes etcd's log line when
+//! the compaction ends.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,14 +31,14 @@ impl CompactionReport {
         }
     }
 
-    /// Records one step of compacting the index at `at`, during which applying was paused.
+    /// Records one step of compacting the index at revision `at`. No entries were applied during the step.
     pub(crate) fn record_index_step(&mut self, at: Revision, since: Instant) {
         self.running(at, since);
         let pause = &self.metrics.compaction.index_pause;
         pause.observe(milliseconds(clock::monotonic() - since));
     }
 
-    /// Records one step of deletions, during which applying was paused.
+    /// Records one step of deleting records. No entries were applied during the step.
     pub(crate) fn record_deletions(&mut self, at: Revision, since: Instant, records: usize) {
         let records = records as u64;
         self.running(at, since).deleted += records;

@@ -11,8 +11,8 @@ const HEADER_FIELD: u32 = 100;
 /// Spare capacity for a typical header, so that appending it does not reallocate.
 const HEADER_BYTES: usize = 48;
 
-/// An encoded `InternalRaftRequest` that still lacks its header. The decoded struct takes 2 kB regardless of its
-/// content, and would be copied on every move.
+/// An encoded `InternalRaftRequest` that still lacks its header. Requests are passed around encoded, because the
+/// decoded struct takes 2 kB regardless of its content, and would be copied on every move.
 ///
 /// An entry is always encoded from the validated request, never copied from the client's bytes. Protobuf decoders
 /// disagree about non-canonical encodings, and a committed entry would stop every member whose decoder rejects it.
@@ -20,7 +20,7 @@ pub(crate) struct EncodedRequest(Vec<u8>);
 
 /// A client request that is stored unchanged in a field of `InternalRaftRequest`.
 pub(crate) trait RaftRequestField: Message {
-    /// Its field number in `InternalRaftRequest`.
+    /// The number of the field that holds this request type in `InternalRaftRequest`.
     const FIELD: u32;
 }
 
@@ -37,7 +37,7 @@ impl RaftRequestField for TxnRequest {
 }
 
 impl EncodedRequest {
-    /// The data of an entry that changes nothing in any version of etcd: it lists the alarms.
+    /// The data of a log entry that changes nothing in any version of etcd. The entry is a request to list the alarms.
     pub(crate) fn no_op() -> Vec<u8> {
         let request = InternalRaftRequest {
             alarm: Some(AlarmRequest::default()),

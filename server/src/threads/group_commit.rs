@@ -1,14 +1,15 @@
 //! Adaptive group commit: decides whether `raft_thread` waits for more proposals before it syncs the log.
 //!
 //! A sync costs the same for one entry as for a hundred. Clients usually send their next request as soon as they have a
-//! response. Without a short wait they would just miss the next sync, and stay spread over several syncs indefinitely.
+//! response. Without a short wait, their requests would just miss the next sync, and the clients would stay spread over
+//! several syncs indefinitely.
 
 use std::time::{Duration, Instant};
 
-/// Wait at most twice the last sync's duration, and at most 1 ms.
+/// The wait for more proposals lasts at most twice as long as the last sync, and at most 1 ms.
 const WAIT_MAX_SYNCS: u32 = 2;
 const WAIT_MAX: Duration = Duration::from_millis(1);
-/// Once in this many rounds, probe for a larger batch.
+/// One round in this many is a probing round, which waits to find out whether a larger batch is possible.
 const PROBE_EVERY_ROUNDS: u32 = 32;
 
 /// Estimates the number of closed-loop clients from recent rounds.
@@ -70,7 +71,8 @@ mod tests {
     use super::*;
     use crate::sys::clock;
 
-    /// A round that gets `proposals` one by one, 10 us apart; returns how long it waits after the last of them.
+    /// Runs a round in which `proposals` proposals arrive one by one, 10 us apart. Returns how long the round waits
+    /// after the last proposal.
     fn round(group_commit: &mut GroupCommit, proposals: usize) -> Duration {
         let start = clock::monotonic();
         let step = Duration::from_micros(10);
@@ -103,7 +105,7 @@ mod tests {
             .map(|_| round(&mut group_commit, 1))
             .collect();
         assert_eq!(waits.iter().filter(|wait| !wait.is_zero()).count(), 2);
-        // With more clients, batches grow until each includes all of them.
+        // With more clients, batches grow until each batch includes all clients.
         for _ in 0..PROBE_EVERY_ROUNDS * 8 {
             round(&mut group_commit, 40);
         }

@@ -33,20 +33,21 @@ pub(crate) enum RaftInput {
     SnapshotSent(NodeId, bool),
     /// Transfer leadership to the given member.
     TransferLeadership(NodeId),
-    /// Report the replication progress of all members, as the leader sees it; nothing if another member leads.
+    /// Report the replication progress of all members, as the leader sees it. The reply is empty if another member is
+    /// the leader.
     Progress(oneshot::Sender<Vec<Progress>>),
     /// `apply_thread` has applied everything that was committed, and there is no leader.
     Applied,
     /// `apply_thread` has installed the leader's snapshot at this index.
     Installed(Index),
-    /// `apply_thread` has checked a configuration change: `None` if it was rejected and has no effect.
+    /// `apply_thread` has checked a configuration change.
     Configuration {
-        /// The change.
+        /// The change, or `None` if the change was rejected and has no effect.
         change: Option<ConfigurationChange>,
         /// Receives the resulting configuration.
         reply: SyncSender<ConfState>,
     },
-    /// The database holds everything up to a snapshot's index: the log before it may be removed.
+    /// The database holds everything up to the snapshot's index, so the log before that index may be removed.
     SaveSnapshot(RaftSnapshot),
     /// Reply through `apply_thread`, to prove that both threads are alive.
     Ping(oneshot::Sender<()>),
@@ -67,14 +68,14 @@ pub(crate) enum ApplyInput {
     /// Replace this member's state with a leader's snapshot. The received database is in the same directory as this
     /// member's own.
     Install(SnapshotReceived),
-    /// Send this member's state along with this message.
+    /// Send this snapshot message to its recipient, together with this member's database.
     SendSnapshot(Envelope),
-    /// `commit_thread` has finished a job.
+    /// Wakes the thread because `commit_thread` has finished a job, or `compaction_thread` has finished a step.
     Wake,
     /// Commit everything applied so far, and return the committed state.
     Flush(oneshot::Sender<Committed>),
-    /// Truncate the log if another version of etcd would exit on it. The reply is sent once consensus has the snapshot;
-    /// the sender is dropped if there is nothing to truncate.
+    /// Truncate the log if it contains entries that would make another version of etcd exit. The reply is sent once
+    /// consensus has the snapshot. If there is nothing to truncate, the sender is dropped without a reply.
     TruncateLog(oneshot::Sender<Committed>),
     /// Reply when the database file is as small as it can be.
     Shrink(oneshot::Sender<()>),
@@ -86,7 +87,7 @@ pub(crate) enum ApplyInput {
     Stop,
 }
 
-/// A job from `apply_thread`, which sends one at a time.
+/// A job for `commit_thread`. `apply_thread` sends one job at a time.
 pub(crate) enum CommitJob {
     /// Make these changes durable.
     Commit(Batch),
@@ -94,7 +95,7 @@ pub(crate) enum CommitJob {
     CommitForCopy(Batch),
     /// Continue a vacuum pass with a commit that writes about this many pages.
     Vacuum(Vacuum, u64),
-    /// Replace the database with this file, received from a leader, by renaming it.
+    /// Replace the database by renaming this file, which was received from a leader.
     Replace(PathBuf),
 }
 

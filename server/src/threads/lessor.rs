@@ -1,6 +1,7 @@
 //! Lease timers: `state_machine::LeaseClocks`, driven by this member's clock.
 //!
-//! Connection threads take the lock for renewals, so no method holds it for longer than a bounded step.
+//! Connection threads take the lessor's lock to renew leases, so every method holds that lock only for a bounded amount
+//! of work.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,7 +35,8 @@ pub(crate) struct Lessor {
 /// A lease, and the caller that waits for its TTL.
 type ForwardedRenewal = (LeaseId, oneshot::Sender<i64>);
 
-/// The renewals that wait for the next batch to the leader. Each stream has a limit for its renewals in flight.
+/// The renewals that wait to be forwarded to the leader in the next batch. The list is bounded because each stream has
+/// a limit for its renewals in flight.
 #[derive(Default)]
 pub(crate) struct ForwardedRenewals {
     waiting: Mutex<Vec<ForwardedRenewal>>,
@@ -43,8 +45,8 @@ pub(crate) struct ForwardedRenewals {
 }
 
 impl ForwardedRenewals {
-    /// Queues a renewal. Also returns whether it is the first of its batch; then the caller must arrange for
-    /// [`ForwardedRenewals::take`].
+    /// Queues a renewal. Returns the receiver for its TTL, and whether the renewal is the first of its batch. If it is
+    /// the first, the caller must make sure that [`ForwardedRenewals::take`] is called.
     pub(crate) fn add(&self, id: LeaseId) -> (oneshot::Receiver<i64>, bool) {
         let (caller, ttl) = oneshot::channel();
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
@@ -63,9 +65,9 @@ impl ForwardedRenewals {
 /// The intervals of a lessor.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LessorConfig {
-    /// Added to every lease by a new leader, since no lease could be renewed during the election.
+    /// A new leader adds this time to every lease, since no lease could be renewed during the election.
     pub election_timeout: Duration,
-    /// When a failed revocation is retried.
+    /// The delay before a failed revocation is retried.
     pub retry: Duration,
     /// Whether checkpoints are written.
     pub checkpoints: bool,
@@ -79,7 +81,7 @@ struct LessorState {
 }
 
 impl Lessor {
-    /// Starts with the existing leases. None of them expires before this member, `id`, leads.
+    /// Creates a lessor with the existing leases. No lease expires before this member, `id`, becomes the leader.
     pub(crate) fn new(
         leases: &Leases,
         config: LessorConfig,
@@ -125,7 +127,8 @@ impl Lessor {
         if changes.is_empty() {
             return;
         }
-        // Leases granted by a new leader are no older than its term, and need no extra time for the election.
+        // Leases granted by a new leader are no older than its term and need no extra time for the election, so the
+        // promotion comes before they are added.
         if self.consensus.leader() == self.id.0 && self.consensus.term() == applied.term {
             self.promote(Term(applied.term));
         }
@@ -143,7 +146,7 @@ impl Lessor {
                 LeaseChange::Revoked(id) => {
                     self.metrics.lease.revoked.inc();
                     for waiting in state.waiting.remove(&id).unwrap_or_default() {
-                        // The caller may have given up.
+                        // The caller may have stopped waiting, so a send error is ignored.
                         let _ = waiting.send(());
                     }
                 }
@@ -165,12 +168,12 @@ impl Lessor {
         }
     }
 
-    /// Whether leases run on this member's clocks.
+    /// Whether this member's clocks determine when leases expire.
     pub(crate) fn is_primary(&self) -> bool {
         self.primary_term.load(Ordering::Acquire) != 0
     }
 
-    /// Whether leases run on this member's clocks, as the leader of `term`.
+    /// Whether this member's clocks determine when leases expire, because this member is the leader of `term`.
     pub(crate) fn is_primary_in(&self, term: Term) -> bool {
         self.primary_term.load(Ordering::Acquire) == term.0
     }
@@ -232,7 +235,8 @@ impl Lessor {
         leases.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// The next leases to revoke, possibly none, and the term in which this member leads. `None` if nothing is due.
+    /// Returns the term in which this member leads, and the next batch of leases to revoke, which may be empty. Returns
+    /// `None` if nothing is due.
     pub(crate) fn expired(&self) -> Option<(Term, Vec<LeaseId>)> {
         let now = self.now();
         let clocks = &mut self.lock().clocks;
@@ -240,8 +244,8 @@ impl Lessor {
         Some((Term(term), clocks.expired(now, self.config.retry)))
     }
 
-    /// The next remaining times to checkpoint, possibly none, and the term in which this member leads. `None` if
-    /// nothing is due.
+    /// Returns the term in which this member leads, and the next batch of remaining times to checkpoint, which may be
+    /// empty. Returns `None` if nothing is due.
     pub(crate) fn checkpoints(&self) -> Option<(Term, Vec<(LeaseId, i64)>)> {
         let clocks = &mut self.lock().clocks;
         let term = clocks.leader_term().filter(|_| self.config.checkpoints)?;
@@ -249,7 +253,7 @@ impl Lessor {
     }
 
     fn lock(&self) -> MutexGuard<'_, LessorState> {
-        // A panic elsewhere stops the member; until then, the clocks are consistent between any two calls.
+        // A panic elsewhere stops the member. Until then the clocks stay consistent, so a poisoned lock can be used.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -12,7 +12,8 @@ use mvcc::LeaseId;
 use prost::Message;
 use proto::etcdserverpb::LeaseRevokeRequest;
 
-/// Written by `raft_thread`, which sees committed entries before `apply_thread` does.
+/// The list of pending revocations. `raft_thread` writes the list, because that thread sees committed entries before
+/// `apply_thread` does.
 #[derive(Default)]
 pub(crate) struct PendingRevocations(Mutex<RevocationList>);
 
@@ -20,8 +21,8 @@ pub(crate) struct PendingRevocations(Mutex<RevocationList>);
 struct RevocationList {
     /// The last committed entry that was recorded.
     last: Option<(Term, Index)>,
-    /// The index and lease of each pending entry, sorted by index; `None` affects all leases. Bounded by the limit on
-    /// unapplied entries.
+    /// The index and lease of each pending entry, sorted by index. A lease of `None` means that the entry affects all
+    /// leases. The limit on unapplied entries bounds the length of this list.
     entries: VecDeque<(Index, Option<LeaseId>)>,
 }
 
@@ -30,7 +31,8 @@ struct RevocationList {
 struct LeaseFields {
     #[prost(message, optional, tag = "9")]
     lease_revoke: Option<LeaseRevokeRequest>,
-    /// A renewal must reset the checkpoint of its lease, so it has to wait for pending checkpoints.
+    /// Set if the entry is a lease checkpoint. A renewal must reset the checkpoint of its lease, so the renewal has to
+    /// wait for pending checkpoints.
     #[prost(message, optional, tag = "11")]
     lease_checkpoint: Option<()>,
 }
@@ -67,7 +69,7 @@ impl PendingRevocations {
     }
 
     fn lock(&self) -> MutexGuard<'_, RevocationList> {
-        // A panic elsewhere stops the member.
+        // A panic elsewhere stops the member, so lock poisoning is ignored.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,7 +1,7 @@
 //! Batches the raft inputs from one socket read, so that `raft_thread` receives them together.
 //!
-//! Otherwise the first call would wake the thread, and the others would wait for the next log sync or the next
-//! ReadIndex round.
+//! Without batching, the first call would wake `raft_thread`, and the other calls would have to wait for the next log
+//! sync or the next ReadIndex round.
 
 use std::cell::{Cell, RefCell};
 
@@ -26,7 +26,7 @@ thread_local! {
     static LAST_BATCH_LEN: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Enables batching on this thread until it is finished or dropped, including by a panic.
+/// A guard that enables batching on the current thread until the guard is finished or dropped, including by a panic.
 pub(crate) struct BatchGuard;
 
 impl BatchGuard {
@@ -38,8 +38,8 @@ impl BatchGuard {
         BatchGuard
     }
 
-    /// Returns the proposals, and one ReadIndex request for all reads. No later read can join, so the index is fresh
-    /// enough for each of them.
+    /// Ends the batch. Returns the proposals, and one ReadIndex request for all reads. No read can join the batch
+    /// afterwards, so the read index is fresh enough for every read in the batch.
     pub(crate) fn finish(self) -> (Vec<Proposal>, Option<ReadIndexSender>) {
         let PendingBatch { proposals, reads } = BATCH.take().unwrap_or_default();
         LAST_BATCH_LEN.set(proposals.len());
@@ -53,7 +53,7 @@ impl Drop for BatchGuard {
     }
 }
 
-/// Adds a proposal to the current batch, or returns it if there is none.
+/// Adds a proposal to the current batch. If no batch is active, returns the proposal.
 pub(crate) fn try_defer(proposal: Proposal) -> Option<Proposal> {
     BATCH.with_borrow_mut(|batch| match batch {
         None => Some(proposal),

@@ -1,7 +1,7 @@
 //! The input queue of `raft_thread`.
 //!
-//! For group commit, the thread can sleep until enough proposals for one log sync are queued. Earlier proposals do not
-//! wake it, since a wakeup costs more than proposing them.
+//! For group commit, the thread can sleep until enough proposals for one log sync are queued. Proposals below that
+//! number do not wake the thread, since a wakeup costs more than proposing them.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::RecvTimeoutError;
@@ -117,8 +117,8 @@ impl RaftSender {
         Ok(())
     }
 
-    /// Queues an input even if the queue is full; for the few inputs that must not be lost. If the thread has exited,
-    /// the input is dropped.
+    /// Queues an input even if the queue is full. This is meant for the few inputs that must not be lost. If
+    /// `raft_thread` has exited, the input is dropped.
     pub(crate) fn send(&self, input: RaftInput) {
         let state = self.0.lock();
         if !state.is_closed {

@@ -1,8 +1,8 @@
 //! Owns consensus and the log: takes queued inputs, decides, persists, and passes on committed entries.
 //!
 //! Group commit: all queued proposals are appended together and synced once. A leader sends its messages during the
-//! sync; a follower sends after it. An entry reaches `apply_thread`, and its request gets a response, only once it is
-//! durable here and on a quorum.
+//! sync; a follower sends its messages after the sync. An entry reaches `apply_thread`, and its request gets a
+//! response, only once the entry is durable on this member and on a quorum.
 //!
 //! [`member::RaftLoop`] makes the decisions and [`member::Journal`] writes them; the simulation also runs both. This
 //! file adds the channels, the clock and the metrics.
@@ -31,9 +31,9 @@ use crate::threads::raft_queue::RaftReceiver;
 use crate::threads::requests::{RequestTracker, SubmitError};
 use crate::threads::views::ConsensusState;
 
-/// Inputs taken at once, so that a flood of proposals cannot delay the sync of the log forever.
+/// Maximum number of inputs taken at once, so that a flood of proposals cannot delay the sync of the log forever.
 const INPUT_BATCH_MAX: usize = 4096;
-/// Bytes of proposals taken at once: about what a disk writes in a few milliseconds.
+/// Maximum bytes of proposals taken at once. A disk writes about this much in a few milliseconds.
 const INPUT_BATCH_BYTES_MAX: usize = 8 << 20;
 /// Maximum delay before followers are sent a new commit index, if no request on a follower is waiting for it. The next
 /// appended entry usually carries the commit index sooner.
@@ -41,7 +41,7 @@ const COMMIT_BROADCAST_DELAY: Duration = Duration::from_millis(1);
 /// How long surplus raft snapshots are kept before they are purged, so that a process copying the directory finds every
 /// file that it has listed; etcd's value.
 const PURGE_AFTER: Duration = Duration::from_secs(30);
-/// Syncs of the log that take longer are logged; etcd's value.
+/// Log syncs that take longer than this are reported in a log line; etcd's value.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
 type Effect = member::Effect<ReadIndexSender, Arc<Trace>>;
@@ -53,8 +53,8 @@ pub(crate) struct RaftThread {
     pub journal: Journal,
     /// Requests from other threads.
     pub inbox: RaftReceiver,
-    /// Receives committed entries. Unbounded, but consensus refuses proposals while too many entries are not
-    /// applied.
+    /// The channel that passes committed entries to `apply_thread`. The channel is unbounded, but consensus refuses
+    /// proposals while too many entries are not applied.
     pub apply: Sender<ApplyInput>,
     /// Sends messages to the other members.
     pub transport: Transport,
@@ -84,7 +84,7 @@ pub(crate) struct RaftThread {
 }
 
 impl RaftThread {
-    /// Runs until it receives [`RaftInput::Stop`].
+    /// Runs the thread's loop until the thread receives [`RaftInput::Stop`].
     pub(crate) fn run(mut self) -> Result<(), StorageError> {
         self.update_stamp();
         self.process_ready()?;
@@ -102,7 +102,8 @@ impl RaftThread {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return self.stop(),
             }
-            // Under load there is always an input, and never a timeout.
+            // Under load there is always an input and the wait never times out, so the deadlines are checked in every
+            // iteration.
             let now = clock::monotonic();
             if now >= next_tick {
                 next_tick = self.tick(next_tick)?;
@@ -119,7 +120,7 @@ impl RaftThread {
         }
     }
 
-    /// Takes the queued inputs; false when the thread must stop.
+    /// Processes the queued inputs. Returns false when the thread must stop.
     fn process_inputs(&mut self, first: RaftInput) -> Result<bool, StorageError> {
         self.refresh_applied();
         let mut bytes = 0;
@@ -152,12 +153,13 @@ impl RaftThread {
                 RaftInput::SnapshotSent(id, success) => self.raft.snapshot_sent(id, success),
                 RaftInput::TransferLeadership(to) => self.raft.transfer_leader(to),
                 RaftInput::Progress(reply) => {
-                    // The caller may have given up.
+                    // The caller may have stopped waiting, so a send error is ignored.
                     let _ = reply.send(self.raft.progress());
                 }
                 RaftInput::Applied => self.refresh_applied(),
                 RaftInput::Installed(index) => {
-                    // Entries after the snapshot may have been applied by now.
+                    // Entries after the snapshot may have been applied by now, so read the current applied index
+                    // instead of using `index`.
                     self.refresh_applied();
                     self.remove_received(wal::Index(index.0))?;
                 }
@@ -166,12 +168,12 @@ impl RaftThread {
                         .raft
                         .apply_configuration(change.as_ref())
                         .expect("apply_thread rejects changes that leave no voter");
-                    // The receiver waits for nothing else.
+                    // `apply_thread` is blocked until this reply arrives, so the result of the send is ignored.
                     let _ = reply.send(configuration);
                 }
                 RaftInput::SaveSnapshot(snapshot) => self.save_snapshot(&snapshot)?,
                 RaftInput::Ping(reply) => {
-                    // As with entries: if `apply_thread` has stopped, it has reported why.
+                    // If `apply_thread` has stopped, it has already reported the cause, so a send error is ignored.
                     let _ = self.apply.send(ApplyInput::Ping(reply));
                 }
                 RaftInput::Stop => return Ok(false),
@@ -189,7 +191,7 @@ impl RaftThread {
     }
 
     /// Group commit: waits for clients that are expected to send their next request. Only a single-member cluster
-    /// waits, since in a larger one the wait would also delay the other members.
+    /// waits, since in a larger cluster the wait would also delay the other members.
     fn await_more(&mut self, proposed: usize) -> Option<RaftInput> {
         if !self.state.is_sole_leader() {
             return None;
@@ -215,8 +217,8 @@ impl RaftThread {
         }
     }
 
-    /// Updates the timestamp for new entries from the clock. It is called after a proposal has arrived, so that a
-    /// timestamp is never earlier than its request, however long the thread was paused.
+    /// Updates the timestamp for new entries from the clock. This method is called after a proposal has arrived, so
+    /// that a timestamp is never earlier than its request, however long the thread was paused.
     fn update_stamp(&mut self) {
         let clocks = clock::with_monotonic(|| self.transport.cluster_time());
         let incarnation = self.revision_log.incarnation.get();
@@ -277,7 +279,7 @@ impl RaftThread {
             let is_waiting = |id| self.requests.is_waiting(id);
             let now = clock::monotonic() - self.started;
             let work = self.raft.next_work(now, &is_waiting, &mut self.effects);
-            // Keeps the allocation.
+            // The vector is drained and then put back, so that its allocation is reused.
             let mut effects = std::mem::take(&mut self.effects);
             for effect in effects.drain(..) {
                 self.execute(effect);
@@ -292,7 +294,8 @@ impl RaftThread {
     }
 
     fn execute(&mut self, effect: Effect) {
-        // If `apply_thread` has stopped, it has reported why, and this thread is stopped next.
+        // Send errors are ignored: if `apply_thread` has stopped, it has reported the cause, and this thread is stopped
+        // next.
         match effect {
             Effect::Send(envelopes) => self.transport.send(envelopes),
             Effect::SendSnapshot(envelope) => {
@@ -304,7 +307,7 @@ impl RaftThread {
             }
             Effect::ReadIndexReady(readers, index) => {
                 for reader in readers {
-                    // The caller may have given up.
+                    // The caller may have stopped waiting, so a send error is ignored.
                     let _ = reader.send(index);
                 }
             }
@@ -416,7 +419,8 @@ impl RaftThread {
             self.purge_due = None;
             self.journal.purge_snapshots()?;
         }
-        // A paused thread does not catch up on ticks: that would only cause elections.
+        // Ticks that were missed during a pause of the thread are skipped, because catching up would only cause
+        // elections.
         Ok(clock::monotonic().max(due) + self.heartbeat_interval)
     }
 

@@ -23,25 +23,25 @@ use crate::threads::inputs::{Proposal, RaftInput};
 use crate::threads::proposal_batch::{self, BatchGuard};
 use crate::threads::raft_queue::{EnqueueError, RaftSender};
 
-/// Length of the queue of proposals for `raft_thread`, which takes all of them at once. A full queue therefore
-/// means that the disk is thousands of requests behind; more would only wait longer.
+/// Length of the queue of proposals for `raft_thread`, which takes all queued proposals at once. A full queue therefore
+/// means that the disk is thousands of requests behind; a longer queue would only make requests wait longer.
 pub(crate) const QUEUE_LENGTH_MAX: usize = 8192;
 
 /// Why a request has no result from the state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SubmitError {
-    /// Its encoded form exceeds the limit.
+    /// The encoded request exceeds the size limit.
     TooLarge,
     /// Too many requests are already waiting.
     TooManyRequests,
-    /// It changes the members while another membership change is in progress.
+    /// The request is a membership change, and another membership change is in progress.
     MembersChanging,
-    /// There was no leader to take it.
+    /// There was no leader to accept the request.
     NoLeader,
-    /// It was not applied in time; it may still be.
+    /// The request was not applied in time. It may still be applied later.
     TimedOut,
-    /// The leader that received the request failed, and the new leader's log lacks the request; it may still be
-    /// applied.
+    /// The leader that received the request failed, and the new leader's log lacks the request. The request may still
+    /// be applied later.
     LeaderFailed,
     /// Another member did not take over leadership in time.
     TransferTimedOut,
@@ -71,7 +71,7 @@ struct Waiters {
     has_stopped: bool,
 }
 
-/// Submits requests to the log and returns their results. One for the whole member, shared by all handlers.
+/// Submits requests to the log and returns their results. A member has a single tracker, which all handlers share.
 pub(crate) struct RequestTracker {
     next_id: AtomicU64,
     waiters: Mutex<Waiters>,
@@ -82,7 +82,8 @@ pub(crate) struct RequestTracker {
 }
 
 impl RequestTracker {
-    /// `first_id` comes from [`first_request_id`]; `size_max` limits the encoded size of a request.
+    /// Creates a tracker. `first_id` comes from [`first_request_id`], and `size_max` limits the encoded size of a
+    /// request.
     pub(crate) fn new(
         raft: RaftSender,
         first_id: u64,
@@ -100,7 +101,7 @@ impl RequestTracker {
         }
     }
 
-    /// Submits a request to the log and waits until it is applied here.
+    /// Submits a request to the log and waits until this member has applied the request.
     pub(crate) async fn submit(
         &self,
         caller: Option<&Identity>,
@@ -109,7 +110,8 @@ impl RequestTracker {
         self.enqueue(caller, request)?.wait().await
     }
 
-    /// Submits a request to the log, after those that were submitted before.
+    /// Submits a request to the log without waiting for the result. Requests keep the order in which they are
+    /// submitted.
     pub(crate) fn enqueue(
         &self,
         caller: Option<&Identity>,
@@ -118,8 +120,8 @@ impl RequestTracker {
         self.propose(caller, request, None)
     }
 
-    /// Like [`RequestTracker::enqueue`], for requests that only the leader of `term` may make. Unless this member is
-    /// that leader when the request reaches the log, it is rejected, and never forwarded to another leader.
+    /// Like [`RequestTracker::enqueue`], for requests that only the leader of `term` may make. If this member is not
+    /// that leader when the request reaches the log, the request is rejected. It is never forwarded to another leader.
     pub(crate) fn enqueue_as_leader(
         &self,
         term: Term,
@@ -216,7 +218,7 @@ impl RequestTracker {
         }
     }
 
-    /// Like [`RequestTracker::submit`], in the form of etcd's v2 API.
+    /// Like [`RequestTracker::submit`], but for a request in the format of etcd's v2 API.
     pub(crate) async fn submit_v2(
         &self,
         mut request: OldRequest,
@@ -227,8 +229,8 @@ impl RequestTracker {
         self.send(id, data, None)?.wait().await
     }
 
-    /// Submits a membership change to the log and waits until it is applied here, without a timeout: only the
-    /// caller knows when to give up. `change` gets its id here.
+    /// Assigns an id to the membership change `change`, submits it to the log, and waits until this member has applied
+    /// it. There is no timeout, because only the caller knows when to give up.
     pub(crate) async fn submit_change(
         &self,
         mut change: ConfigurationChange,
@@ -267,14 +269,14 @@ impl RequestTracker {
         Ok(PendingRequest { guard, receiver })
     }
 
-    /// Calls `work`. The proposals that it submits on this thread form one batch, which `raft_thread` writes with one
-    /// sync. Its reads share one ReadIndex request.
+    /// Calls `work`. The proposals that `work` submits on this thread form one batch, which `raft_thread` writes with
+    /// one sync. The reads of `work` share one ReadIndex request.
     pub(crate) fn batch(&self, work: &mut dyn FnMut()) {
         let guard = BatchGuard::start();
         work();
         let (proposals, reader) = guard.finish();
         if let Some(reader) = reader {
-            // If this is rejected, each read retries individually and gets the error.
+            // If the shared ReadIndex request is rejected, each read retries individually and gets the error itself.
             let _ = self.send_input(RaftInput::Read(reader));
         }
         self.send_proposals(proposals);
@@ -313,7 +315,8 @@ impl RequestTracker {
         self.lock().waiting.contains_key(&id)
     }
 
-    /// Waits for the index that a linearizable read must see applied. Without a leader, none arrives.
+    /// Waits for the read index, which must be applied before a linearizable read. No index arrives while there is no
+    /// leader.
     pub(crate) async fn read_index(&self) -> Result<Index, SubmitError> {
         if let Some(shared) = proposal_batch::join_reads()
             && let Ok(index) = shared.await
@@ -362,7 +365,7 @@ impl RequestTracker {
         }
     }
 
-    /// Fails all waiting requests, and all that come later.
+    /// Fails all waiting requests, and all requests that are submitted later.
     pub(crate) fn stop(&self) {
         let waiting = {
             let mut waiters = self.lock();
@@ -407,7 +410,7 @@ impl Waiter {
     fn notify(self, id: RequestId, outcome: RequestOutcome) -> Option<Arc<OutcomeInbox>> {
         match self {
             Waiter::Task(sender) => {
-                // The caller may have given up.
+                // The caller may have stopped waiting, so a send error is ignored.
                 let _ = sender.send(outcome);
                 None
             }
@@ -423,7 +426,7 @@ pub(crate) struct PendingRequest<'r> {
 }
 
 impl PendingRequest<'_> {
-    /// Waits until it is applied here, or times out.
+    /// Waits until this member has applied the request, or until the request times out.
     pub(crate) async fn wait(self) -> Result<AppliedEntry, SubmitError> {
         let timeout = self.guard.requests.timeout;
         match tokio::time::timeout(timeout, self.wait_without_timeout()).await {
@@ -432,7 +435,7 @@ impl PendingRequest<'_> {
         }
     }
 
-    /// Waits until it is applied here, without a timeout.
+    /// Waits until this member has applied the request, without a timeout.
     async fn wait_without_timeout(mut self) -> Result<AppliedEntry, SubmitError> {
         let (applied, timings) = (&mut self.receiver)
             .await
@@ -445,7 +448,7 @@ impl PendingRequest<'_> {
     }
 }
 
-/// An entry in the table of waiting requests, removed however the wait ends.
+/// A guard that removes a request from the table of waiting requests, no matter how the wait ends.
 struct WaiterGuard<'r> {
     requests: &'r RequestTracker,
     id: RequestId,
@@ -456,7 +459,7 @@ struct WaiterGuard<'r> {
 
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        // A response has already removed the entry.
+        // If the request has completed, delivering its response has already removed it from the table.
         if !self.is_completed {
             self.requests.lock().waiting.remove(&self.id);
         }
@@ -590,7 +593,8 @@ mod tests {
         assert_eq!(result.err(), Some(SubmitError::Stopped));
     }
 
-    /// `raft_thread` may still accept proposals that will never be applied.
+    /// After the stop, `raft_thread` may still accept proposals that will never be applied, so the tracker itself must
+    /// reject them.
     #[tokio::test]
     async fn requests_after_stop_are_rejected() {
         let (requests, mut raft) = requests(8, Duration::from_secs(60));

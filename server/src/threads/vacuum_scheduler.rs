@@ -1,10 +1,10 @@
 //! Decides when free space of the database file is reclaimed, and how much at a time.
 //!
 //! A vacuum pass (see `storage::Vacuum`) starts automatically once enough of the file is free, and advances by one
-//! small commit whenever `commit_thread` is idle. It pauses after each commit to limit its share of disk time; that
-//! share is tiny while clients write, since their log is synced on the same disk. Half-empty leaves free no pages, so a
-//! pass packs them first. Once a quota is reached, even small amounts are reclaimed. A Defragment call runs passes
-//! until there is nothing more to gain.
+//! small commit whenever `commit_thread` is idle. The pass pauses after each commit to limit its share of disk time.
+//! That share is tiny while clients write, since the raft log is synced on the same disk. Half-empty leaf pages do not
+//! count as free pages, so a pass first packs such leaves. Once a member has reached its quota, even small amounts of
+//! space are reclaimed. A Defragment call runs passes until there is nothing more to gain.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,14 +15,14 @@ use tokio::sync::oneshot;
 use crate::config::SpaceReturnPace;
 use crate::telemetry::metrics::Metrics;
 
-/// No vacuum pass starts automatically for fewer free bytes.
+/// No vacuum pass starts automatically while fewer bytes than this are free.
 const FREE_BYTES_MIN: u64 = 4 << 20;
 /// No vacuum pass starts automatically until at least `file size / FREE_DIVISOR` bytes are free.
 const FREE_DIVISOR: u64 = 8;
 /// Leaves are packed once their slack exceeds `bytes in use / SLACK_DIVISOR`. Slack that the last packing could not
 /// reclaim does not count.
 const SLACK_DIVISOR: u64 = 4;
-/// A vacuum pass that reclaims less than `file size / GAIN_DIVISOR` bytes is the last one.
+/// If a vacuum pass reclaims less than `file size / GAIN_DIVISOR` bytes, no further pass follows.
 const GAIN_DIVISOR: u64 = 64;
 /// Maximum number of vacuum passes per Defragment call.
 const DEFRAG_PASSES_MAX: u32 = 6;
@@ -30,12 +30,14 @@ const DEFRAG_PASSES_MAX: u32 = 6;
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Minimum interval between two packings, since packing rewrites all half-empty leaves.
 const PACK_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// The percentage of disk time for a vacuum pass while clients write. A write that coincides with a vacuum commit waits
-/// for the disk, so this percentage of writes is slower: too few to affect the 99th percentile.
+/// The percentage of disk time that a vacuum pass may use while clients write. A write that coincides with a vacuum
+/// commit waits for the disk, so the same percentage of writes is slower. These writes are too few to affect the 99th
+/// percentile.
 const DISK_PERCENT_UNDER_WRITES: u32 = 1;
 /// The longest pause of a vacuum pass, so that it finishes on a slow disk, too.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Clients count as writing if they have done so within this time; ordinary commits are about 100 ms apart.
+/// Clients count as writing if they have written within this time. For comparison, ordinary commits are about 100 ms
+/// apart.
 const RECENT_WRITE_WINDOW: Duration = Duration::from_secs(1);
 /// The minimum pace for a Defragment call, whose caller is waiting.
 const DEFRAG_PACE: SpaceReturnPace = SpaceReturnPace {
@@ -44,7 +46,7 @@ const DEFRAG_PACE: SpaceReturnPace = SpaceReturnPace {
     disk_percent: 50,
 };
 
-/// Reclaims free space; belongs to `apply_thread`.
+/// Schedules the vacuum passes that reclaim free space. `apply_thread` owns the scheduler.
 pub(crate) struct VacuumScheduler {
     pace: SpaceReturnPace,
     metrics: Arc<Metrics>,
@@ -57,13 +59,13 @@ pub(crate) struct VacuumScheduler {
     /// The file's latest known size.
     size: u64,
     /// A deadline and a number of free bytes. No pass starts automatically before the deadline, unless significantly
-    /// more bytes are free.
+    /// more bytes than that number are free.
     backoff: Option<(Instant, u64)>,
     /// An upper bound on the slack that the last packing could not reclaim.
     slack_kept: u64,
     /// Leaves are not packed again before this time.
     pack_not_before: Option<Instant>,
-    /// When changes of clients were committed last.
+    /// When client writes were last committed.
     last_write: Option<Instant>,
     /// Whether a member has reached its quota.
     is_out_of_space: bool,
@@ -80,7 +82,7 @@ struct DefragRun {
 }
 
 impl VacuumScheduler {
-    /// Starts without a vacuum pass.
+    /// Creates a scheduler with no vacuum pass in progress.
     pub(crate) fn new(pace: SpaceReturnPace, metrics: Arc<Metrics>) -> VacuumScheduler {
         VacuumScheduler {
             pace,
@@ -117,7 +119,7 @@ impl VacuumScheduler {
         self.is_out_of_space = is_out_of_space;
     }
 
-    /// When [`VacuumScheduler::take_due_pass`] has something to do, if nothing else happens.
+    /// The time at which [`VacuumScheduler::take_due_pass`] will next have work, unless something changes before then.
     pub(crate) fn next_due(&self, now: Instant) -> Option<Instant> {
         match &self.vacuum {
             _ if self.is_in_flight => None,
@@ -230,14 +232,15 @@ impl VacuumScheduler {
         self.size_before = self.size;
         if let Some(defrag) = &mut self.defrag {
             defrag.passes += 1;
-            // The first pass packs leaves, which needs extra space; only later passes truncate the file.
+            // The first pass packs leaves, which needs extra space. Only later passes truncate the file, so a second
+            // pass always runs.
             if (worthwhile || defrag.passes < 2) && defrag.passes < DEFRAG_PASSES_MAX {
                 self.vacuum = Some((Vacuum::new(committed, false), now));
                 return;
             }
             let defrag = self.defrag.take().expect("it was just checked");
             for waiting in defrag.waiting {
-                // The caller may have given up.
+                // The caller may have stopped waiting, so a send error is ignored.
                 let _ = waiting.send(());
             }
             let took = (now - defrag.since).as_secs_f64();
@@ -245,7 +248,8 @@ impl VacuumScheduler {
             let inflight = i64::from(!self.defrag_waiters.is_empty());
             self.metrics.disk.defrag_inflight.set(inflight);
         }
-        // Packing frees pages, which the next vacuum pass can reclaim.
+        // A pass that packed leaves has freed pages that the next pass can reclaim, so there is no backoff after such a
+        // pass.
         if !worthwhile && !vacuum.is_dense() {
             let free = committed.size() - committed.size_in_use();
             self.backoff = Some((now + RETRY_DELAY, free));
@@ -263,7 +267,8 @@ impl VacuumScheduler {
         }
     }
 
-    /// Resets after the database was replaced: the current pass is dropped, and its callers keep waiting.
+    /// Resets the scheduler after the database was replaced. The current pass is dropped, and the Defragment calls keep
+    /// waiting.
     pub(crate) fn reset(&mut self) {
         self.vacuum = None;
         self.backoff = None;

@@ -1,4 +1,5 @@
-//! The state that readers see: the newest applied one, immutable, replaced as a whole after each batch.
+//! The state that readers see. It is an immutable view of the newest applied state, and is replaced as a whole after
+//! each batch of entries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 pub(crate) struct AppliedState {
     /// The key space.
     pub view: View,
-    /// The last entry applied to it.
+    /// The position of the last entry that was applied to this state.
     pub applied: LogPosition,
     /// Users and roles.
     pub auth: Arc<Auth>,
@@ -27,7 +28,7 @@ pub(crate) struct AppliedState {
     pub downgrade: Arc<Downgrade>,
     /// Bytes of the database's pages as of its last commit.
     pub size: u64,
-    /// Bytes of those pages in use.
+    /// Bytes of the database's pages that are in use.
     pub size_in_use: u64,
 }
 
@@ -37,7 +38,7 @@ pub(crate) struct AppliedState {
 const QUOTA_ALLOWANCE_BYTES: u64 = 256 << 10;
 
 impl AppliedState {
-    /// The size that the quota limits.
+    /// The database size that is compared with the quota.
     pub(crate) fn size_against_quota(&self) -> u64 {
         self.size - QUOTA_ALLOWANCE_BYTES.min(self.size - self.size_in_use)
     }
@@ -58,7 +59,8 @@ impl AppliedState {
     }
 }
 
-/// The latest [`AppliedState`]. Only `apply_thread` stores it; all others load it without waiting.
+/// The latest [`AppliedState`]. Only `apply_thread` stores a new state; all other threads load the state without
+/// waiting.
 pub(crate) struct Views {
     latest: ArcSwap<AppliedState>,
     /// Notifies callers that wait for an entry to be applied.
@@ -68,7 +70,7 @@ pub(crate) struct Views {
 struct ApplyProgress {
     /// Index of the last entry applied.
     applied: u64,
-    /// There will be no later state.
+    /// Set when no later state will be published.
     is_closed: bool,
 }
 
@@ -95,7 +97,7 @@ impl Views {
         self.latest.load_full()
     }
 
-    /// Waits for a state that has applied `index`; `None` if there will be none.
+    /// Waits for a state in which the entry at `index` is applied. Returns `None` if no such state will be published.
     pub(crate) async fn wait_applied(&self, index: Index) -> Option<Arc<AppliedState>> {
         let state = self.load();
         if state.applied.index >= index.0 {
@@ -103,7 +105,7 @@ impl Views {
         }
         drop(state);
         let mut progress = self.progress.subscribe();
-        // The sender belongs to `self`, so it cannot be gone.
+        // The sender belongs to `self` and cannot have been dropped, so this wait cannot fail.
         let _ = progress
             .wait_for(|progress| progress.applied >= index.0 || progress.is_closed)
             .await;
@@ -138,7 +140,7 @@ pub(crate) struct ConsensusState {
     local_reads_from: AtomicU64,
     leader: AtomicU64,
     vote: AtomicU64,
-    /// Index of the last entry that was applied here, and whose callers have their results.
+    /// Index of the last entry that this member has applied, and whose callers have their results.
     applied: AtomicU64,
     leaders: watch::Sender<u64>,
     pub(crate) revocations: crate::threads::pending_revocations::PendingRevocations,
@@ -150,12 +152,12 @@ impl ConsensusState {
         self.term.load(Ordering::Acquire)
     }
 
-    /// The leader of that term, 0 if none is known.
+    /// The leader of the current term; 0 if no leader is known.
     pub(crate) fn leader(&self) -> u64 {
         self.leader.load(Ordering::Acquire)
     }
 
-    /// The member that this one voted for in that term, 0 if none.
+    /// The member that this member voted for in the current term; 0 if it has not voted.
     pub(crate) fn vote(&self) -> u64 {
         self.vote.load(Ordering::Acquire)
     }
@@ -165,12 +167,12 @@ impl ConsensusState {
         self.commit.load(Ordering::Acquire)
     }
 
-    /// Index of the last entry that was applied here. Only `apply_thread` sets it.
+    /// Index of the last entry that this member has applied. Only `apply_thread` sets the index.
     pub(crate) fn applied(&self) -> u64 {
         self.applied.load(Ordering::Acquire)
     }
 
-    /// Everything up to this index is applied.
+    /// Records that all entries up to `index` are applied.
     pub(crate) fn set_applied(&self, index: Index) {
         self.applied.store(index.0, Ordering::Release);
     }

@@ -39,7 +39,7 @@ impl Wake for Unpark {
 }
 
 impl WatchHub {
-    /// Starts after `revision`.
+    /// Creates a hub that delivers the changes after `revision`.
     pub(crate) fn new(revision: Revision, limits: Limits, metrics: Arc<Metrics>) -> WatchHub {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         WatchHub {
@@ -56,7 +56,8 @@ impl WatchHub {
         self.watchers.publish(view, changes);
     }
 
-    /// Skips revisions that were not seen here: every stream reads them from history.
+    /// Skips revisions whose changes were not published to this hub. Every stream reads those revisions from history
+    /// instead.
     pub(crate) fn skip_to(&self, from: Revision, revision: Revision) {
         self.watchers.skip_to(from, revision);
     }
@@ -69,7 +70,7 @@ impl WatchHub {
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
         while !self.is_stopped.load(Ordering::Acquire) {
             let Some(batch) = self.watchers.take(&waker) else {
-                // Returns immediately if the waker has fired in the meantime.
+                // `park` returns immediately if the waker has fired in the meantime, so no wakeup is lost.
                 thread::park();
                 continue;
             };

@@ -105,7 +105,7 @@ pub(crate) fn database(path: &Path) -> Vec<u8> {
     store.commit(machine.take_batch()).expect("committed");
     drop(store);
     let mut bytes = fs::read(path).expect("readable");
-    // The file has grown ahead of its content.
+    // The file is extended in advance, so the unused pages at its end are cut off.
     let used = bytes
         .iter()
         .rposition(|byte| *byte != 0)
@@ -183,7 +183,7 @@ pub(crate) fn snapshots(dir: &Path) -> Vec<(String, Vec<u8>)> {
     files(dir, "snap")
 }
 
-/// `raftpb.Message`, as far as needed here.
+/// The fields of `raftpb.Message` that the corpus needs.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PeerMessage {
     #[prost(int32, optional, tag = "1")]
@@ -202,7 +202,7 @@ struct PeerMessage {
     entries: Vec<PeerEntry>,
     #[prost(uint64, optional, tag = "8")]
     commit: Option<u64>,
-    /// Has the same fields as the content of a raft snapshot file.
+    /// The encoded snapshot, which has the same fields as the content of a raft snapshot file.
     #[prost(bytes = "vec", optional, tag = "9")]
     snapshot: Option<Vec<u8>>,
     #[prost(bool, optional, tag = "10")]
@@ -231,7 +231,7 @@ const VOTE: i32 = 5;
 const SNAPSHOT: i32 = 7;
 const HEARTBEAT: i32 = 8;
 
-/// Entries after `index` from member 2 to member 1.
+/// A message from member 2 to member 1 that appends `count` entries after `index`.
 fn append(index: u64, count: u64) -> PeerMessage {
     let entries = (index + 1..=index + count).zip(requests().into_iter().cycle());
     PeerMessage {

@@ -1,5 +1,5 @@
-//! Wraps mutated content in valid frames, with correct lengths and checksums, so that it reaches the decoder behind
-//! them; packs several files into one input.
+//! Wraps mutated content in valid frames, with correct lengths and checksums, so that the content passes the frame
+//! checks and reaches the decoder. Also packs several files into one input.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -164,7 +164,8 @@ pub(crate) fn unpack_dir(
             continue;
         }
         let path = dir.join(OsStr::from_bytes(name));
-        // If a name occurs twice, once for a directory, the first one stays.
+        // If a file and a directory have the same name, creating the second fails. The error is ignored, so the first
+        // stays.
         let _ = match kind {
             128.. => {
                 has_dirs = true;

@@ -1,8 +1,8 @@
 //! Feeds random input to every decoder: valid inputs that were truncated, mutated and spliced. A decoder may reject
 //! them; it must not panic, hang, or allocate memory without bound.
 //!
-//! Formats with a checksum are tested twice: as they are, and with a corrected checksum, so that the decoder
-//! behind it is reached.
+//! Formats with a checksum are tested twice: once as mutated, and once with a corrected checksum, so that the input
+//! passes the checksum test and reaches the decoder.
 //!
 //! `FUZZ_SECONDS` is the time for all targets together, `FUZZ_SEED` the initial seed; `make fuzz` sets both. Every
 //! failure names the seed of its input: `FUZZ_INPUT` with that number runs this input alone. `FUZZ_TARGET` selects
@@ -79,7 +79,7 @@ fn decoders_survive_mutated_input() {
     }
 }
 
-/// Creates the input of `seed` and reads it; returns whether it was accepted.
+/// Creates the input for `seed` and passes it to the target. Returns whether the target accepted the input.
 fn run_input(target: &FuzzTarget, seed: u64) -> bool {
     let input = mutated_input(&target.corpus, &mut Rng::new(seed));
     let read = || catch_unwind(AssertUnwindSafe(|| (target.read)(&input)));

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// An input that takes longer counts as a hang. The slowest known one takes a few milliseconds.
+/// An input that takes longer than this to decode counts as a hang. The slowest known input takes a few milliseconds.
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
-/// The limit on memory growth since the start. An allocation beyond it is refused, which aborts the process before it
-/// can exhaust the machine's memory.
+/// The limit on memory growth since the start. An allocation beyond the limit is refused, which aborts the process
+/// before the process can exhaust the machine's memory.
 const ALLOCATION_BYTES_MAX: usize = 1 << 30;
 
 /// The system allocator, with usage counters.
@@ -79,7 +79,7 @@ pub(crate) fn start_watchdog() {
 }
 
 impl CurrentInput {
-    /// Bypasses the capture of the tests' output, and does not allocate.
+    /// Prints a report about this input. The report bypasses the test harness's output capture, and does not allocate.
     fn report(self, what: &str) {
         let CurrentInput { target, seed, .. } = self;
         let mut text = [0; 200];
@@ -90,7 +90,7 @@ impl CurrentInput {
     }
 }
 
-/// Records an allocation; false if it exceeds the limit.
+/// Records an allocation. Returns false if the allocation exceeds the memory limit.
 fn record_alloc(bytes: usize) -> bool {
     let live = LIVE
         .fetch_add(bytes, Ordering::Relaxed)

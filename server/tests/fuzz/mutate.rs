@@ -47,7 +47,7 @@ fn mutate_once(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], rng: &mut Rng) {
             bytes[at] = [0, 1, 0x7f, 0x80, 0xff][rng.below(5)];
         }
         5 => {
-            // An eight-byte integer, like lengths and offsets.
+            // Use an eight-byte integer, because lengths and offsets have that size.
             let word = [0, 1, u64::MAX, 1 << 63, 1 << 31, rng.next_u64()][rng.below(6)];
             for (byte, new) in bytes.iter_mut().skip(at).zip(word.to_le_bytes()) {
                 *byte = new;
@@ -63,7 +63,7 @@ fn mutate_once(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], rng: &mut Rng) {
             let length = rng.below(64).min(bytes.len() - at);
             repeat(bytes, at, length, 1);
         }
-        // Enough copies to expose a decoder that allocates a lot for each of them.
+        // Repeat a short part often enough to expose a decoder that allocates a lot of memory for each copy.
         8 if at < bytes.len() && rng.below(8) == 0 => {
             let length = (1 + rng.below(8)).min(bytes.len() - at);
             repeat(bytes, at, length, rng.below(20_000));
@@ -75,7 +75,7 @@ fn mutate_once(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], rng: &mut Rng) {
     }
 }
 
-/// Inserts further copies of a part after it.
+/// Repeats the `length` bytes at `at`, by inserting further copies directly after them.
 fn repeat(bytes: &mut Vec<u8>, at: usize, length: usize, times: usize) {
     let capacity = INPUT_BYTES_MAX.saturating_sub(bytes.len());
     let part = bytes[at..at + length].repeat(times);

@@ -27,7 +27,7 @@ use crate::framing::{
     unframe_snapshot, unpack_dir,
 };
 
-/// Reads an input; false if it is rejected.
+/// A function that decodes an input, and returns false if the input is rejected.
 type DecodeFn = dyn Fn(&[u8]) -> bool;
 
 /// A decoder, with valid inputs to start from.
@@ -39,9 +39,10 @@ pub(crate) struct FuzzTarget {
     pub(crate) read: Box<DecodeFn>,
 }
 
-/// Enough for most decoders.
+/// The memory limit per input byte that is enough for most decoders.
 const MEMORY_PER_BYTE: usize = 16;
-/// The limit for nested messages: an empty submessage is two bytes on the wire, but takes as much memory as a full one.
+/// The memory limit per input byte for nested messages. It is higher because an empty submessage is two bytes on the
+/// wire, but takes as much memory as a full submessage.
 const MEMORY_PER_BYTE_NESTED: usize = 300;
 
 impl FuzzTarget {
@@ -79,12 +80,12 @@ pub(crate) fn targets() -> (Vec<FuzzTarget>, ScratchDir) {
     (targets, scratch)
 }
 
-/// A directory for all files, removed when this is dropped.
+/// A directory for the files of all targets. The directory is removed when this value is dropped.
 pub(crate) struct ScratchDir(TempDir);
 
 impl ScratchDir {
     fn new() -> ScratchDir {
-        // In memory if possible: durability is of no use here.
+        // Prefer an in-memory file system, because the fuzz tests do not need durability.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         ScratchDir(dir.expect("a temporary directory"))
     }
@@ -252,7 +253,7 @@ fn step(envelope: Envelope) -> bool {
     is_accepted
 }
 
-/// Reads a stream that arrives in one piece, and in two: the frames must be the same.
+/// Reads a stream twice: once arriving in one chunk, and once in two chunks. Both reads must yield the same frames.
 fn read_stream<R>(bytes: &[u8], new_reader: impl Fn() -> R) -> bool
 where
     R: FnMut(&mut BytesMut) -> Result<Option<Frame>, MalformedMessage>,
@@ -439,7 +440,7 @@ fn logs(scratch: &ScratchDir) -> Vec<FuzzTarget> {
     ]
 }
 
-/// The log refuses larger indexes.
+/// The largest index that the log accepts.
 const LAST_INDEX: wal::Index = wal::Index(u64::MAX >> 1);
 
 /// Reads a log as the tools and startup do, from its beginning and from its newest snapshot marker. A log that can be

@@ -34,15 +34,15 @@ pub(super) enum InjectedFault {
     Pause,
     /// The member is partitioned from all others.
     Isolate,
-    /// Another member receives no packets from it.
+    /// Another member receives no packets from the affected member.
     OneWayPartition,
-    /// Its links have a long delay, little bandwidth, stalls or resets.
+    /// The member's links have a long delay, little bandwidth, stalls or resets.
     DegradeLinks,
-    /// A new member with an empty directory replaces it.
+    /// The member is replaced by a new member with an empty directory.
     Replace,
     /// All members are restarted, one after the other.
     RollingRestart,
-    /// The other product runs on its directory for a while.
+    /// The other product runs on the member's data directory for a while.
     SwapProduct,
     /// The other product takes over the directories of all members, one after the other.
     ConvertAll,
@@ -61,7 +61,7 @@ impl InjectedFault {
         InjectedFault::OneWayPartition,
     ];
 
-    /// Whether it needs a healthy cluster, and no other fault at the same time.
+    /// Whether this fault is an operator action, which needs a healthy cluster and no other fault at the same time.
     fn is_operator_action(self) -> bool {
         matches!(
             self,
@@ -126,7 +126,7 @@ impl<'n> FaultInjector<'n> {
         faults
     }
 
-    /// Restores all links.
+    /// Restores all links and returns the cluster.
     pub(super) fn finish(self) -> Cluster {
         self.with_proxy(|proxy| proxy.set_all(LinkQuality::default()));
         self.cluster

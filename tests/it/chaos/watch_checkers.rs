@@ -26,9 +26,9 @@ const REVISIONS_KEPT: i64 = 250;
 /// A watcher of some keys.
 pub(super) struct WatchChecker {
     keys: Keys,
-    /// Whether it requests previous values.
+    /// Whether the watcher requests previous values.
     prev_kv: bool,
-    /// Whether it sometimes compacts revisions that it has already received.
+    /// Whether the watcher sometimes compacts revisions that it has already received.
     compacts: bool,
     clients: Vec<Client>,
     token: String,
@@ -42,7 +42,7 @@ pub(super) struct WatchChecker {
 }
 
 impl WatchChecker {
-    /// Creates all checkers. The first one sees all changes.
+    /// Creates all checkers. The first checker watches all changes.
     pub(super) fn all(
         urls: &[String],
         token: &str,
@@ -90,7 +90,7 @@ impl WatchChecker {
         received.expect("a member returns its history").changes()
     }
 
-    /// Watches until it has received everything up to a revision.
+    /// Watches until the checker has received all changes up to the revision in `last`.
     pub(super) async fn run(mut self, mut last: watch::Receiver<i64>) -> WatchChecker {
         while self.part().until < *last.borrow() {
             let client = self.rng.pick(&self.clients);
@@ -171,7 +171,7 @@ impl WatchChecker {
         Some(())
     }
 
-    /// All changes that it received.
+    /// All changes that this checker has received.
     pub(super) fn changes(&self) -> Vec<Change> {
         let seen = self.parts.iter().flat_map(|part| &part.seen);
         seen.map(|seen| seen.change.clone()).collect()

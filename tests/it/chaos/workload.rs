@@ -20,7 +20,7 @@ use proto::mvccpb::KeyValue;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// Longer than an election, but shorter than the server's own timeout.
+/// The timeout of a call. It is longer than an election, but shorter than the server's own timeout.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// The number of keys that are written one at a time.
 const REGISTERS: u64 = 6;
@@ -49,14 +49,14 @@ pub(super) struct WorkloadClient {
     clients: Vec<Client>,
     token: String,
     calls: Vec<Call>,
-    /// The last value and revision that this user has read of each key.
+    /// The last value and revision that this client has seen for each key.
     seen: HashMap<String, (String, i64)>,
     newest: i64,
     lease: Option<HeldLease>,
     leases: i64,
 }
 
-/// A lease that its user renews.
+/// A lease that a workload client holds and renews.
 #[derive(Clone, Copy)]
 struct HeldLease {
     id: i64,
@@ -186,7 +186,7 @@ impl WorkloadClient {
         }
     }
 
-    /// Puts or deletes one to three keys together; the first one is always a put.
+    /// A transaction that puts or deletes one to three keys. The first operation is always a put.
     fn transaction(&mut self) -> Action {
         let first = self.rng.below(SHARED);
         let several =
@@ -207,7 +207,7 @@ impl WorkloadClient {
         }
     }
 
-    /// Deletes a range of keys and puts one after it, in the same transaction.
+    /// A transaction that deletes a range of keys, and puts a key that follows the range.
     fn delete_several(&mut self) -> Action {
         let end = 1 + self.rng.below(SHARED - 1);
         let range = Keys::range("s0", &format!("s{end}"));
@@ -222,7 +222,7 @@ impl WorkloadClient {
         }
     }
 
-    /// Shared keys get the user's lease, if there is one.
+    /// A put of `key`. A shared key is attached to this client's lease, if the client has a lease.
     fn put(&self, key: &str) -> Step {
         let lease = self.lease.filter(|_| key.starts_with('s'));
         Step::Put {

@@ -1,7 +1,7 @@
 //! The command line of the image builder, `provision-image`, which is a separate binary.
 //!
-//! `provision image` forwards its arguments to it. Both parse them with this definition, so that `provision` has the
-//! help, manual pages and completions of all commands.
+//! `provision image` forwards its arguments to the builder. Both binaries parse the arguments with this definition, so
+//! that `provision` has the help, manual pages and completions of all commands.
 
 use std::path::PathBuf;
 
@@ -210,7 +210,7 @@ pub enum AcceleratorChoice {
     Tcg,
 }
 
-/// The minimum memory of a guest; with less, it does not boot.
+/// The minimum memory of a guest. A guest with less memory does not boot.
 const MEMORY_MIB_MIN: i64 = 256;
 
 fn memory() -> clap::builder::RangedI64ValueParser<u32> {

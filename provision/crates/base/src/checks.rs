@@ -21,7 +21,7 @@ pub enum Check {
     Entry(EntryCheck),
     /// The state of a unit, as systemctl reports it.
     Unit {
-        /// Its name.
+        /// The name of the unit.
         name: String,
         /// The expected output of `is-active`.
         active: Option<String>,
@@ -41,7 +41,7 @@ pub enum Check {
     },
     /// A kernel parameter.
     Sysctl {
-        /// Its name, with dots.
+        /// The name of the parameter, with dots as separators.
         key: String,
         /// The expected value, with fields separated by single spaces.
         value: String,
@@ -57,7 +57,7 @@ pub enum EntryCheck {
         path: String,
         /// Its owner and mode.
         attributes: Attributes,
-        /// Whether it has no content.
+        /// Whether the file must be empty.
         empty: Option<bool>,
     },
     /// A directory.
@@ -117,7 +117,7 @@ pub struct Entry {
 }
 
 impl Checks {
-    /// Parses a checks file. The error names the problem and its line.
+    /// Parses a checks file. An error describes the problem and gives the line number.
     pub fn parse(text: &str) -> Result<Checks, String> {
         let raw: RawChecks = toml::from_str(text).map_err(|error| error.to_string())?;
         Ok(Checks {
@@ -135,7 +135,7 @@ impl Checks {
     }
 }
 
-/// Validates the checks of one section; an error names the line.
+/// Validates the checks of one section. An error gives the line number of the invalid check.
 fn validate_all<C>(
     text: &str,
     raw: Vec<toml::Spanned<RawCheck>>,
@@ -381,7 +381,8 @@ impl RawCheck {
         Ok(check)
     }
 
-    /// Requires exactly one subject, and only the keys that apply to it.
+    /// Requires that the check names exactly one subject, such as a file or a unit, and sets only the keys that apply
+    /// to that subject.
     fn require_one_subject(&self) -> Result<(), String> {
         let subjects = [
             ("file", self.file.is_some(), &["mode", "owner", "empty"][..]),

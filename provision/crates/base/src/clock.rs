@@ -1,4 +1,5 @@
-//! The only access to the clock. Nothing here is simulated, so the time comes directly from the host.
+//! All access to the clock goes through this module. The provisioner does not simulate time, so the time comes directly
+//! from the host.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -14,7 +15,7 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
-/// Seconds since 1970; zero for a clock set before that.
+/// The current Unix time in seconds, or zero if the clock is set before 1970.
 #[expect(
     clippy::disallowed_methods,
     reason = "backups, histories and reports carry the date"

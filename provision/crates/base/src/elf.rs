@@ -3,13 +3,14 @@
 /// The supported architectures, by the machine number in the ELF header.
 const MACHINES: [(u16, &str); 2] = [(0x3e, "amd64"), (0xb7, "arm64")];
 
-/// Debian's name for the architecture of a program; `None` if it is not a program for a supported one.
+/// Debian's name for the architecture of a program. Returns `None` if the bytes are not a program for a supported
+/// architecture.
 ///
 /// ```text
 /// 7f 'E' 'L' 'F' | class 1 | byte order 1 | … | type 2 at 16 | machine 2 at 18
 /// ```
 pub fn architecture(program: &[u8]) -> Option<&'static str> {
-    // 64-bit, little-endian.
+    // Only 64-bit, little-endian ELF files are supported.
     if !program.starts_with(b"\x7fELF\x02\x01") {
         return None;
     }

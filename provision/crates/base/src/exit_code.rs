@@ -15,7 +15,8 @@ pub enum Exit {
     BadConfiguration,
     /// Changes are pending, or a file was edited by hand.
     ChangesPending,
-    /// Deferred: a lock is held or a condition is not met. Units count it as success.
+    /// The work was deferred, because a lock is held or a condition is not met. The systemd units count this code as
+    /// success.
     Deferred,
     /// The member does not respond, or reports that it is unhealthy.
     Unhealthy,

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::exit_code::Exit;
 use crate::progress::ProgressLine;
 
-/// The version of the JSON lines; increases when a key changes its meaning.
+/// The version of the JSON output format. It is increased when a key changes its meaning.
 const JSON_VERSION: u32 = 1;
 
 /// How a step ended.
@@ -23,13 +23,13 @@ pub enum StepStatus {
     Ok,
     /// Changed by this run.
     Changed,
-    /// A real run would change it.
+    /// The step would make a change, but this run only shows the plan.
     Pending,
-    /// Left out, for the reason in the text.
+    /// The step was skipped. The text of the line gives the reason.
     Skipped,
-    /// Works, but needs attention.
+    /// The step succeeded, but something needs the operator's attention.
     Warning,
-    /// Not done.
+    /// The step could not be completed.
     Failed,
 }
 
@@ -76,7 +76,8 @@ pub struct Output {
 }
 
 impl Output {
-    /// Considers the terminal and the environment (`NO_COLOR`, `JOURNAL_STREAM`).
+    /// Chooses the output style from whether stdout is a terminal, and from the variables `NO_COLOR` and
+    /// `JOURNAL_STREAM`.
     pub fn from_process(json: bool) -> Output {
         let journal = std::env::var_os("JOURNAL_STREAM").is_some();
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
@@ -88,8 +89,8 @@ impl Output {
         }
     }
 
-    /// The final exit code of a command that would end with `exit`: if its output could not be written, it has
-    /// failed. A pipe that the reader closed changes nothing.
+    /// Returns the final exit code of a command that would otherwise end with `exit`. The command counts as failed if
+    /// its output could not be written, unless the cause is a pipe that the reader closed.
     pub fn final_exit(&self, exit: Exit) -> Exit {
         match self.write_error.get() {
             Some(error) if error.kind() != ErrorKind::BrokenPipe => {
@@ -145,7 +146,7 @@ impl Output {
         ));
     }
 
-    /// Prints a line of the result as text; nothing with `--json`, see [`Output::event`].
+    /// Prints a line of the result as text. Prints nothing with `--json`, where [`Output::event`] is used instead.
     pub fn line(&self, text: &str) {
         if !self.json {
             self.stdout(text);
@@ -187,7 +188,7 @@ impl Output {
         self.event(json!({ "result": result }));
     }
 
-    /// Reports progress on stderr; nothing with `--json`.
+    /// Reports progress on stderr. Prints nothing with `--json`.
     pub fn progress(&self, text: &str) {
         if !self.json {
             print_stderr(&format!("{}{text}", self.priority(6)));
@@ -201,7 +202,7 @@ impl Output {
 
     /// Draws `lines` from the top of the terminal, over the previous content.
     pub fn redraw(&self, lines: &[String]) {
-        // Cursor home; clear each line to its end, then everything below.
+        // Move the cursor to the top left, clear the rest of each line, then clear everything below the last line.
         let mut text = "\x1b[H".to_owned();
         for line in lines {
             text.push_str(&sanitize(line));
@@ -217,7 +218,7 @@ impl Output {
         ProgressLine::new(phase, is_shown)
     }
 
-    /// Prints to stderr why a command fails; with `--json` also an event.
+    /// Prints to stderr why a command fails. With `--json`, also prints an event.
     pub fn error(&self, text: &str) {
         let prefix = if self.journal { "<3>" } else { "" };
         let label = self.paint("31", "error:");
@@ -291,13 +292,13 @@ pub struct StepLine<'a> {
     pub phase: &'a str,
     /// What was done, and to which object.
     pub detail: &'a str,
-    /// How long it took.
+    /// How long the step took.
     pub elapsed: Option<Duration>,
     /// Additional fields of the JSON event; an object, or null.
     pub facts: Value,
 }
 
-/// Prints a line to stderr. There is nowhere left to report a failure of stderr itself.
+/// Prints a line to stderr. A write error is ignored, because there is nowhere left to report it.
 fn print_stderr(line: &str) {
     let _ = writeln!(io::stderr(), "{}", sanitize(line));
 }

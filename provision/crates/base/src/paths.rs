@@ -8,13 +8,13 @@ pub const CONFIG_LAYERS: &str = "/etc/holdfast/provision.d";
 pub const USER_DATA_LAYER: &str = "/etc/holdfast/provision.d/50-user-data.toml";
 /// Configuration files shipped in an image; [`CONFIG_FILE`] overrides them.
 pub const IMAGE_LAYERS: &str = "/usr/lib/holdfast/provision.d";
-/// Exists once a first boot has made this host a member.
+/// A marker file that exists once the first boot has made this host a member.
 pub const FIRST_BOOT_DONE: &str = "/var/lib/provision/first-boot.done";
-/// Makes a host that was started from an image a member, and runs until that has succeeded.
+/// The unit that makes a host that was started from an image a member. The unit retries until it succeeds.
 pub const FIRST_BOOT_UNIT: &str = "/etc/systemd/system/provision-first-boot.service";
-/// Shown on the console above the login prompt.
+/// The message that is shown on the console above the login prompt.
 pub const ISSUE_FILE: &str = "/run/issue.d/50-holdfast.issue";
-/// Shown after login.
+/// The message that is shown after login.
 pub const MOTD_FILE: &str = "/run/motd.d/50-holdfast";
 /// Directory of the configuration; 0750 root:holdfast.
 pub const CONFIG_DIR: &str = "/etc/holdfast";
@@ -22,7 +22,8 @@ pub const CONFIG_DIR: &str = "/etc/holdfast";
 pub const ENVIRONMENT_FILE: &str = "/etc/holdfast/holdfast.env";
 /// Default directory of certificates and keys; 0750 root:holdfast.
 pub const PKI_DIR: &str = "/etc/holdfast/pki";
-/// How the server starts while it has no data (`ETCD_INITIAL_*`), read by its unit.
+/// The settings with which the server starts while it has no data (`ETCD_INITIAL_*`). The server's unit reads this
+/// file.
 pub const CLUSTER_FILE: &str = "/etc/holdfast/cluster.env";
 /// While this file exists, `provision defrag` does nothing.
 pub const DEFRAG_DISABLED: &str = "/etc/holdfast/defrag.disabled";
@@ -51,11 +52,11 @@ pub const STATE_FILE: &str = "/var/lib/provision/state.json";
 pub const PREFLIGHT_DIR: &str = "/var/lib/provision/preflight";
 /// What `check --fix` changed, with the previous values.
 pub const FIXES_STATE: &str = "/var/lib/provision/fixes.json";
-/// Reapplies the fixes of `check --fix` at each boot.
+/// The tmpfiles configuration that reapplies the fixes of `check --fix` at each boot.
 pub const FIXES_TMPFILES: &str = "/etc/tmpfiles.d/60-holdfast-fixes.conf";
-/// State of the maintenance units, which may write here.
+/// The directory in which the maintenance units may write their state.
 pub const MAINTENANCE_DIR: &str = "/var/lib/provision/maintenance";
-/// The last defragmentation, to predict the next one.
+/// The record of the last defragmentation, which is used to predict the next one.
 pub const DEFRAG_HISTORY: &str = "/var/lib/provision/maintenance/defrag.json";
 /// Results of the last defragmentation runs.
 pub const DEFRAG_RUNS: &str = "/var/lib/provision/maintenance/defrag-runs.json";
@@ -63,16 +64,16 @@ pub const DEFRAG_RUNS: &str = "/var/lib/provision/maintenance/defrag-runs.json";
 pub const BACKUP_RUNS: &str = "/var/lib/provision/maintenance/backup-runs.json";
 /// Result of the last restore drill.
 pub const DRILL_VERDICT: &str = "/var/lib/provision/maintenance/last_drill.json";
-/// How far behind the log archive is.
+/// The state file that records how far the log archive lags behind.
 pub const ARCHIVE_STATE: &str = "/var/lib/provision/maintenance/archive.json";
-/// Held by a maintenance command while it works.
+/// The lock file that a maintenance command holds while it works.
 pub const MAINTENANCE_LOCK: &str = "/var/lib/provision/maintenance/lock";
-/// Held by a command that changes the host.
+/// The lock file that a command holds while it changes the host.
 pub const HOST_LOCK: &str = "/run/provision/lock";
 
-/// Declares the service user.
+/// The sysusers file that declares the service user.
 pub const SYSUSERS_FILE: &str = "/usr/lib/sysusers.d/holdfast.conf";
-/// Declares the directories, so that they are created again after `/var` was wiped.
+/// The tmpfiles configuration that declares the directories, so that they are created again after `/var` was wiped.
 pub const TMPFILES_FILE: &str = "/usr/lib/tmpfiles.d/holdfast.conf";
 /// Kernel settings.
 pub const SYSCTL_FILE: &str = "/etc/sysctl.d/60-holdfast.conf";
@@ -90,9 +91,9 @@ pub const UNIT_DIR: &str = "/etc/systemd/system";
 /// Server binaries that belong neither to the package nor to the image: the ones replaced by an upgrade, and the ones
 /// that `provision upgrade FILE` installed.
 pub const PROGRAMS_DIR: &str = "/var/lib/provision/programs";
-/// Makes the server's unit run a binary in [`PROGRAMS_DIR`] instead of [`SERVER_BINARY`].
+/// The drop-in that makes the server's unit run a binary in [`PROGRAMS_DIR`] instead of [`SERVER_BINARY`].
 pub const PROGRAM_DROP_IN: &str = "/etc/systemd/system/holdfast.service.d/50-program.conf";
-/// Like [`PROGRAM_DROP_IN`], which it overrides, but lasts only until the next boot.
+/// A drop-in that overrides [`PROGRAM_DROP_IN`] until the next boot.
 pub const TRIAL_DROP_IN: &str = "/run/systemd/system/holdfast.service.d/60-trial.conf";
 /// The state needed to roll back to the etcd whose data is being adopted.
 pub const ADOPTION_FILE: &str = "/var/lib/provision/adoption.json";

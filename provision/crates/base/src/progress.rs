@@ -12,7 +12,7 @@ const UNKNOWN: &str = "...      {prefix:<11}  {elapsed:>4}  {wide_msg}";
 /// The redraw interval; short enough to show that the work continues.
 const TICK: Duration = Duration::from_secs(1);
 
-/// A progress line. It disappears when this is dropped.
+/// A progress line, which is removed from the terminal on drop.
 #[derive(Debug)]
 pub struct ProgressLine {
     phase: &'static str,
@@ -60,7 +60,7 @@ impl ProgressLine {
         self.show_progress(BYTES, label, done, total);
     }
 
-    /// Like [`ProgressLine::bytes`], for other units.
+    /// Like [`ProgressLine::bytes`], but counts items instead of bytes.
     pub fn count(&self, label: &str, done: u64, total: u64) {
         self.show_progress(COUNTED, label, done, total);
     }

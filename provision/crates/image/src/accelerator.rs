@@ -13,7 +13,7 @@ use super::progress;
 use provision_base::builder::AcceleratorChoice;
 use provision_base::clock;
 
-/// A kernel under working KVM prints its first line in well under a second.
+/// Timeout for the probe guest's first output. A kernel under working KVM prints its first line in well under a second.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The start of the Linux boot banner.
 const KERNEL_BANNER: &str = "Linux version";
@@ -121,7 +121,7 @@ fn probe_boot(kernel: &Path) -> Result<(), String> {
         .spawn()
         .map_err(|error| format!("{} cannot be run: {error}", host.qemu()))?;
     let seen = clock::wait_for(PROBE_TIMEOUT, || poll_banner(&log, &mut child)).unwrap_or(false);
-    // It may have exited already.
+    // The probe guest may have exited already, so an error is ignored.
     let _ = child.kill();
     let _ = child.wait();
     let _ = fs::remove_file(&log);

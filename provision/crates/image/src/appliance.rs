@@ -29,7 +29,8 @@ const SSH_PORT: u16 = 22;
 /// The SSH port that is tried first, because it is easy to remember.
 const PREFERRED_SSH_PORT: u16 = 2222;
 const KEY: &str = "hello";
-/// The server may take a minute to stop, and an emulated guest another minute.
+/// Timeout for the guest to power off. The server may take a minute to stop, and an emulated guest may take another
+/// minute.
 const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(180);
 /// Time for QEMU to exit after SIGTERM.
 const QEMU_EXIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,7 +39,7 @@ const QEMU_EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(super) struct AppliancePlan {
     pub(super) image: PathBuf,
-    /// Directory for its disk, key and logs.
+    /// The directory for the appliance's disk, SSH key and logs.
     pub(super) dir: PathBuf,
     pub(super) etcdctl: PathBuf,
     pub(super) accelerator: AcceleratorChoice,
@@ -112,7 +113,7 @@ pub(super) fn stop(dir: &Path) -> Result<(), ImageError> {
         (!is_our_qemu(appliance.process, &dir)).then_some(())
     });
     if ended.is_none() && is_our_qemu(appliance.process, &dir) {
-        // The process may exit between the check and the signal.
+        // The process may exit between the check and the signal, so an error is ignored.
         let _ = kill(Pid::from_raw(appliance.process), Signal::SIGTERM);
         clock::wait_for(QEMU_EXIT_TIMEOUT, || {
             (!is_our_qemu(appliance.process, &dir)).then_some(())
@@ -122,7 +123,7 @@ pub(super) fn stop(dir: &Path) -> Result<(), ImageError> {
         step.done("");
     }
     for left_over in [pid_file(&dir), state_file(&dir)] {
-        // QEMU may already have removed its PID file.
+        // QEMU may already have removed its PID file, so an error is ignored.
         let _ = fs::remove_file(left_over);
     }
     print_line(&format!(
@@ -237,7 +238,7 @@ fn ensure_disk(image: &Path, dir: &Path) -> Result<PathBuf, ImageError> {
         ));
     }
     let backing_file = dir.join(format!("image-{}.qcow2", short_digest(image)?));
-    // It may be left over from an interrupted run.
+    // Remove the backing file that an interrupted run may have left.
     let _ = fs::remove_file(&backing_file);
     if fs::hard_link(image, &backing_file).is_err() {
         // Hard links fail across file systems, so copy instead.

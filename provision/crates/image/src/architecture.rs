@@ -89,7 +89,7 @@ impl Architecture {
         }
     }
 
-    /// Whether it can boot from a BIOS.
+    /// Whether machines of this architecture can boot from a BIOS.
     pub(super) fn has_bios(self) -> bool {
         self == Self::Amd64
     }

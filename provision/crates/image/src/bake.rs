@@ -23,7 +23,7 @@ use super::subprocess::Subprocess;
 use provision_base::builder::AcceleratorChoice;
 use provision_base::clock;
 
-/// Ten times the duration of a build without KVM on an idle host.
+/// Timeout for Packer: ten times the duration of a build without KVM on an idle host.
 const PACKER_TIMEOUT: Duration = Duration::from_secs(1500);
 const COMPRESS_TIMEOUT: Duration = Duration::from_secs(300);
 /// Part of the build stamp: increase it when the build procedure changes.
@@ -214,7 +214,7 @@ fn run_packer(
     Ok(output.join(format!("{name}.qcow2")))
 }
 
-/// An image that exceeds its size budget is left as a `.part` file for inspection.
+/// Compresses `disk` into `image`. An image that exceeds its size budget is left as a `.part` file for inspection.
 fn compress(plan: &BakePlan, disk: &Path, image: &Path) -> Result<(), ImageError> {
     let part = image.with_extension("part");
     Subprocess::new("qemu-img")
@@ -263,7 +263,7 @@ fn write_provenance(
     let programs = ["holdfast", "provision"];
     let linked = match &plan.workspace {
         Some(workspace) => crates::resolve_linked(workspace, target, &programs)?,
-        // Installed binaries come without sources.
+        // Installed binaries come without sources, so their crates cannot be determined.
         None => programs.iter().map(|_| LinkedCrates::unknown()).collect(),
     };
     let [server, provisioner] = &linked[..] else {

@@ -33,9 +33,10 @@ const TRANSCRIPT: &str = "transcript.txt";
 /// The key that is written during the first boot and read during the second.
 const KEY: &str = "image-trial/key";
 const VALUE: &str = "kept on the disk";
-/// Matches the smallest cloud instance types suitable for a server.
+/// The number of CPUs of a guest, as in the smallest cloud instance types suitable for a server.
 const CPUS: u8 = 2;
-/// An emulated guest stops its services within seconds; a server may take a minute to transfer leadership.
+/// Timeout for a guest to power off. An emulated guest stops its services within seconds, but a server may take a
+/// minute to transfer leadership.
 const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The image under test and the test's settings.
@@ -69,7 +70,7 @@ pub(super) fn run(plan: &BootTestPlan) -> Result<TestReport, ImageError> {
     test.check_image_size();
     test.inspect_image()?;
     if plan.description.members > 1 {
-        // Failures are recorded in the report.
+        // Failures are recorded in the report, so the return value is not needed.
         let _ = test.test_cluster();
         test.check_image_unchanged()?;
         return Ok(test.report);
@@ -126,7 +127,8 @@ impl<'a> BootTest<'a> {
         let key = SshKey::load_or_generate(&work)?;
         // Remove the transcript of the previous run.
         let _ = fs::remove_file(work.join(TRANSCRIPT));
-        // Chosen after the image is inspected; emulation works everywhere.
+        // The accelerator is chosen later, after the image is inspected. Until then use emulation, which works
+        // everywhere.
         let accelerator = Accelerator::Tcg;
         Ok(Self {
             plan,
@@ -291,7 +293,7 @@ impl<'a> BootTest<'a> {
         }
     }
 
-    /// The firmware of the second boot, or the file that is missing.
+    /// Returns the UEFI firmware for the second boot. The error is the path of a missing firmware file.
     fn uefi(&self) -> Result<Firmware, PathBuf> {
         let existing = |path: &Path| {
             if path.is_file() {
@@ -461,11 +463,11 @@ impl<'a> BootTest<'a> {
         step.done("");
     }
 
-    /// Returns the disk if the guest shut down cleanly.
+    /// Powers the guest off, and returns its disk if it shut down cleanly.
     fn power_off(&mut self, mut started: RunningGuest) -> Option<PathBuf> {
         let start_time = clock::now();
         let mut step = Step::start(started.part, "powers off");
-        // The connection may close before the exit status arrives.
+        // The SSH connection may close before the exit status arrives, so the result is ignored.
         drop(started.guest.run_unchecked(&["systemctl", "poweroff"], &[]));
         let ended = started
             .machine
@@ -577,7 +579,7 @@ impl<'a> BootTest<'a> {
 
 /// Creates a fresh copy-on-write overlay of the image.
 pub(super) fn make_overlay(image: &Path, disk: &Path) -> Result<(), ImageError> {
-    // An earlier run may have left one.
+    // Remove the overlay that an earlier run may have left.
     let _ = fs::remove_file(disk);
     Subprocess::new("qemu-img")
         .args(["create", "-q", "-f", "qcow2", "-F", "qcow2", "-b"])

@@ -82,7 +82,8 @@ mod tests {
     #[test]
     fn built_in_description_works_without_a_checkout() {
         let store = tempfile::tempdir().expect("a temporary directory");
-        // Tests run in the directory of their crate, which has no images.
+        // Tests run in the directory of their crate, which has no `images` directory, so the built-in description is
+        // used.
         let single = resolve_dir(Path::new("images/single"), store.path()).expect("it is built in");
         assert!(single.starts_with(store.path()));
         let description = ImageDescription::read(&single).expect("it can be read");

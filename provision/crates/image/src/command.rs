@@ -112,7 +112,7 @@ fn find_provisioner() -> Result<PathBuf, ImageError> {
     Ok(first_file(&[&beside], "provision").unwrap_or(beside))
 }
 
-/// The server binary that was built here, or else the installed one.
+/// The server binary in `target/release`, or else the installed server binary.
 fn find_server(provisioner: &Path) -> PathBuf {
     let own = Path::new("target/release/holdfast");
     let installed = provisioner.with_file_name("holdfast");

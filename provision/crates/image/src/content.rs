@@ -165,7 +165,7 @@ fn read_image(root: &Ext4, entries: &mut BTreeMap<PathBuf, Entry>) -> io::Result
             entries.insert(path.into(), entry);
         }
     }
-    // Created by mke2fs, not part of the system.
+    // mke2fs creates `/lost+found`, so that directory does not count as part of the system.
     entries.remove(Path::new("/lost+found"));
     Ok(())
 }

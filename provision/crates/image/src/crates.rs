@@ -161,7 +161,7 @@ impl Package {
 
 struct DependencyGraph<'a> {
     packages: BTreeMap<&'a str, &'a Package>,
-    /// Only the dependencies that are linked.
+    /// The dependencies of each package, limited to those that are linked into a binary.
     dependencies: BTreeMap<&'a str, Vec<&'a Package>>,
     checksums: BTreeMap<(&'a str, &'a str), &'a str>,
 }
@@ -255,7 +255,7 @@ mod tests {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
     }
 
-    /// Uses this workspace, some of whose dependencies are known.
+    /// Runs on the Holdfast workspace itself, because some of its dependencies are known.
     #[test]
     fn build_and_dev_dependencies_are_excluded() {
         let found = resolve_linked(
@@ -273,7 +273,7 @@ mod tests {
         for name in ["serde", "toml", "sha2", "prost"] {
             assert!(has(provision, name), "{name}");
         }
-        // Dev-dependencies, proc macros, and server-only crates.
+        // Dev-dependencies, proc macros and server-only crates must not be listed for `provision`.
         for name in ["proptest", "serde_derive", "raft", "windows-sys"] {
             assert!(!has(provision, name), "{name}");
         }
@@ -286,7 +286,7 @@ mod tests {
                 assert!(provision.crates.contains_key(needed), "{id:?} {needed:?}");
             }
         }
-        // A dependency of a workspace crate, not of the binary itself.
+        // The server depends on `raft` through a workspace crate, which still counts as a direct dependency.
         assert!(server.dependencies.iter().any(|id| id.name == "raft"));
         assert!(!server.dependencies.iter().any(|id| id.name == "storage"));
     }

@@ -26,7 +26,7 @@ pub(super) struct ImageDescription {
     /// The base system for binaries that need a newer glibc.
     newer: Option<BaseSystem>,
     pub(super) budget: Budget,
-    /// The number of guests in its cluster test.
+    /// The number of guests in the image's cluster test.
     pub(super) members: usize,
     /// The directory of the parent image, whose checks also apply.
     like: Option<PathBuf>,
@@ -40,7 +40,7 @@ pub(super) struct BaseSystem {
     like: Option<PathBuf>,
     pub(super) name: String,
     pub(super) suite: String,
-    /// Its glibc version, if specified.
+    /// The glibc version of the system, if specified.
     libc: Option<LibcVersion>,
     pub(super) disk_bytes: u64,
     pub(super) packages: Vec<String>,
@@ -67,11 +67,11 @@ pub(super) struct UnitSettings {
 #[serde(deny_unknown_fields)]
 struct RawDescription {
     name: String,
-    /// The directory of the base system, relative to this one.
+    /// The directory of the base system, relative to the image's directory.
     system: Option<PathBuf>,
     /// The directory of the base system for binaries that were built on a newer distribution.
     newer_system: Option<PathBuf>,
-    /// The directory of a parent image, from which this one inherits system, budget and checks.
+    /// The directory of a parent image, from which this image inherits its base system, budget and checks.
     like: Option<PathBuf>,
     budget: Option<RawBudget>,
     members: Option<usize>,
@@ -83,7 +83,8 @@ struct RawSystem {
     name: String,
     suite: String,
     libc: Option<String>,
-    /// The directory of a parent system. This one overrides its settings, and adds to its packages and files.
+    /// The directory of a parent system. This system overrides the parent's settings, and adds to the parent's packages
+    /// and files.
     like: Option<PathBuf>,
     size: Option<String>,
     packages: Vec<String>,
@@ -363,7 +364,8 @@ fn parse_libc(text: &str) -> Result<LibcVersion, String> {
     numbers.ok_or_else(|| format!("libc {text:?} is not a version such as 2.36"))
 }
 
-/// Names end up in command lines and paths, so only letters, digits and `+-.` are allowed, as in Debian package names.
+/// Validates a name. Names end up in command lines and paths, so only letters, digits and `+-.` are allowed, as in
+/// Debian package names.
 fn check_name(key: &str, name: &str) -> Result<(), String> {
     let allowed = |letter: char| letter.is_ascii_alphanumeric() || "+-.".contains(letter);
     if name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(allowed) {

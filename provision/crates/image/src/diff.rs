@@ -129,7 +129,7 @@ fn kind_label(kind: &EntryKind) -> String {
 }
 
 fn package_changes(one: &[Package], other: &[Package]) -> Vec<PackageChange> {
-    // The same package may be installed for two architectures.
+    // The same package may be installed for two architectures, so the architecture is part of the key.
     let mut versions: BTreeMap<(&str, &str), [Option<String>; 2]> = BTreeMap::new();
     for (index, packages) in [one, other].into_iter().enumerate() {
         for package in packages {

@@ -30,9 +30,9 @@ pub(crate) enum ImageError {
     Missing {
         /// The kind of input.
         what: &'static str,
-        /// Where it was expected.
+        /// The path at which the input was expected.
         path: PathBuf,
-        /// How to create it.
+        /// How to create the missing input.
         remedy: String,
     },
     /// A program is not installed.
@@ -71,9 +71,9 @@ pub(crate) enum ImageError {
         machine: String,
         /// The state that was expected.
         message: String,
-        /// The whole serial log.
+        /// The path of the complete serial log.
         log: PathBuf,
-        /// Its last lines.
+        /// The last lines of the guest's log.
         tail: String,
     },
     /// Checks of the built image failed.

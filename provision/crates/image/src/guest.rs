@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::error::{ImageError, file_error};
 use super::subprocess::{CommandOutput, Subprocess};
 
-/// An emulated guest responds slowly when the host is busy.
+/// Timeout for a command in the guest. It is long, because an emulated guest responds slowly when the host is busy.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
 /// Timeout for one login attempt while a guest boots.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ impl SshKey {
         let public = dir.join("key.pub");
         if !private.exists() || !public.exists() {
             for old in [&private, &public] {
-                // The file may not exist.
+                // The file may not exist, so an error is ignored.
                 let _ = fs::remove_file(old);
             }
             Subprocess::new("ssh-keygen")
@@ -105,7 +105,7 @@ impl Guest {
         self.run_unchecked(command, &[])?.success()
     }
 
-    /// Runs a command as root, regardless of its exit code.
+    /// Runs a command as root. A non-zero exit code is not an error.
     pub(super) fn run_unchecked(
         &self,
         command: &[&str],
@@ -183,7 +183,7 @@ impl EtcdctlClient {
         }
     }
 
-    /// For a server that requires client certificates.
+    /// Creates a client for a server that requires client certificates.
     pub(super) fn with_tls(program: &Path, port: u16, certificates: &Path) -> Self {
         Self {
             program: program.to_owned(),
@@ -211,7 +211,7 @@ impl EtcdctlClient {
         self.request(&["put", key, value]).run().map(drop)
     }
 
-    /// The value of a key; empty when there is none.
+    /// The value of a key, or an empty string if the key does not exist.
     pub(super) fn get(&self, key: &str) -> Result<String, ImageError> {
         self.request(&["get", key, "--print-value-only"])
             .run()
@@ -235,7 +235,7 @@ impl EtcdctlClient {
     }
 }
 
-/// The given etcdctl, or else the project's own, or else the one in PATH.
+/// Returns the given etcdctl, or else the etcdctl under the project's `target` directory, or else the etcdctl in PATH.
 pub(super) fn find_etcdctl(named: Option<&Path>) -> Result<PathBuf, ImageError> {
     const OWN: &str = "target/etcd/3.5/etcdctl";
     let candidates = match named {

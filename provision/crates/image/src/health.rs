@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// A timeout is needed because a forwarded port accepts connections even before anything listens in the guest.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A real response has about a hundred bytes.
+/// The size limit of a `/health` response, which normally has about a hundred bytes.
 const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
 /// Whether the server on this loopback port reports itself healthy, which means that linearizable reads work.

@@ -20,7 +20,7 @@ use provision_base::clock;
 const SERIAL_LINES_MAX: usize = 25;
 /// Only this many bytes at the end of the serial log are searched, in case a guest prints endlessly.
 const SERIAL_BYTES_MAX: usize = 4 << 20;
-/// The interval between polls of a guest; each poll costs it CPU time.
+/// The interval between polls of a guest. Each poll costs the guest CPU time.
 const GUEST_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The value of `CLK_TCK` on all Linux systems that we know.
@@ -95,7 +95,7 @@ impl MachinePlan {
     /// QEMU's arguments.
     pub(super) fn arguments(&self) -> Vec<String> {
         let machine = match self.firmware {
-            // SMM protects the UEFI variables.
+            // Enable System Management Mode (SMM), which protects the UEFI variables.
             Firmware::SecureUefi { .. } => format!("{},smm=on", self.architecture.machine()),
             _ => self.architecture.machine().to_owned(),
         };
@@ -208,7 +208,7 @@ impl MachinePlan {
     /// Starts the guest. It is killed on drop, or when this process exits.
     pub(super) fn start(self) -> Result<Machine, ImageError> {
         let qemu = self.architecture.qemu();
-        // Gives a clearer error than `setpriv` if QEMU is not installed.
+        // Run QEMU directly first. If QEMU is not installed, this gives a clearer error than `setpriv` would.
         Subprocess::new(qemu).arg("--version").run()?;
         let log = self.dir.join(format!("{}.qemu.log", self.name));
         let output = File::create(&log).map_err(file_error("create", &log))?;
@@ -337,7 +337,7 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // It may have exited already.
+        // QEMU may have exited already, so an error is ignored.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -345,7 +345,8 @@ impl Drop for Machine {
 
 /// Parses the user and system time of all threads, in ticks, from `/proc/PID/stat`.
 fn cpu_ticks(stat: &str) -> u64 {
-    // The name in parentheses may contain any character; the third field follows it.
+    // The process name in parentheses may contain any character, so split at the last `)`. The remainder starts with
+    // the third field.
     let (_, fields) = stat.rsplit_once(')').unwrap_or_default();
     let fields: Vec<&str> = fields.split_whitespace().collect();
     let ticks = |field: usize| fields.get(field - 3).and_then(|text| text.parse().ok());

@@ -103,7 +103,8 @@ fn package(paragraph: &str) -> Option<Package> {
         name: field("Package")?,
         version: field("Version")?,
         architecture: field("Architecture")?,
-        // "gcc-12 (12.2.0-14)" where the versions differ.
+        // If the source package has a different version, the field looks like "gcc-12 (12.2.0-14)", so keep only the
+        // first word.
         source: field("Source").and_then(|source| source.split(' ').next().map(str::to_owned)),
     })
 }

@@ -14,7 +14,7 @@ use super::error::{ImageError, file_error};
 use super::subprocess::Subprocess;
 use provision_base::checks::{Entry, FileSystemView};
 
-/// Enough to decompress an image on a busy host.
+/// Timeout for decompressing an image, long enough for a busy host.
 const UNPACK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// An image's root file system. The unpacked copy is deleted on drop.
@@ -89,7 +89,7 @@ impl OfflineImage {
             .collect())
     }
 
-    /// A line of `ls -p`: `/inode/mode/user/group/name/size/`, the mode in octal.
+    /// Parses a line of `ls -p`, which has the form `/inode/mode/user/group/name/size/` with the mode in octal.
     fn parse_listing_line(&self, line: &str) -> Option<(String, Entry)> {
         let fields: Vec<&str> = line.split('/').collect();
         let [_, _, mode, user, group, name, size, ..] = fields[..] else {

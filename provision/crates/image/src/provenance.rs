@@ -140,7 +140,8 @@ impl ImageArtifacts {
         {
             return Err(self.untrusted(format!("{} names no image", path.display())));
         }
-        // An image file that is present but unlisted would appear to have been verified.
+        // Reject an image file that exists but has no listed checksum, because that file would appear to have been
+        // verified.
         for format in [ImageFormat::Qcow2, ImageFormat::Raw] {
             if self.image(format).exists() && !files.contains(&own(format)) {
                 let message = format!("{} does not name {}", path.display(), own(format));
@@ -287,7 +288,7 @@ mod tests {
         let text = reason(released.artifacts.verify(Some(&signers)));
         assert!(text.contains("signature"), "{text}");
 
-        // The right key, but the wrong namespace.
+        // Sign with the right key, but in the wrong namespace.
         let sums = released.artifacts.sums();
         fs::remove_file(released.artifacts.signature()).expect("it is there");
         Subprocess::new("ssh-keygen")

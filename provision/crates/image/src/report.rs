@@ -26,7 +26,7 @@ pub(super) struct Measurements {
     pub(super) sha256: String,
     /// The QEMU accelerator of the guests.
     pub(super) accelerator: &'static str,
-    /// Seconds from the start of QEMU to the first successful get; `None` if there was none.
+    /// Seconds from the start of QEMU to the first successful get request; `None` if no get succeeded.
     pub(super) first_get_seconds: Option<f64>,
     /// The host CPU time that the guest used until the first successful get, in seconds.
     pub(super) first_get_work_seconds: Option<f64>,

@@ -212,7 +212,7 @@ fn package_component(package: &Package, suite: &str) -> Component {
         percent_encode(&package.architecture),
         percent_encode(suite)
     );
-    // Debian tracks vulnerabilities by source package.
+    // Debian tracks vulnerabilities by source package, so the URL also names the source package.
     if let Some(source) = &package.source {
         write!(url, "&upstream={}", percent_encode(source)).expect("a string takes everything");
     }

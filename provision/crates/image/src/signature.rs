@@ -1,5 +1,5 @@
-//! Signs and verifies checksum files with OpenSSH: every Debian system has it, keys can be held by an agent or hardware
-//! token, and an allowed-signers file defines who is trusted and until when.
+//! Signs and verifies checksum files with OpenSSH. OpenSSH is used because every Debian system has it, keys can be held
+//! by an agent or hardware token, and an allowed-signers file defines who is trusted and until when.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub(super) fn sign(path: &Path, key: &Path) -> Result<PathBuf, ImageError> {
     let mut signature = path.as_os_str().to_owned();
     signature.push(".sig");
     let signature = PathBuf::from(signature);
-    // Otherwise ssh-keygen would prompt before overwriting it.
+    // Remove any old signature, because ssh-keygen would prompt before overwriting it.
     let _ = fs::remove_file(&signature);
     Subprocess::new("ssh-keygen")
         .args(["-q", "-Y", "sign", "-n", NAMESPACE, "-f"])

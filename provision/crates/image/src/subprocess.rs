@@ -55,7 +55,7 @@ impl CommandOutput {
         &self.tail
     }
 
-    /// An error unless the exit code was 0.
+    /// Returns an error unless the exit code was 0.
     pub(super) fn success(self) -> Result<Self, ImageError> {
         if self.status.success() {
             return Ok(self);
@@ -122,7 +122,7 @@ impl Subprocess {
         self.run_unchecked(None)?.success()
     }
 
-    /// Like `run`, and reports it as a progress step.
+    /// Like `run`, but also reports the command as a progress step.
     pub(super) fn run_step(self, mut step: Step) -> Result<CommandOutput, ImageError> {
         match self
             .run_unchecked(Some(&mut step))
@@ -139,7 +139,7 @@ impl Subprocess {
         }
     }
 
-    /// Runs the command regardless of its exit code. Only a spawn failure or a timeout is an error.
+    /// Runs the command and accepts any exit code. Only a spawn failure or a timeout is an error.
     pub(super) fn run_unchecked(
         self,
         mut step: Option<&mut Step>,
@@ -149,7 +149,7 @@ impl Subprocess {
         let lines = Arc::new(Mutex::new(OutputLog::open(self.log.as_deref())?));
         let input = child.stdin.take().map(|mut pipe| {
             let input = self.input.clone();
-            // A program may exit without reading all of its input.
+            // A program may exit without reading all of its input, so a write error is ignored.
             std::thread::spawn(move || drop(pipe.write_all(&input)))
         });
         let errors = child
@@ -244,7 +244,7 @@ impl Subprocess {
 /// Sends SIGINT, as a terminal would, so that the child can stop its own children. Kills it after the grace period.
 fn terminate(child: &mut Child) -> std::io::Result<ExitStatus> {
     if let Ok(id) = i32::try_from(child.id()) {
-        // It may have exited already.
+        // The child may have exited already, so an error is ignored.
         let _ = kill(Pid::from_raw(id), Signal::SIGINT);
     }
     if let Some(status) = clock::wait_for(KILL_GRACE_PERIOD, || child.try_wait().ok().flatten()) {
@@ -274,7 +274,7 @@ impl OutputLog {
 
     fn add(&mut self, line: &str) {
         if let Some(log) = &mut self.log {
-            // The log is best effort; a full disk also makes the program itself fail.
+            // Write errors on the log are ignored. If the disk is full, the program itself fails too.
             let _ = writeln!(log, "{line}");
         }
         if self.last.len() == TAIL_LINES_MAX {

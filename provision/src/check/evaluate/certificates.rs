@@ -12,7 +12,7 @@ use crate::pki::{CertificateStatus, ProblemKind};
 use crate::spec::{CheckId, Spec, TlsMode};
 
 const DAY: i64 = 86_400;
-/// The minimum remaining validity; less leaves too little time to react.
+/// The minimum remaining validity of a certificate. With less, the operator has too little time to react.
 const REMAINING_MIN: i64 = DAY;
 /// The role of the file with the trusted CAs.
 const CA_ROLE: &str = "ca";
@@ -41,7 +41,8 @@ pub(super) fn files(spec: &Spec, measured: &Measurements) -> Finding {
         advice: "install the files, keys with chown root:holdfast and chmod 0640; provision pki status lists each file",
     };
     rule.evaluate(spec, measured, |found| {
-        // Our own files may be older than the service account; bootstrap and renewal correct their owner.
+        // Files of the cluster's own CA may have been created before the service account existed. Bootstrap and renewal
+        // correct their owner, so in that mode this is only a warning.
         let verdict = match spec.tls.mode {
             TlsMode::ClusterCa => Verdict::Warn,
             TlsMode::Files | TlsMode::Off => Verdict::Fail,
@@ -109,8 +110,8 @@ fn expires_soon(spec: &Spec, row: &CertificateStatus, now: i64) -> Option<(Verdi
     }
     let mut enough = warning_days(spec).saturating_mul(DAY);
     if is_auto_renewed(spec, row) {
-        // The timer attempts a renewal every day once it is due. Warn when half of the time from then until expiry has
-        // passed.
+        // Once a renewal is due, the timer attempts it every day. Warn only when half of the time between the due date
+        // and the expiry has passed.
         let renewed = leaf.time_at_fraction(spec.tls.renew_at);
         enough = enough.min(leaf.not_after.saturating_sub(renewed) / 2);
     }
@@ -135,7 +136,7 @@ fn is_auto_renewed(spec: &Spec, row: &CertificateStatus) -> bool {
 struct CertificateCheck<'a> {
     id: CheckId,
     threshold: &'a str,
-    /// The flaws that it reports.
+    /// The kinds of problems that this check reports.
     flaws: &'a [ProblemKind],
     ok_text: &'a str,
     /// The advice for certificates that only the operator can renew.
@@ -249,7 +250,8 @@ mod tests {
 
     #[test]
     fn certificate_problem_fails_its_check_or_warns_if_renewable() {
-        // The row, its flaw, the check that reports it, the verdict with mode "files" and with the cluster's own CA.
+        // Each case lists the row, its flaw, the check that reports the flaw, the verdict with mode "files", and the
+        // verdict with the cluster's own CA.
         for (row, flaw, id, elsewhere, own) in [
             (
                 1,

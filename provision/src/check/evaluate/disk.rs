@@ -61,7 +61,8 @@ pub(super) fn device(storage: &StorageResult) -> Finding {
         .advice("check the underlying disk yourself; disk.fsync_p99 shows how fast it is");
     };
     let (verdict, advice) = match worst.kind {
-        // disk.ephemeral checks whether the data survives a stop of the instance.
+        // An ephemeral disk passes this check, because disk.ephemeral separately checks whether the data survives a
+        // stop of the instance.
         LeafKind::LocalSsd | LeafKind::LocalEphemeral => (Verdict::Ok, ""),
         LeafKind::Unknown => (
             Verdict::Unknown,

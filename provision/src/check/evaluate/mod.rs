@@ -67,7 +67,7 @@ fn evaluate_check(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding 
     finding
 }
 
-/// An override of the operator replaces the verdict until it expires.
+/// Replaces a bad verdict with `Skip` if the operator has overridden the check and the override has not expired.
 fn apply_skip(finding: &mut Finding, spec: &Spec, now: u64) {
     let bad = matches!(
         finding.verdict,

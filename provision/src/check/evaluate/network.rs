@@ -22,7 +22,8 @@ const LOSS_FAIL: f64 = 0.01;
 /// Thresholds for the offset between two clocks, in seconds.
 const OFFSET_OK: f64 = 0.1;
 const OFFSET_FAIL: f64 = 1.0;
-/// etcd's defaults; lower values bring no benefit.
+/// The lowest heartbeat interval and election timeout to suggest. These are etcd's defaults; lower values bring no
+/// benefit.
 const HEARTBEAT_MIN: u64 = 100;
 const ELECTION_MIN: u64 = 1000;
 /// The minimum election timeout, in round trips and in heartbeats.
@@ -458,7 +459,8 @@ fn own_authorities(spec: &Spec, measured: &Measurements) -> Vec<(String, u16)> {
     .collect()
 }
 
-/// Records contain fully qualified names; a host may know only its short name.
+/// Whether one of the SRV targets has this host and port. The records contain fully qualified names, while a host may
+/// know only its short name.
 fn has_target(targets: &[SrvTarget], (host, port): &(String, u16)) -> bool {
     targets.iter().any(|target| {
         let name = target.host.to_ascii_lowercase();
@@ -511,7 +513,7 @@ mod tests {
         link.clock = None;
     }
 
-    /// Two peers; `change` applies to the second.
+    /// Sets up two peers, and applies `change` to the second peer.
     fn with(change: impl FnOnce(&mut PeerLink)) -> impl FnOnce(&mut Measurements) {
         |measured| measured.peers = vec![peer(2, healthy), peer(3, change)]
     }
@@ -547,7 +549,7 @@ mod tests {
             }
         };
         check(id, Verdict::Fail, none(DataState::Member));
-        // The others may still be starting.
+        // The other members may still be starting, so this is only a warning.
         check(id, Verdict::Warn, none(DataState::Empty));
         // The quorum of two members is two.
         check(id, Verdict::Fail, |measured| {

@@ -248,7 +248,7 @@ fn skip_expires_after_its_until_date() {
     let id = CheckId::DiskFilesystem;
     let tmpfs = |m: &mut Measurements| {
         storage_mut(m).filesystem = Filesystem::Memory("tmpfs");
-        // 2027-01-15
+        // This timestamp is on 2027-01-15.
         m.unix_seconds = 1_800_000_000;
     };
     let skip = |until: &str| {

@@ -195,11 +195,12 @@ mod tests {
             Verdict::Warn,
             with(spread(1500, 5000), spread(500, 5000), 2000, 5000),
         );
-        // p99 alone must break a limit too: 10 ms for syncs, 25 ms for commits.
+        // A slower p99 alone causes a warning only if it also exceeds an absolute limit: 10 ms for syncs, 25 ms for
+        // commits.
         check(id, Verdict::Ok, with(spread(500, 900), None, 600, 9_000));
         check(id, Verdict::Warn, with(spread(500, 900), None, 600, 11_000));
         check(id, Verdict::Ok, with(None, spread(500, 900), 600, 24_000));
-        // Very short times depend on caches.
+        // Very short latencies depend on caches, so a slowdown among them causes no warning.
         check(id, Verdict::Ok, with(spread(20, 50), None, 190, 400));
         let finding = finding_of(
             "",

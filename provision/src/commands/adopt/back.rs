@@ -1,6 +1,7 @@
-//! `provision adopt --back`: returns this host's member to the etcd that it was taken over from, with today's data.
+//! `provision adopt --back`: returns this host's member to the etcd that it was taken over from, with its current data.
 //!
-//! In a cluster, one member at a time, when it is this host's turn. If etcd does not become healthy, holdfast continues.
+//! In a cluster, the members return one at a time, and each host waits for its turn. If etcd does not become healthy,
+//! holdfast is started again.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,7 +26,7 @@ use crate::rolling::{self, LiveCluster, LocalOperation, RollingError};
 use crate::spec::Spec;
 
 const PHASE: &str = "adopt";
-/// The members report their versions within seconds.
+/// Timeout for reading or lowering the cluster's level. The members normally report their versions within seconds.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The oldest etcd release to downgrade to. Older releases exit on a log entry that lowers the cluster's level.
@@ -158,7 +159,7 @@ fn major_minor(version: &str) -> Option<(u64, u64)> {
 
 fn finish(rollback: &AdoptionRecord, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
     let status = MemberClient::connect(&MemberAddress::local(spec))?.status()?;
-    // Without the configuration, no later command starts holdfast next to etcd.
+    // Move the configuration aside, so that no later command starts holdfast next to etcd.
     let (from, to) = (paths::CONFIG_FILE, saved_config_path());
     std::fs::rename(from, &to).map_err(file_error("move", from))?;
     sync_parent(&to)?;

@@ -1,4 +1,4 @@
-//! The arguments of `provision adopt`, and what both of its directions use.
+//! The arguments of `provision adopt`, and the code that the takeover and `--back` share.
 
 use std::path::PathBuf;
 
@@ -32,7 +32,7 @@ pub(crate) struct AdoptArguments {
     pub(super) wait: TimeSpan,
 }
 
-/// The installed server, or before the installation the one next to this program.
+/// The installed server binary or, if the server is not installed yet, the server binary next to this program.
 pub(super) fn server_tool() -> ServerTool {
     let installed = PathBuf::from(paths::SERVER_BINARY);
     let beside = || Some(std::env::current_exe().ok()?.with_file_name("holdfast"));

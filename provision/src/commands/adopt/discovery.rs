@@ -9,7 +9,8 @@ use crate::host::RunningEtcd;
 use crate::member::{MemberAddress, MemberClient};
 use crate::spec::{self, Spec};
 
-/// The server reads its flags and a file almost at once.
+/// Timeout for the server binary to evaluate etcd's settings. It only reads flags and a file, which takes almost no
+/// time.
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The etcd to take over, and the configuration derived from it.
@@ -20,7 +21,7 @@ pub(super) struct DiscoveredEtcd {
     pub(super) text: String,
     pub(super) spec: Spec,
     pub(super) certificates: Vec<FileToCopy>,
-    /// Settings that are dropped.
+    /// The etcd settings that are not carried over to the configuration.
     pub(super) ignored: Vec<String>,
 }
 
@@ -48,7 +49,7 @@ pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
     let text = settings
         .configuration(status.member_id, &client.members()?)
         .map_err(refused)?;
-    // The text is generated, so line numbers would mean nothing to the operator.
+    // The configuration text is generated, so the errors omit line numbers, which would mean nothing to the operator.
     let spec = spec::parse(&text, None).map_err(|errors| {
         let errors = errors
             .into_iter()

@@ -10,7 +10,7 @@ use crate::host::{ChildCommand, ChildError};
 
 const ADMIN_KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
 const KUBECTL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The API server needs some seconds to reconnect after its member has restarted.
+/// How long to wait for the API server, which needs some seconds to reconnect after its etcd member has restarted.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The `ConfigMap` with the `ClusterConfiguration`.
 const CONFIG_MAP: &str = "kubeadm-config";
@@ -24,7 +24,7 @@ pub(crate) enum ConfigUpdate {
     Changed,
     /// The configuration already had the requested kind of etcd, local or external.
     Unchanged,
-    /// The update failed for this reason; an operator must make it.
+    /// The update failed for this reason, so an operator must update the configuration by hand.
     Failed(String),
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn restore() -> ConfigUpdate {
             return Err("it has an external etcd, and no earlier section was saved".to_owned());
         }
         patch(&(rest + &saved_section(&saved, &current)?))?;
-        // A leftover is harmless: the next adoption replaces it.
+        // A failure to delete the saved `ConfigMap` is ignored, because the next adoption replaces it.
         let _ = kubectl(&[
             "delete",
             "configmap",
@@ -84,7 +84,7 @@ fn kubectl(arguments: &[&str]) -> Result<String, String> {
     run(arguments).map_err(|error| error.to_string())
 }
 
-/// The `ClusterConfiguration` in a `ConfigMap`; empty if that does not exist.
+/// The `ClusterConfiguration` in a `ConfigMap`, or an empty string if the `ConfigMap` does not exist.
 fn get(name: &str) -> Result<String, String> {
     let path = "jsonpath={.data.ClusterConfiguration}";
     let arguments = ["get", "configmap", name, "--ignore-not-found", "-o", path];
@@ -175,7 +175,7 @@ fn saved_section(saved: &str, current: &str) -> Result<String, String> {
         let list = pairs.map(|(name, value)| json!({ "name": name, "value": value }));
         *arguments = list.collect();
     }
-    // JSON is valid YAML.
+    // JSON is valid YAML, so the section can be written as JSON.
     Ok(format!("etcd: {}\n", old["etcd"]))
 }
 

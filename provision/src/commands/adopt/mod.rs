@@ -1,7 +1,7 @@
 //! `provision adopt`: replaces an etcd on this host with holdfast, on the same data.
 //!
-//! In a cluster, one member at a time, when it is this host's turn. If holdfast does not become healthy, etcd gets
-//! its data back. `--back` does so later, at the operator's request.
+//! In a cluster, the members are replaced one at a time, and each host waits for its turn. If holdfast does not become
+//! healthy, etcd gets its data back. With `--back`, the operator can also return the data to etcd later.
 
 mod back;
 mod common;

@@ -16,14 +16,14 @@ use crate::host::{
 use crate::member::{MemberAddress, health};
 use crate::paths;
 
-/// etcd, too, needs minutes to read a large log.
+/// Timeout for etcd to start. Like holdfast, etcd needs minutes to read a large log.
 const ETCD_START_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The state needed to run etcd again on its data. Written to disk before anything is changed.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AdoptionRecord {
     pub(crate) keeper: Supervisor,
-    /// The release of that etcd; earlier releases of provision did not record it.
+    /// The version of the etcd that was taken over. Earlier releases of provision did not record the version.
     #[serde(default)]
     pub(crate) version: Option<String>,
     /// The data directories, with their previous owners.
@@ -73,7 +73,7 @@ impl AdoptionRecord {
         sync_parent(Path::new(paths::ADOPTION_FILE))
     }
 
-    /// Returns the data to etcd, and waits until it is healthy.
+    /// Returns the data to etcd, and waits until etcd is healthy.
     pub(crate) fn roll_back(&self, global: &GlobalArguments) -> Result<(), CommandError> {
         let mut prepared = prepare(global, WhenMissing::Refuse)?;
         for unit in &prepared.desired.units {

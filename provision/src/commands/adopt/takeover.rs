@@ -109,7 +109,8 @@ pub(super) fn run(
     finish(global, output)
 }
 
-/// A configuration management tool would chown the data back to etcd's user at its next run, and the member would stop.
+/// Refuses the takeover if a configuration management tool controls etcd. The tool would chown the data back to etcd's
+/// user at its next run, and the member would stop.
 fn refuse_managed(arguments: &AdoptArguments, keeper: &Supervisor) -> Result<(), CommandError> {
     let managers = detect_config_managers(keeper);
     if arguments.unmanaged || managers.is_empty() {
@@ -186,8 +187,8 @@ fn update_kubeadm(endpoints: &[String], output: &Output) {
     output.log(status, PHASE, &text, json!({}));
 }
 
-/// After an interrupted run: completes it if the member is healthy. Otherwise returns the data to etcd, and the
-/// takeover can start again.
+/// Resumes an interrupted takeover. If the member is healthy, the takeover is completed. Otherwise the data is returned
+/// to etcd, and the takeover can start again.
 fn resume(
     global: &GlobalArguments,
     rollback: &AdoptionRecord,
@@ -214,8 +215,8 @@ fn resume(
     Ok(None)
 }
 
-/// Starts the timers that the interrupted run did not reach. Leaves edited files to the operator, and a restart to
-/// `provision apply`.
+/// Starts the timers that the interrupted run had not started yet. Does not overwrite files that were edited by hand,
+/// and leaves any restart of the server to `provision apply`.
 fn start_remaining_units(global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
     let mut prepared = prepare(global, WhenMissing::Refuse)?;
     let plan = plan::make(&prepared, Goal::Serving, false);

@@ -57,7 +57,7 @@ struct Archiver<'a> {
     output: &'a Output,
     is_stopping: Arc<AtomicBool>,
     state: ArchiveState,
-    /// Start of the current series of failures.
+    /// The time at which the current series of failures started.
     failing: Option<Instant>,
     /// The time and the error of the last failed backup attempt.
     backup_failed: Option<(Instant, String)>,
@@ -145,7 +145,7 @@ impl Archiver<'_> {
             .is_ok_and(|new| new.spec.backup != self.configuration.spec.backup)
     }
 
-    /// Waits until this host should archive, and archives for as long as it should.
+    /// Waits until this host should be the archiver, then archives the log until that is no longer the case.
     fn run_session(&mut self) -> Result<(), CommandError> {
         let address = MemberAddress::local(&self.configuration.spec);
         let mut member = maintenance::connect(&address).map_err(MaintenanceError::from)?;
@@ -242,7 +242,8 @@ impl Archiver<'_> {
         };
         let path = self.arguments.test_paths.state_file(paths::ARCHIVE_STATE);
         if let Err(error) = maintenance::record_archive_state(&path, &self.state) {
-            // A warning is enough: an alert fires when the recorded state becomes stale.
+            // A failure to record the state is only logged, because an alert fires when the recorded state becomes
+            // stale.
             self.warn(&error.to_string());
         }
     }

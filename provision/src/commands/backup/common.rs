@@ -3,7 +3,7 @@
 use crate::commands::CommandError;
 use crate::spec::{Remote, Spec};
 
-/// The name of the log lines in the journal.
+/// The phase label of the backup commands' log lines in the journal.
 pub(super) const PHASE: &str = "backup";
 /// Scratch directory inside the backup directory, which has enough space and is writable by the unit.
 pub(super) const SCRATCH: &str = "trial.scratch";

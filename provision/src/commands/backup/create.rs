@@ -133,7 +133,7 @@ pub(super) fn base_for_archive(
 /// [`before_change`] may have created files before the service account existed. This gives those files the owner of
 /// their directory, so that the timer units can use them.
 pub(crate) fn fix_ownership(spec: &Spec) -> Result<(), MaintenanceError> {
-    // The directory may also contain unrelated files.
+    // The backup directory may also contain unrelated files, so change only the owner of the backups.
     let dir = spec.backup.dir.as_path();
     for backup in maintenance::list(dir)? {
         chown_like(&dir.join(backup.name), dir)?;
@@ -185,7 +185,8 @@ fn save(
         ));
     }
     let created = match maintenance::create(&mut client, &backup_job) {
-        // The previous run may have stopped after its backup, before it removed older ones.
+        // The previous run may have stopped after its backup, before it removed older backups. So prune now, and retry
+        // if any backup was removed.
         Err(error @ MaintenanceError::InsufficientSpace { .. }) => {
             match remove_old(backup_job.dir, spec, output)? {
                 0 => return Err(error.into()),

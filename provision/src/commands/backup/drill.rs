@@ -129,7 +129,8 @@ fn test_newest_backup(
                     .as_deref()
                     .or(newest.map(BackupMeta::storage_key).as_deref()),
             )?;
-            // Just after a restore, the present incarnation has no backup yet.
+            // Just after a restore, the present incarnation has no backup yet, so fall back to the incarnation of the
+            // newest local backup.
             if let Some(newest) = newest.filter(|_| !there.iter().any(|backup| backup.verified)) {
                 there = remote.list(Some(&newest.storage_key()))?;
             }
@@ -240,18 +241,19 @@ fn test_point_in_time_restore(
                 found.hash
             ))
         }
-        // A later compaction makes the hashes incomparable.
+        // If the member has compacted since, the hashes cannot be compared, so the successful restore alone counts as a
+        // pass.
         _ => Ok(Some(second)),
     })
 }
 
-/// Whether this host can read the archive. If the archive is encrypted, that takes the private key.
+/// Whether this host can read the archive. Reading an encrypted archive requires the private key.
 fn can_decrypt_archive(spec: &Spec) -> bool {
     let remote = spec.backup.remote.as_ref();
     remote.is_none_or(|remote| remote.encrypt_to.is_empty() || remote.identity.is_some())
 }
 
-/// Whether this host can test the remote's backups. If they are encrypted, that takes the private key.
+/// Whether this host can test the remote's backups. Testing encrypted backups requires the private key.
 fn can_decrypt_backups(remote: &Remote, output: &Output) -> bool {
     let can_decrypt = remote.encrypt_to.is_empty() || remote.identity.is_some();
     if !can_decrypt {

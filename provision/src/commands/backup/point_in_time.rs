@@ -87,7 +87,8 @@ pub(crate) struct RestoredSnapshot {
 }
 
 impl<'a> Recovery<'a> {
-    /// `directory` is the backup directory, and `data` is the member's data directory.
+    /// Opens the backups and log archives. `directory` is the backup directory, and `data` is the member's data
+    /// directory.
     pub(crate) fn open(
         spec: &'a Spec,
         (directory, data): (&'a Path, &'a Path),
@@ -162,6 +163,7 @@ impl<'a> Recovery<'a> {
             ids = with_backup;
         }
         // A backup's name contains only a timestamp and a revision, so two clusters can have backups of the same name.
+        // In that case, prefer the cluster in this host's own lineage.
         if ids.len() > 1 {
             let own = self.repository.lineage(&self.host)?;
             if let [only] = &Vec::from_iter(ids.iter().filter(|id| own.get(id).is_some()))[..] {

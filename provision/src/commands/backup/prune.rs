@@ -53,10 +53,11 @@ pub(super) fn run(
         (Some(remote), Some(cluster)) if !arguments.local => {
             let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
             let needed = needed_by_archive(spec, dir, Some(&cluster), output)?;
-            // The listing shows that the credentials work.
+            // List the backups first to verify the credentials, so that a refused delete below cannot be due to invalid
+            // credentials.
             remote.list(Some(&cluster))?;
             match remote.prune(&cluster, spec.backup.retention, &needed, arguments.plan) {
-                // A bucket may refuse deletes by design.
+                // A bucket may refuse deletes by design, so a refusal is only a warning.
                 Err(
                     error @ MaintenanceError::Remote(StoreError::Refused {
                         status: 400..500, ..
@@ -99,7 +100,7 @@ pub(super) fn run(
     Ok(Exit::Done)
 }
 
-/// Refuses to prune while backups are failing: no new ones would replace the old.
+/// Refuses to prune while backups are failing, because no new backups would replace the removed ones.
 fn refuse_if_last_backup_failed(test_paths: &TestPaths) -> Result<(), CommandError> {
     let runs = maintenance::last_runs(&test_paths.state_file(paths::BACKUP_RUNS))?;
     match runs.and_then(|runs| runs.result) {

@@ -27,7 +27,8 @@ const PHASE: &str = "restore";
 /// The default revision bump: a week at 1,500 writes per second, which is more revisions than any client can have seen
 /// since the backup.
 const BUMP_DEFAULT: u64 = 1_000_000_000;
-/// Enough to restore and check a database of the largest recommended size on a slow disk.
+/// Timeout for the restore. It is long enough to restore and check a database of the largest recommended size on a slow
+/// disk.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 #[derive(Debug, Args)]
@@ -127,7 +128,8 @@ pub(crate) fn run(
     });
     let mut peers = local_member
         .known_peers(&arguments.test_paths.tool())
-        // Unreadable data may be the reason for the restore.
+        // Unreadable data may be the reason for the restore, so on an error fall back to the peers in the
+        // configuration.
         .unwrap_or_else(|_| {
             spec.cluster
                 .listed()

@@ -51,11 +51,11 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let second = parse_time("--to", &arguments.to)?;
-    // The drill uses the same scratch directory.
+    // Take the maintenance lock, because the drill uses the same scratch directory.
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
     let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
     let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
-    // Unlike a restore, this never falls back to another cluster.
+    // Unlike a restore, an undo never falls back to the archive of another cluster.
     let own = recovery.host.running.as_deref().ok_or_else(|| {
         MaintenanceError::Refused(format!("no member responds at {}", spec.local_client()))
     })?;
@@ -94,8 +94,8 @@ pub(crate) fn run(
     })
 }
 
-/// Builds the shell command that repeats this one. The time is made absolute, and the flags that `holdfast undo`
-/// appends are left out.
+/// Builds the shell command that repeats the current invocation. The time is made absolute, and the flags that
+/// `holdfast undo` appends are left out.
 fn repeat_command(second: u64) -> String {
     let mut words = Vec::new();
     let mut given = std::env::args();

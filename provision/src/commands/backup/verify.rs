@@ -55,7 +55,7 @@ pub(super) fn run(
             &remote.display_url(),
         )?;
         let verify_one = |backup: &RemoteBackupInfo| {
-            // The encrypted and the decrypted copy exist at the same time.
+            // The encrypted and the decrypted copy exist at the same time, so twice the backup's size is needed.
             let space_needed = ByteSize::from_bytes(backup.size.saturating_mul(2));
             let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed)?;
             remote.verify(backup, &scratch.path().join("snapshot.db"), &tool, deadline)

@@ -126,7 +126,8 @@ fn run_steps(
     Ok(Exit::Done)
 }
 
-/// `provision replace` on another host than the lost one: only removes the member.
+/// Handles `provision replace` on a host other than the lost member's host. There, the command only removes the lost
+/// member.
 fn remove_other(
     global: &GlobalArguments,
     prepared: &PreparedTarget,
@@ -182,7 +183,7 @@ fn remove_other(
     let lock = cluster_lock::acquire(&prepared.configuration.spec, &contact.via, "replace")?;
     if !membership.no_backup {
         backup::before_change(global, &contact.via, paths::SERVER_BINARY.as_ref(), output)?;
-        // The member may have come back meanwhile.
+        // The lost member may have come back meanwhile, so check again that the removal is safe.
         check(&refresh()?)?;
         cluster_lock::ensure_held(lock.as_ref())?;
     }
@@ -197,7 +198,7 @@ fn lock_step() -> PlannedStep {
     ("lock", "take the cluster's lock".to_owned())
 }
 
-/// The steps before the membership changes.
+/// The steps that precede a membership change.
 pub(crate) fn preparations(membership: &MembershipArguments) -> Vec<PlannedStep> {
     let mut steps = vec![lock_step()];
     if !membership.no_backup {
@@ -329,11 +330,13 @@ impl<'a> HostJoinEnvironment<'a> {
             let name = match MemberName::try_from(member.name.clone()) {
                 _ if member.id == id => self.name.clone(),
                 Ok(name) => name.to_string(),
-                // The server compares only addresses, so any name will do.
+                // The server compares only the members' addresses, so a member without a valid name is listed under its
+                // id.
                 Err(_) => format!("{:x}", member.id),
             };
             for peer in &member.peer_urls {
-                // The address goes into the server's list, in a file that every command reads.
+                // Validate the URL, because it is written to the server's member list, in a file that every command
+                // reads.
                 let peer: HttpUrl = peer.parse().map_err(|why| {
                     ClusterError::Unsafe(format!(
                         "member {:x} of the cluster has a peer URL that this host cannot use: {why}; correct it with etcdctl member update",
@@ -395,7 +398,7 @@ impl<'a> HostJoinEnvironment<'a> {
         let mut last_error = String::new();
         let bar = self.output.bar("catch up");
         loop {
-            // Only the leader knows whether the learner has caught up.
+            // Only the leader knows whether the learner has caught up, so attempt the promotion to find out.
             let error = match self.cluster().and_then(|mut cluster| cluster.promote(id)) {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
@@ -417,7 +420,7 @@ impl<'a> HostJoinEnvironment<'a> {
         }
     }
 
-    /// The applied indexes of this member and of the contacted one.
+    /// The applied indexes of this host's member and of the contacted member.
     fn applied(&self) -> Option<(u64, u64)> {
         let own = MemberAddress::local(&self.prepared.configuration.spec);
         let applied = |address: &MemberAddress| {
@@ -558,7 +561,7 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
             }
             JoinStep::RecordJoining { id } => self.record_membership(Stage::Joining, *id)?,
             JoinStep::Start { id } => {
-                // The list of members must be current.
+                // Record the membership again, because the server must start with the current list of members.
                 self.record_membership(Stage::Joining, *id)?;
                 self.start()?;
             }

@@ -65,7 +65,7 @@ pub(crate) fn run(
     })
 }
 
-/// Names the members that are out of space, and how to recover.
+/// Builds a message that names the members that are out of space and explains how to recover.
 fn out_of_space(spec: &Spec, via: &MemberAddress) -> String {
     match rolling::inspect_cluster(spec, via) {
         Ok(view) => format!(

@@ -1,6 +1,7 @@
 //! `provision recover-quorum`: one member permanently continues without the others.
 //!
-//! Never done automatically: an isolated member cannot know whether the others are lost or have a leader.
+//! This recovery is never automatic, because an isolated member cannot know whether the other members are lost or still
+//! have a leader.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use crate::spec::Spec;
 
 /// The phase label of this command's log lines.
 const PHASE: &str = "recover";
-/// Enough to copy and check data of the largest recommended size on a slow disk.
+/// Timeout for the recovery. It is long enough to copy and check data of the largest recommended size on a slow disk.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 #[derive(Debug, Args)]

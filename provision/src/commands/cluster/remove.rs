@@ -53,7 +53,7 @@ pub(crate) fn run(
     };
     let serving = contact.serving();
     check_departure(members, &serving, leaving)?;
-    // The leaving member may exit before it has responded.
+    // The leaving member may exit before it has responded, so send the request to a member that stays.
     let stays = |member: &&PeerMember| member.id != leaving.id && serving.contains(&member.id);
     let endpoint = members
         .iter()
@@ -78,7 +78,7 @@ pub(crate) fn run(
     let lock = cluster_lock::acquire(spec, &endpoint, PHASE)?;
     if !arguments.membership.no_backup {
         backup::before_change(global, &endpoint, paths::SERVER_BINARY.as_ref(), output)?;
-        // Another member may have been lost meanwhile.
+        // Another member may have been lost meanwhile, so query the cluster again.
         let now = contact_any(spec, prepared.record(), peer)?;
         check_departure(&now.list.members, &now.serving(), leaving)?;
         cluster_lock::ensure_held(lock.as_ref())?;

@@ -1,4 +1,4 @@
-//! `provision restart`: restarts this host's member when it is its turn.
+//! `provision restart`: waits for this host's turn, then restarts this host's member.
 //!
 //! A host cannot restart the member of another host, so every host runs this command, in parallel if that is easiest.
 //! The cluster's lock lets one host work at a time, and no host proceeds while a member is unhealthy.
@@ -22,7 +22,7 @@ use crate::rolling::{self, LiveCluster};
 use crate::spec::TimeSpan;
 
 const PHASE: &str = "restart";
-/// A member with a large log needs minutes to start.
+/// Timeout for the restarted member to serve again. A member with a large log needs minutes to start.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Args)]

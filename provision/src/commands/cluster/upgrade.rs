@@ -1,4 +1,4 @@
-//! `provision upgrade`: runs another version of the server on this host, when it is its turn.
+//! `provision upgrade`: waits for this host's turn, then runs another version of the server on this host.
 //!
 //! As with `provision restart`, every host runs this command, and the cluster's lock lets one host work at a time. If
 //! a version does not become healthy on one host, it is rolled back there, and the other hosts do not try it.
@@ -83,7 +83,7 @@ pub(crate) fn run(
         return end_trial(global, arguments.plan, &spec, &new, output);
     }
     if new.hash == old.hash {
-        // An interrupted run may have stopped before it reloaded systemd.
+        // An interrupted run may have stopped before it reloaded systemd, so reload now if necessary.
         let mut host = RealHost::open(None)?;
         if host.unit(SERVER_UNIT)?.needs_reload && !arguments.plan {
             host.reload_manager()?;
@@ -118,7 +118,7 @@ pub(crate) fn run(
         refuse_failed(&endpoint, &failed, &new)?;
     }
     if !arguments.no_backup {
-        // The new version is not proven yet, so the old one makes the backup.
+        // The new version is not proven yet, so the backup is made with the old binary.
         backup::before_change(global, &endpoint, &old.path, output)?;
     }
     let _host = lock_host(global)?;
@@ -177,8 +177,9 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
-/// Earlier versions always wrote the client CA into the environment file, and a server with a client CA requires a
-/// certificate from every client.
+/// Whether the server would require client certificates although the configuration does not ask for them. Earlier
+/// versions always wrote the client CA into the environment file, and a server with a client CA requires a certificate
+/// from every client.
 fn would_require_client_certs(spec: &Spec, environment: &str) -> bool {
     let sets_trusted_ca = |line: &str| line.starts_with("ETCD_TRUSTED_CA_FILE=");
     spec.tls.is_on() && !spec.tls.client_auth && environment.lines().any(sets_trusted_ca)
@@ -200,7 +201,7 @@ fn end_trial(
         output.log(StepStatus::Pending, PHASE, &text, json!({}));
         return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
-    // A run that is still testing the version holds this lock.
+    // Take the host's lock first, because a run that is still testing the version holds that lock.
     let _host = lock_host(global)?;
     let mut blockers = find_blockers(
         &rolling::inspect_cluster(spec, &MemberAddress::local(spec))?,
@@ -225,7 +226,8 @@ fn end_trial(
     Ok(Exit::Done)
 }
 
-/// Starts a stopped server with this version. It is down already, so there is no need to wait for its turn.
+/// Starts a stopped server with the new version. The server is already down, so there is no need to wait for this
+/// host's turn.
 fn start_stopped_server(
     global: &GlobalArguments,
     arguments: &UpgradeArguments,
@@ -309,7 +311,8 @@ struct BinarySwap<'a> {
 
 impl LocalOperation for BinarySwap<'_> {
     fn execute(&mut self) -> Result<(), RollingError> {
-        // The host boots with the old version until the new one is proven.
+        // Keep the old binary selected permanently, so that a reboot starts the old version until the new version is
+        // proven.
         self.old.select()?;
         Ok(start(
             || self.new.select_for_trial(),

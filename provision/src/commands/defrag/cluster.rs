@@ -1,6 +1,6 @@
 //! `provision defrag` in a cluster of several members.
 //!
-//! The timer fires on every host; the cluster's lock lets one of them work.
+//! The timer fires on every host, and the cluster's lock ensures that only one host does the work.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -40,7 +40,8 @@ pub(super) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, C
         .iter()
         .any(|(_, it)| matches!(it, DefragDecision::Run { .. }))
     {
-        // An earlier run may have reclaimed space and stopped before it cleared the alarm.
+        // An earlier run may have reclaimed space and stopped before it cleared the NOSPACE alarm, so try to clear the
+        // alarm now.
         job.disarm()?;
         let (why, is_deferred) = skip_reasons(view, &decisions);
         return Ok(if is_deferred {
@@ -63,7 +64,7 @@ pub(super) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, C
         Err(exit) => return Ok(exit),
     };
     match job.defragment(&lock) {
-        // Nothing was changed yet.
+        // Nothing has been changed yet, so the run is reported as deferred.
         Err(RollingError::Deferred(blockers)) => Ok(report_decision(
             output,
             "defer",
@@ -190,7 +191,7 @@ impl<'a> ClusterDefrag<'a> {
         Exit::Done
     }
 
-    /// Takes the cluster's lock; otherwise returns the command's exit code.
+    /// Takes the cluster's lock. If the lock is not available, returns the exit code with which the command should end.
     pub(crate) fn lock(
         &self,
         view: &ClusterView,
@@ -204,7 +205,7 @@ impl<'a> ClusterDefrag<'a> {
                     }
                     Ok(lock)
                 }
-                // The holder already does what this run would do.
+                // The lock's holder is already defragmenting the cluster, so this run has nothing to do.
                 AcquireResult::HeldBy(holder) if holder.op == OPERATION && !self.is_forced() => {
                     Err(report_decision(
                         self.output,
@@ -248,9 +249,10 @@ impl<'a> ClusterDefrag<'a> {
         let run = DefragRun {
             decide: &|view, member| self.decide(view, member),
             only: self.arguments.endpoint.as_ref().map(|_| own),
-            // Leadership stands in for the lock here, so it must not move.
+            // In a cluster that is out of space, leadership is used in place of the lock, so leadership must not move.
             leadership_may_move: !matches!(lock, ClusterLock::Leader),
-            // Writes are blocked anyway, so clients gain nothing from a pause.
+            // While the cluster is out of space, writes are blocked anyway, so clients gain nothing from a pause
+            // between members.
             settle: if self.arguments.recover_space {
                 Duration::ZERO
             } else {
@@ -279,7 +281,8 @@ impl<'a> ClusterDefrag<'a> {
         rolling::defragment(&mut fleet, &run, &mut report_step, &mut report_result)
     }
 
-    /// Records the run for the next forecast and interval. A failure here does not undo the work.
+    /// Records the run, so that the next run can forecast its duration and observe the minimum interval. A failure to
+    /// record the run does not undo the defragmentation.
     fn record_history(&self, done: &DefragResult, own: u64) {
         let last = LastDefrag {
             unix_seconds: clock::unix_seconds(),
@@ -335,7 +338,7 @@ impl<'a> ClusterDefrag<'a> {
         Ok(Exit::Done)
     }
 
-    /// Clears the NOSPACE alarm if every member is below its quota again; returns false if it stays.
+    /// Clears the NOSPACE alarm if every member is below its quota again. Returns false if the alarm remains active.
     pub(crate) fn disarm(&self) -> Result<bool, CommandError> {
         let view = rolling::inspect_cluster(self.spec, self.endpoint)?;
         if !view.has_alarm(Alarm::NoSpace) {
@@ -365,7 +368,8 @@ impl<'a> ClusterDefrag<'a> {
         statuses.all(|status| status.as_ref().is_ok_and(has_headroom))
     }
 
-    /// The member's own quota may differ from this host's configuration.
+    /// The member's storage quota. The quota that the member reports is preferred, because it may differ from this
+    /// host's configuration.
     pub(crate) fn quota(&self, status: &MemberStatus) -> ByteSize {
         status.quota.unwrap_or(self.spec.quota)
     }

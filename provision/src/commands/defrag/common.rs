@@ -1,4 +1,4 @@
-//! The arguments of `provision defrag`, and what all of its modes use.
+//! The arguments of `provision defrag`, and the code that all of its modes share.
 
 use std::path::{Path, PathBuf};
 

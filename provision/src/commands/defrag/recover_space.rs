@@ -17,8 +17,8 @@ use crate::rolling::{
 };
 use crate::spec::{ByteSize, Compaction};
 
-/// How long members may take to delete compacted revisions, and how often to check. Some report the free space only
-/// after a defragmentation.
+/// How long members may take to delete compacted revisions, and how often to check. Some members report the freed space
+/// only after a defragmentation.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 const DELETION_POLL: Duration = Duration::from_millis(200);
 /// Revisions kept by the first compaction if the configuration does not give a number.
@@ -109,7 +109,7 @@ fn compact(job: &ClusterDefrag<'_>, to: i64) -> Result<(), CommandError> {
     let bar = job.output.bar(PHASE);
     bar.message(&format!("compacting to revision {to}"));
     match MemberClient::connect(job.endpoint)?.compact(to) {
-        // Already compacted further.
+        // The store is already compacted beyond this revision, so there is nothing to do.
         Err(MemberError::Refused {
             code: tonic::Code::OutOfRange,
             ..
@@ -141,7 +141,7 @@ fn wait_for_free_space(job: &ClusterDefrag<'_>) -> Result<bool, CommandError> {
     }
 }
 
-/// Reports the full members before anything is changed.
+/// Reports the members that are out of space, before anything is changed.
 fn report_full_members(job: &ClusterDefrag<'_>, view: &ClusterView) {
     for member in &view.members {
         let Ok(status) = &member.status else {

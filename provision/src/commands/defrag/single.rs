@@ -66,7 +66,7 @@ pub(super) fn run(
     }
 }
 
-/// A server that does not implement alarms has none.
+/// Returns the active alarms. A server that does not implement alarms is treated as having no alarms.
 fn alarms(client: &mut MemberClient) -> Result<Vec<Alarm>, MemberError> {
     match client.alarms() {
         Err(MemberError::Refused {

@@ -22,7 +22,7 @@ pub(crate) fn run(
     arguments: &ApplyArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    // A tree can be prepared before it has a configuration.
+    // With `--root`, a directory tree can be prepared before it has a configuration, so the defaults are used.
     let when_missing = if global.root.is_some() {
         WhenMissing::Defaults
     } else {
@@ -81,7 +81,8 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
-/// Do not stop a running server if the new one could not listen.
+/// Refuses the plan if another process uses one of the server's ports. The running server would otherwise be stopped,
+/// and the restarted server could not listen.
 fn refuse_taken_port(ready: &ReadyPlan) -> Result<(), CommandError> {
     let spec = &ready.prepared.configuration.spec;
     let mut skipped_ids = spec.skipped_checks.iter().map(|skipped| skipped.id);
@@ -94,8 +95,8 @@ fn refuse_taken_port(ready: &ReadyPlan) -> Result<(), CommandError> {
     }
 }
 
-/// An interrupted bootstrap may have left a running member without recording it. If that member lost its data, it
-/// would start again as an empty member.
+/// Records the membership of a running member that an interrupted bootstrap left unrecorded. Without the record, a
+/// member that lost its data would start again as an empty member.
 fn record_bootstrapped_member(
     prepared: &mut PreparedTarget,
     output: &Output,

@@ -78,8 +78,9 @@ pub(crate) fn run(
     verify_serving(&mut ready.prepared, &ready.plan, output)
 }
 
-/// Hosts authenticate each other by certificate when they report that they are ready. The other hosts may get their
-/// certificates from this host, so everything but the server is installed before waiting for them.
+/// Ensures that this host has its certificates, because hosts authenticate each other by certificate when they report
+/// that they are ready. The other hosts may get their certificates from this host, so everything except the server is
+/// installed before this host waits for them.
 fn ensure_certificates(
     prepared: &mut PreparedTarget,
     overwrite_drift: bool,
@@ -174,8 +175,8 @@ fn verify_serving(
     let status = client.status()?;
     if let Err(refusal) = wait_for_members::require_own_cluster(prepared, &mut client, &status) {
         if plan.starts_server() {
-            // Restore the state before this run: the server must not be mistaken for a member of the configured
-            // cluster.
+            // This run started the server, so stop and disable it again. The server must not be mistaken for a member
+            // of the configured cluster.
             prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
             prepared
                 .host

@@ -1,4 +1,4 @@
-//! `provision check`: checks this host, and fixes what can be undone.
+//! `provision check`: checks this host, and applies fixes that can be undone.
 
 use std::path::Path;
 

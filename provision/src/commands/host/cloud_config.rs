@@ -22,7 +22,7 @@ impl UserData {
     /// Parses user data; `None` if it has another format.
     ///
     /// # Errors
-    /// When it is not YAML.
+    /// When the text is not valid YAML.
     pub(crate) fn parse(text: &str) -> Result<Option<UserData>, String> {
         if text
             .lines()
@@ -69,7 +69,7 @@ struct Interface {
 /// Converts network-config, version 1 or 2, to files of systemd-networkd.
 ///
 /// # Errors
-/// When it is not YAML, or has another version.
+/// When the text is not valid YAML, or has a version other than 1 or 2.
 pub(crate) fn networks(text: &str) -> Result<Vec<String>, String> {
     let document = yaml(text)?;
     let document = match &document["network"] {

@@ -1,4 +1,4 @@
-//! `provision first-boot`: determines the identity of this host. Its unit runs it until that succeeds.
+//! `provision first-boot`: determines the identity of this host. A systemd unit reruns the command until it succeeds.
 //!
 //! The same image boots on many hosts. The configuration of a single host comes from these sources; for each key the
 //! first one that sets it wins:
@@ -11,8 +11,8 @@
 //!    on Google's machines, which have no such disk, their metadata `user-data` and `provision-token`, and their name;
 //! 4. `provision.name=` on the kernel command line, which every user of the host can read.
 //!
-//! That disk also supplies root's SSH keys and the interface addresses, as Proxmox and virt-install write them. With
-//! `provision.token`, a credential or a file on that disk, the host gets its certificates.
+//! The `cidata` disk also supplies root's SSH keys and the interface addresses, as Proxmox and virt-install write them.
+//! The host gets its certificates with `provision.token`, which is either a credential or a file on that disk.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -43,7 +43,7 @@ use crate::spec::{Cluster, MemberName, Spec, TimeSpan, TlsMode};
 
 /// How long the initial members of a cluster wait for each other: hosts may be created one after the other.
 const BOOTSTRAP_TIMEOUT: TimeSpan = TimeSpan::from_secs(24 * 3600);
-/// Credentials are short.
+/// The size limit of a systemd credential. Real credentials are much shorter.
 const CREDENTIAL_BYTES_MAX: u64 = 256 << 10;
 const COMMAND_LINE: &str = "/proc/cmdline";
 /// The first line of user data meant for provision. User data for cloud-init starts with `#cloud-config`.
@@ -75,7 +75,7 @@ struct Seed {
 /// The identity derived from the [`BootInputs`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Identity {
-    /// The source, to show to the operator.
+    /// A description of where the identity came from, which is shown to the operator.
     source: &'static str,
     /// Configuration files by their names in `provision.d`.
     layers: Vec<(&'static str, String)>,
@@ -90,7 +90,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     }
     let (spec, is_baked_config) = match configuration(global, WhenMissing::Refuse) {
         Ok(configuration) => (configuration.spec, configuration.drop_ins.is_empty()),
-        // No source provided anything, so the configuration can only be missing.
+        // No boot source provided any settings, so the error means that the host has no configuration yet.
         Err(error) if identity.source == LOCAL_FILES => {
             return unconfigured(&error.to_string(), output);
         }
@@ -113,7 +113,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         };
     match &result {
         Ok(Exit::Done) => mark_done(identity.source)?,
-        // The command itself has reported what failed.
+        // The command has already logged what failed, so the message only refers to the journal.
         Ok(_) => announce(
             "This host is not a member yet. The reason: journalctl -u provision-first-boot\n\
              If it does not continue by itself: systemctl restart provision-first-boot",
@@ -220,8 +220,8 @@ fn become_member(
     }
 }
 
-/// Gets the certificates of a host in a cluster with its own CA: with its token, or else waits until an operator has
-/// installed them.
+/// Gets this host's certificates in a cluster that has its own CA. A host with a token requests the certificates; a
+/// host without a token waits until an operator has installed them.
 fn get_certificates(
     global: &GlobalArguments,
     token: Option<&str>,
@@ -248,7 +248,7 @@ fn get_certificates(
             .map_err(|error| CommandError::Usage(format!("provision.token: {error}")))?;
         let mut last_error = String::new();
         loop {
-            // Locked only for the attempt, so that an operator can install certificates in between.
+            // Lock the host only during each attempt, so that an operator can install certificates between attempts.
             let joined = {
                 let _lock = lock_host(global)?;
                 if !is_missing_certificates() {
@@ -257,7 +257,7 @@ fn get_certificates(
                 pki::join(&dir, spec, &host, &invitation, clock::unix_seconds())
             };
             match joined {
-                // The signing host may start later than this one.
+                // The signing host may start later than this host, so keep retrying.
                 Err(error @ PkiError::SignerUnreachable { .. }) => {
                     if error.to_string() != last_error {
                         last_error = error.to_string();
@@ -293,7 +293,7 @@ fn get_certificates(
 
 /// Shows a failure on the console and after login.
 fn announce_failure(identity: &Identity, error: &CommandError) -> Result<(), HostError> {
-    // The unit's RestartPreventExitStatus lists the same codes.
+    // The unit's RestartPreventExitStatus lists the same exit codes, so systemd does not retry after them.
     let next = match error.exit() {
         Exit::BadConfiguration | Exit::ChangesPending | Exit::RefusedForSafety => {
             "Then: systemctl restart provision-first-boot"
@@ -327,7 +327,7 @@ fn identify(inputs: &BootInputs) -> Result<Identity, String> {
         .find_map(|word| word.strip_prefix("provision.name="));
     if let Some(name) = on_command_line {
         let text = name_layer(name, "provision.name of the kernel's command line")?;
-        // Its file name sorts first, so that the other sources override it.
+        // The name of this file sorts first, so the other sources override the kernel command line.
         layers.push(("40-command-line.toml", text));
         source = "the kernel's command line";
     }
@@ -444,7 +444,7 @@ fn read_boot_inputs() -> Result<BootInputs, HostError> {
     })
 }
 
-/// The host stays up and shows what it needs; the next boot checks again.
+/// Handles a host without a configuration. The host stays up and shows what it needs, and the next boot checks again.
 fn unconfigured(why: &str, output: &Output) -> Result<Exit, CommandError> {
     let id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
     let text = format!(
@@ -467,7 +467,7 @@ fn unconfigured(why: &str, output: &Output) -> Result<Exit, CommandError> {
 /// Shows `text` on the console above the login prompt, and after login.
 fn announce(text: &str) -> Result<(), HostError> {
     let text = sanitize(text);
-    // agetty interprets backslashes.
+    // agetty interprets backslashes as escapes, so replace them.
     let issue = text.replace('\\', "/");
     write(paths::ISSUE_FILE, &format!("{issue}\n\n"), 0o644)?;
     write(paths::MOTD_FILE, &format!("{text}\n"), 0o644)

@@ -31,7 +31,7 @@ pub(crate) struct CheckArguments {
     checks: PathBuf,
 }
 
-/// `arguments` are those of the process; the first is the program's name.
+/// Runs an image subcommand. `arguments` are the arguments of the process, starting with the program's name.
 pub(crate) fn run(
     command: &ImageCommand,
     arguments: &[OsString],

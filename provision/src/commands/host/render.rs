@@ -39,7 +39,7 @@ pub(crate) fn run(
         let path = out.join(file.path.trim_start_matches('/'));
         let dir = path.parent().unwrap_or(Path::new("."));
         std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
-        // Readable by all users: the tree is for inspection, not a target.
+        // The files are readable by all users, because the tree is only for inspection and no server runs from it.
         let ownership = host::Ownership {
             ids: None,
             mode: 0o644,

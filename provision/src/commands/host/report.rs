@@ -241,10 +241,11 @@ impl SectionSource {
     }
 }
 
-/// Redacts anything that looks like a password: we write none, but operators may add them to units and URLs.
+/// Redacts anything that looks like a password. The provisioner writes no passwords, but operators may add them to
+/// units and URLs.
 fn redact_secrets(line: &str) -> String {
     const HIDDEN: &str = "[hidden]";
-    // ASCII lowercasing preserves byte offsets.
+    // ASCII lowercasing preserves byte offsets, so positions in the lowercase copy are valid in `line`.
     let lowercase = line.to_ascii_lowercase();
     let name = ["password", "passwd", "secret", "private key"]
         .into_iter()

@@ -24,7 +24,7 @@ const OPERATION: &str = "apply";
 pub(crate) struct ReadyPlan {
     pub(crate) prepared: PreparedTarget,
     pub(crate) plan: Plan,
-    /// Held while the member is restarted.
+    /// The cluster's lock, which is held while the member is restarted, and the address of the member.
     turn: Option<(MemberAddress, ClusterLock)>,
     _host: lock::FileLock,
 }
@@ -32,13 +32,13 @@ pub(crate) struct ReadyPlan {
 /// When the member may be restarted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RestartPolicy {
-    /// At once, regardless of the other members.
+    /// Restart at once, without waiting for the other members.
     Now,
-    /// When it is this host's turn, which must come within this time.
+    /// Restart at this host's turn, which must come within the given time.
     InTurn(Duration),
 }
 
-/// Makes a plan. If it restarts one of several members, first waits for this host's turn.
+/// Makes a plan. If the plan restarts a member of a multi-member cluster, first waits for this host's turn.
 ///
 /// # Errors
 /// When the plan cannot be made, or the turn does not come.
@@ -66,7 +66,8 @@ pub(crate) fn prepare_plan(
                 _host: host,
             });
         };
-        // Waiting must not block other commands on this host; the plan is made again afterwards.
+        // Release the host's lock, so that waiting does not block other commands on this host. The plan is made again
+        // after the wait.
         drop(host);
         let spec = &prepared.configuration.spec;
         let taken = turn::wait_for_turn(spec, &endpoint, limit, OPERATION, output)
@@ -77,7 +78,7 @@ pub(crate) fn prepare_plan(
 
 /// The address of the member that the plan would restart, if other members depend on it.
 fn member_to_restart(prepared: &PreparedTarget, plan: &Plan) -> Option<MemberAddress> {
-    // A member that never served, or fails to start, is down already.
+    // A member that never served, or that fails to start, is already down, so its restart need not wait for a turn.
     if !plan.conflicts.is_empty()
         || !plan.restarts_server()
         || !prepared.facts.unit(SERVER_UNIT).ready
@@ -92,7 +93,7 @@ fn member_to_restart(prepared: &PreparedTarget, plan: &Plan) -> Option<MemberAdd
     others.then_some(endpoint)
 }
 
-/// The client address of the running server; the new configuration may have another one.
+/// The client address of the running server, which may differ from the address in the new configuration.
 fn running_endpoint(prepared: &PreparedTarget) -> MemberAddress {
     let spec = &prepared.configuration.spec;
     let listens = |content: &[u8]| {
@@ -124,7 +125,7 @@ fn suggest_now_flag(error: CommandError) -> CommandError {
     }
 }
 
-/// Applies the plan while the other members continue without this one.
+/// The operation that applies the plan, while the other members keep serving without this host's member.
 struct ApplyWork<'a> {
     prepared: &'a mut PreparedTarget,
     plan: &'a Plan,

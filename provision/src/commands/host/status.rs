@@ -130,7 +130,8 @@ fn watch(
     let query = ClusterQuery {
         spec,
         peers: &peers,
-        // Half of the interval, as there are two rounds of queries: for the list of members, then to each member.
+        // The timeout is half of the refresh interval, because a refresh has two rounds of queries: one for the list of
+        // members, then one to each member.
         timeout: (every / 2).clamp(Duration::from_secs(1), QUERY_TIMEOUT),
     };
     let mut refreshes = 0;
@@ -147,7 +148,7 @@ fn watch(
         } else {
             output.line(&live_status::render_line(&snapshot));
         }
-        // A closed pipe ends the loop too.
+        // The loop also ends when the reader has closed the output pipe.
         if arguments.times.is_some_and(|times| refreshes >= times) || output.has_write_error() {
             return Ok(if snapshot.is_healthy() {
                 Exit::Done
@@ -193,7 +194,7 @@ fn show(output: &Output, good: bool, phase: &str, detail: &str, facts: serde_jso
     });
 }
 
-/// Returns whether the bucket and the log archive work, as far as they are configured.
+/// Prints the rows for the bucket and the log archive, if they are configured. Returns whether they work.
 fn show_archive(spec: &Spec, output: &Output) -> bool {
     let rows = super::status_archive::rows(spec);
     for (name, row) in &rows {
@@ -308,7 +309,8 @@ fn show_member(spec: &Spec, output: &Output) -> bool {
     }
 }
 
-/// Returns whether all members respond and one is the leader. A single member has only its own row.
+/// Prints the state of the cluster, and returns whether all members respond and one is the leader. Prints nothing for a
+/// single-member cluster, whose member already has its own row.
 fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) -> bool {
     let query = ClusterQuery {
         spec,

@@ -11,7 +11,7 @@ use crate::output::Output;
 use crate::spec::Spec;
 use crate::{clock, paths};
 
-/// Timeout for the member, and for the first response of the bucket.
+/// Timeout for the member's response, and for the first response of the bucket.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for listing the archive; enough for a week of segments.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);

@@ -8,7 +8,7 @@ use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::pki::IssuedCertificate;
 
-/// The name of the log lines in the journal.
+/// The phase label of the pki commands' log lines in the journal.
 pub(super) const PHASE: &str = "pki";
 
 /// Whether this host runs the first boot of an image, which retries until the host is a member.

@@ -14,7 +14,7 @@ use crate::pki::{self, Admission, CertDir, PkiError, StoredToken, TokenPolicy, T
 use crate::render::PKI_UNIT;
 use crate::spec::{Spec, TimeSpan, TlsMode};
 
-/// The longest lifetime: older tokens tend to be forgotten and never revoked.
+/// The maximum lifetime of a token. Older tokens tend to be forgotten and never revoked.
 const TTL_MAX: TimeSpan = TimeSpan::from_hours(24 * 30);
 
 #[derive(Debug, Subcommand)]
@@ -127,17 +127,19 @@ pub(crate) fn start_signing(spec: &Spec, output: &Output) {
     if matches!(admission, Ok(Admission::Closed)) {
         return;
     }
-    // A failure does not stop this command: the other hosts report it when they connect.
+    // A failure to start the unit does not fail this command, because the other hosts report the problem when they
+    // connect.
     if let Err(why) = start_serving() {
         output.progress(&format!("{PKI_UNIT} could not be started: {why}"));
     }
 }
 
-/// The unit exits by itself when it is not needed. It is enabled, as joined hosts need it after a reboot too.
+/// Starts the unit that signs certificates, which exits by itself when it is not needed. The unit is also enabled,
+/// because hosts that have joined still need it after a reboot.
 fn start_serving() -> Result<(), String> {
     let systemctl =
         |arguments: &[&str]| ChildCommand::new("systemctl").args(arguments).arg(PKI_UNIT);
-    // Enabling an enabled unit would make systemd reload all units.
+    // Enabling a unit that is already enabled would make systemd reload all units, so check first.
     let is_enabled = systemctl(&["is-enabled", "--quiet"])
         .run()
         .is_ok_and(|result| result.code == Some(0));

@@ -33,7 +33,7 @@ pub(crate) fn other_members(spec: &Spec) -> OtherMembers {
         Cluster::Srv { domain, .. } => Some(domain.as_str().to_owned()),
         _ => None,
     };
-    // Errors in the records are reported by a check of their own.
+    // A lookup error is ignored, because a separate check reports errors in the DNS records.
     let by_dns = srv_domain
         .as_deref()
         .map(|domain| listed_by_dns(spec, domain));
@@ -92,7 +92,8 @@ pub(crate) fn findings_and_fixes(
         };
         match check::save_report(&findings, spec.profile, keep_baseline) {
             Ok(path) => output.line(&format!("Report saved as {}", path.display())),
-            // Not fatal: the findings were printed, and they already report a full or read-only disk.
+            // A failure to save the report is not fatal. The findings were printed, and they already report a full or
+            // read-only disk.
             Err(error) => output.progress(&format!("The report could not be saved: {error}")),
         }
     }

@@ -8,17 +8,17 @@ use crate::spec::Spec;
 /// Checks that the lock is still held.
 ///
 /// # Errors
-/// When it was lost.
+/// When the lock was lost.
 pub(crate) fn ensure_held(lock: Option<&ClusterLock>) -> Result<(), RollingError> {
     lock.map_or(Ok(()), ClusterLock::still_held)
         .map_err(RollingError::LockLost)
 }
 
-/// Takes the lock through the member at `endpoint`. Returns `None` if the cluster is out of space and cannot grant a
-/// lock, because this work may be part of the recovery.
+/// Takes the lock through the member at `endpoint`. If the cluster is out of space and cannot grant a lock, returns
+/// `None` instead of an error, because the caller's work may be part of the recovery.
 ///
 /// # Errors
-/// When another host holds it, or the cluster does not respond.
+/// When another host holds the lock, or the cluster does not respond.
 pub(crate) fn acquire(
     spec: &Spec,
     endpoint: &MemberAddress,

@@ -1,5 +1,5 @@
 //! Prints the planned steps and asks for confirmation. For irreversible changes the operator must type the cluster's
-//! name, which cannot happen out of habit.
+//! name, so that nobody confirms out of habit.
 
 use std::io::{BufRead, IsTerminal, Write};
 
@@ -78,7 +78,7 @@ pub(crate) fn confirm(
 
 fn prompt_for_name(name: &str, what: &str) -> String {
     let mut stderr = std::io::stderr();
-    // If the prompt cannot be printed, there will be no answer either.
+    // A write error is ignored: without a prompt the operator gives no answer, so the confirmation fails.
     let _ = write!(
         stderr,
         "Type the cluster's name ({name}) to confirm {what}: "

@@ -11,12 +11,12 @@ use crate::member::{
 use crate::spec::{AdvertisedUrl, Cluster, HttpUrl, Spec};
 use crate::state::ClusterRecord;
 
-/// Short, because another host either responds at once or is down.
+/// Timeout for probing a member. It is short, because another host either responds at once or is down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A reachable member, and its view of the cluster.
 pub(crate) struct ClusterContact {
-    /// Its client address.
+    /// The client address of the member.
     pub(crate) via: MemberAddress,
     pub(crate) list: MemberList,
     /// The health of each member.
@@ -27,16 +27,16 @@ pub(crate) struct ClusterContact {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MemberHealth {
     Healthy,
-    /// Serves reads and counts towards the quorum; the NOSPACE alarm blocks writes.
+    /// The member serves reads and counts towards the quorum, but the NOSPACE alarm blocks writes.
     OutOfSpace,
-    /// Reports that it is unhealthy, and why.
+    /// The member reports that it is unhealthy, for the given reason.
     Unhealthy(String),
-    /// Does not respond, and why.
+    /// The member does not respond, for the given reason.
     Unreachable(String),
 }
 
 impl MemberHealth {
-    /// Whether it counts towards a quorum.
+    /// Whether the member counts towards a quorum.
     pub(crate) fn is_serving(&self) -> bool {
         matches!(self, MemberHealth::Healthy | MemberHealth::OutOfSpace)
     }
@@ -125,7 +125,7 @@ pub(crate) fn other_peer_urls(spec: &Spec, record: Option<&ClusterRecord>) -> Ve
     let listed = spec.cluster.listed().iter();
     let mut peers: Vec<HttpUrl> = listed.map(|member| member.peer.clone()).collect();
     if let Cluster::Srv { domain, .. } = &spec.cluster {
-        // A failed lookup is no error: the other sources may be enough.
+        // A failed DNS lookup is not an error, because the other sources of peer URLs may be enough.
         let by_dns = listed_by_dns(spec, domain.as_str()).unwrap_or_default();
         peers.extend(by_dns.into_iter().map(|member| member.peer));
     }
@@ -155,7 +155,8 @@ fn probe_all(spec: &Spec, cluster_id: u64, members: &[PeerMember]) -> BTreeMap<u
     })
 }
 
-/// A member may have several client URLs, some of which this host cannot reach: the first that responds counts.
+/// Queries the health of a member. The member may have several client URLs, some of which this host cannot reach, so
+/// the first URL that responds is used.
 fn probe_member(spec: &Spec, cluster_id: u64, member: &PeerMember) -> MemberHealth {
     let mut why = if member.client_urls.is_empty() {
         "it has not started yet".to_owned()
@@ -172,10 +173,10 @@ fn probe_member(spec: &Spec, cluster_id: u64, member: &PeerMember) -> MemberHeal
     MemberHealth::Unreachable(why)
 }
 
-/// `member` is the cluster's id and the member's id.
+/// Queries the health of the member at `address`. `member` holds the expected cluster id and member id.
 fn probe_endpoint(address: &MemberAddress, member: (u64, u64)) -> MemberHealth {
     match MemberClient::connect(address).and_then(|mut client| client.status()) {
-        // A healthy member of another cluster may have taken over the address.
+        // A healthy member of another cluster may have taken over the address, so the ids must match.
         Ok(it) if (it.cluster_id, it.member_id) != member => {
             return MemberHealth::Unreachable(format!("another member responds at {address}"));
         }

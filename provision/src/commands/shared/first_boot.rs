@@ -15,7 +15,7 @@ pub(crate) fn mark_done(source: &str) -> Result<(), HostError> {
     let done = json!({ "source": source }).to_string();
     write(paths::FIRST_BOOT_DONE, &format!("{done}\n"), 0o644)?;
     for path in [paths::ISSUE_FILE, paths::MOTD_FILE] {
-        // These files usually do not exist.
+        // These files usually do not exist, so an error is ignored.
         let _ = std::fs::remove_file(path);
     }
     Ok(())

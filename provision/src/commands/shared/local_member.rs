@@ -146,7 +146,7 @@ impl<'a> LocalMember<'a> {
         ))
     }
 
-    /// Stops the server. Without a unit it must already be stopped.
+    /// Stops the server. If no systemd unit manages the server, the server must already be stopped.
     pub(crate) fn stop(&self) -> Result<(), CommandError> {
         match RealHost::open(None) {
             Ok(mut host) if self.has_service() => {
@@ -163,13 +163,14 @@ impl<'a> LocalMember<'a> {
         Ok(())
     }
 
-    /// Starts the server. If it needs no other member, waits until it is healthy.
+    /// Starts the server. If `alone` is set, the server needs no other member, so this also waits until it is healthy.
     pub(crate) fn start(&self, alone: bool) -> Result<(), CommandError> {
         if !self.has_service() {
             return Ok(());
         }
         let mut host = RealHost::open(None)?;
-        // The operator may have disabled the unit to keep the server from starting on the old data.
+        // The operator may have disabled the unit to keep the server from starting on the old data, so enable the unit
+        // again.
         if !host.unit(SERVER_UNIT)?.enabled {
             host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;
             host.reload_manager()?;
@@ -218,7 +219,7 @@ impl OwnUrls {
         })
     }
 
-    /// The initial cluster of this member alone.
+    /// The initial cluster list that contains only this member.
     pub(crate) fn initial_cluster(&self) -> String {
         let members: Vec<String> = self
             .advertised

@@ -13,14 +13,15 @@ use crate::paths;
 pub(crate) const MAINTENANCE_BUSY: &str =
     "another maintenance command is running on this host; try again later";
 
-/// Whether the maintenance lock is held.
+/// The result of an attempt to take the maintenance lock.
 pub(crate) enum LockAttempt {
     Acquired(lock::FileLock),
     NotNeeded,
     Busy,
 }
 
-/// Lets one maintenance command run at a time; a command that only reads needs no lock.
+/// Tries to take the lock that lets one maintenance command run at a time. A command that only reads needs no lock, and
+/// passes false for `needed`.
 pub(crate) fn try_lock_maintenance(dir: &Path, needed: bool) -> Result<LockAttempt, CommandError> {
     if !needed {
         return Ok(LockAttempt::NotNeeded);

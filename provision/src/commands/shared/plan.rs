@@ -13,10 +13,11 @@ use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir, MissingCertificates};
 use crate::plan::{Conflict, FileDiff, Goal, Plan, PlanOptions, Step, plan};
 
-/// Lines to show per file; an upgrade may rewrite a whole file of rules.
+/// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
+/// file of alert rules.
 const CHANGED_LINES_MAX: usize = 40;
 
-/// Whether the server of this host runs, or is not meant to.
+/// Whether this host's server is running. Also true if the server is not meant to run.
 pub(crate) fn is_server_running_if_enabled(prepared: &PreparedTarget) -> bool {
     let wanted = prepared.desired.units.iter();
     let mut wanted = wanted.filter(|unit| unit.name == SERVER_UNIT && unit.enabled);

@@ -19,7 +19,7 @@ pub(crate) struct Configuration {
     pub(crate) source: ConfigSource,
     /// The file that sets each value.
     pub(crate) origins: BTreeMap<String, Origin>,
-    /// Paths on the target of the files in `provision.d` that override it.
+    /// The paths, on the target, of the files in `provision.d` that override the main configuration file.
     pub(crate) drop_ins: Vec<String>,
 }
 
@@ -33,7 +33,7 @@ impl Configuration {
 /// What to do without a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WhenMissing {
-    /// Fail: there is nothing to derive the host from.
+    /// Fail, because the host's desired state cannot be derived without a configuration.
     Refuse,
     /// Use the profile's defaults and write them out with their comments.
     Defaults,
@@ -52,7 +52,7 @@ pub(crate) fn configuration(
             if error.kind() == std::io::ErrorKind::NotFound
                 && is_default(global)
                 && (when_missing == WhenMissing::Defaults
-                    // The files in this host's `provision.d` are a configuration on their own.
+                    // Files in this host's `provision.d` count as a configuration even if the main file is missing.
                     || !read_drop_ins(global, paths::CONFIG_LAYERS)?.is_empty()) =>
         {
             let text = render::commented_out_config(global.profile)?;
@@ -74,7 +74,8 @@ pub(crate) fn configuration(
     layered(global, name, text)
 }
 
-/// Merges the files of `provision.d` into the configuration, if it is the target's own.
+/// Merges the files of `provision.d` into the configuration, but only if the main file is the target's default
+/// configuration file.
 fn layered(
     global: &GlobalArguments,
     name: String,
@@ -101,7 +102,7 @@ fn layered(
         ConfigSource::File(name)
     };
     if layers.len() == 1 {
-        // A single file is checked on its own, so that every error has its line.
+        // A single file is validated separately, so that every error gives a line number.
         spec::load(&source, text.as_bytes(), global.profile)?;
     }
     let (spec, origins) = spec::parse_layers(&layers, global.profile)?;
@@ -142,7 +143,8 @@ fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, Comm
         .collect()
 }
 
-/// The default path is inside the target; a path given with `--config` is on this machine.
+/// The path of the configuration file. The default path is resolved inside the target, while a path given with
+/// `--config` refers to this machine.
 fn config_path(global: &GlobalArguments) -> PathBuf {
     match &global.root {
         Some(root) if is_default(global) => root.join(paths::CONFIG_FILE.trim_start_matches('/')),
@@ -203,7 +205,7 @@ pub(crate) fn prepare(
 pub(crate) fn lock_host(global: &GlobalArguments) -> Result<host::lock::FileLock, CommandError> {
     host::ignore_hangup().map_err(host::file_error("handle", "signals"))?;
     let (lock, name) = match &global.root {
-        // Locks the tree's own directory, to leave no file in it.
+        // Lock the tree's root directory itself, so that no lock file is left in the tree.
         Some(root) => (host::lock::try_lock_dir(root)?, root.display().to_string()),
         None => {
             let path = Path::new(paths::HOST_LOCK);

@@ -17,7 +17,7 @@ pub(crate) fn deferred(phase: &str, output: &Output) -> Exit {
     Exit::Deferred
 }
 
-/// Records how a maintenance command ended. A failure here does not change the command's result.
+/// Records how a maintenance command ended. A failure to write the record does not change the command's result.
 pub(crate) fn record_run(
     dir: &Path,
     runs: &str,

@@ -1,5 +1,6 @@
 //! Checks whether the cluster is still running without this host. Creating another cluster next to it would cause split
-//! brain: both accept writes, and members of one report to members of the other that they were removed.
+//! brain: both clusters would accept writes, and the members of one cluster would tell the members of the other that
+//! they were removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,23 +13,24 @@ use crate::member::{
 use crate::output::Output;
 use crate::spec::{HttpUrl, MEMBERS_MAX, Spec};
 
-/// A member that has just started on a slow host needs a while; one that is down is detected at once.
+/// Timeout for probing a member. A member that has just started on a slow host needs a while to respond, whereas a
+/// member that is down is detected at once.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A member may have several peer URLs, and may have moved once or twice.
+/// The maximum number of peer URLs to probe. A member may have several peer URLs, and may have moved once or twice.
 const ADDRESSES_MAX: usize = 4 * MEMBERS_MAX;
 
 /// The state of the member at a peer URL.
 enum PeerState {
-    /// Nothing responds there.
+    /// Nothing responds at the URL.
     Unreachable,
-    /// It runs, without a leader.
+    /// The member runs, but has no leader.
     NoLeader,
-    /// It runs and has a leader.
+    /// The member runs and has a leader.
     HasLeader { cluster: u64, leader: u64 },
-    /// It runs and has not read its log yet.
+    /// The member runs, but has not read its log yet.
     Starting { cluster: u64 },
-    /// It runs, but its state cannot be determined.
+    /// The member runs, but its state cannot be determined.
     Unknown(String),
 }
 
@@ -40,9 +42,9 @@ pub(crate) struct NewCluster<'a> {
     pub(crate) own: &'a str,
 }
 
-/// Queries the members at `peers` and all members that they know, and refuses to continue if any member has a leader.
-/// The cluster `allowed` is exempt, unless this host has already served in it, because this host's member would then
-/// forget its votes.
+/// Queries the members at `peers` and all members that they know, and refuses to continue if any member has a leader. A
+/// leader in the cluster `allowed` is accepted, but only if this host has never served in that cluster. Otherwise,
+/// replacing the data would make this host's member forget its votes.
 ///
 /// # Errors
 /// When a member has a leader, or runs and its state cannot be determined.
@@ -129,7 +131,7 @@ fn probe_all(spec: &Spec, peers: &BTreeSet<String>) -> Vec<(String, PeerState, V
 }
 
 fn ask(spec: &Spec, peer: &str) -> (PeerState, Vec<PeerMember>) {
-    // No server can listen on an invalid URL.
+    // No server can listen on an invalid URL, so the peer counts as unreachable.
     let Ok(url) = peer.parse::<HttpUrl>() else {
         return (PeerState::Unreachable, Vec::new());
     };
@@ -148,7 +150,8 @@ fn leader(spec: &Spec, peer: &str, members: &[PeerMember]) -> PeerState {
     let own = members
         .iter()
         .filter(|member| member.peer_urls.iter().any(|url| url == peer));
-    // A member that has never served has no client URL. The members that it knows are queried too.
+    // A member that has never served has no client URL, so it counts as having no leader. A leader is still found,
+    // because the members that it knows are queried too.
     let mut state = PeerState::NoLeader;
     for url in own.flat_map(|member| &member.client_urls) {
         let Ok(client) = url.parse::<HttpUrl>() else {

@@ -18,7 +18,7 @@ use crate::spec::Spec;
 /// How often to check again while waiting for the turn.
 const TURN_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Waits for the cluster's lock until this host's member can be stopped for `operation`.
+/// Waits until this host holds the cluster's lock and its member can be stopped for `operation`.
 pub(crate) fn wait_for_turn(
     spec: &Spec,
     endpoint: &MemberAddress,
@@ -36,7 +36,7 @@ pub(crate) fn wait_for_turn(
             }
             Ok(Err(blockers)) => blockers.join("; "),
             Err(error) if clock::now() >= deadline => return Err(error.into()),
-            // An election, or this member's own restart: try again.
+            // The error may be caused by an election or by this member's own restart, so try again.
             Err(error) => error.to_string(),
         };
         if blockers != last_reported {
@@ -60,7 +60,8 @@ fn try_take_turn(
         return Ok(Err(blockers));
     }
     Ok(match rolling::acquire_lock(&view, endpoint, operation)? {
-        // When the cluster is out of space, leadership stands in for the lock, so leadership must not move.
+        // When the cluster is out of space, leadership is used in place of the lock and must not move, so no member can
+        // be stopped.
         AcquireResult::Acquired(ClusterLock::Leader) | AcquireResult::NotLeader => {
             Err(vec![no_space_message(&view)])
         }

@@ -26,7 +26,7 @@ use crate::plan::Goal;
 use crate::spec::{Cluster, ListedMember, Spec, StartMode, quorum};
 use crate::state::{ClusterRecord, RecordedMember, Stage};
 
-/// Short, because another host either responds at once or is down.
+/// Timeout for probing a member. It is short, because another host either responds at once or is down.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Pause between two rounds of queries: short at first, longer after a minute, as the others may start much later.
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(300);
@@ -35,7 +35,7 @@ const ROUND_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// Whether the host has to take part in creating the cluster before its server may start.
 ///
 /// # Errors
-/// When its data is lost, or it is configured to join in another way.
+/// When the host has lost its member's data, or is configured to become a member in another way.
 pub(crate) fn must_bootstrap(prepared: &PreparedTarget) -> Result<bool, ClusterError> {
     let spec = &prepared.configuration.spec;
     if spec.cluster == Cluster::Unset {
@@ -69,11 +69,11 @@ pub(crate) fn must_bootstrap(prepared: &PreparedTarget) -> Result<bool, ClusterE
     }
 }
 
-/// Looks up the initial members in DNS if the configuration says so. From then on they count as if the configuration
-/// listed them.
+/// Looks up the initial members in DNS if the configuration uses DNS discovery. From then on, these members are treated
+/// as if the configuration listed them.
 ///
 /// # Errors
-/// When DNS does not list them, or this host is not among them.
+/// When DNS lists no members, or does not list this host.
 pub(crate) fn resolve_srv_members(prepared: &mut PreparedTarget) -> Result<(), ClusterError> {
     let spec = &mut prepared.configuration.spec;
     if let Cluster::Srv { domain, size } = &spec.cluster {
@@ -99,7 +99,7 @@ pub(crate) fn has_data(spec: &Spec) -> bool {
     data_state(spec.data_dir.as_path(), wal) != DataState::Empty
 }
 
-/// Waits until enough initial members are ready, then records that this one may start.
+/// Waits until enough initial members are ready, then records that this host's member may start.
 ///
 /// # Errors
 /// When the cluster already exists, or not enough members are ready within `limit`.
@@ -173,7 +173,7 @@ fn others<'a>(bootstrap: &BootstrapSpec<'a>) -> Vec<&'a ListedMember> {
         .collect()
 }
 
-/// Queries the other members once, before anything is changed.
+/// Queries the other members once, before anything is changed, and refuses to continue if the cluster already exists.
 ///
 /// # Errors
 /// When the cluster already exists, or the hosts are configured for different clusters.
@@ -253,7 +253,8 @@ fn recorded(member: &ListedMember) -> RecordedMember {
     }
 }
 
-/// Existing data may belong to another cluster, for example from a time when this host was a single member.
+/// Verifies that this host's member belongs to the configured cluster. Existing data may belong to another cluster, for
+/// example from a time when this host was a single member.
 ///
 /// # Errors
 /// When the configuration lists members that are not in the cluster of this host's member.
@@ -264,7 +265,7 @@ pub(crate) fn require_own_cluster(
 ) -> Result<(), ClusterError> {
     let cluster = format!("{:x}", status.cluster_id);
     let record = prepared.facts.state.cluster.as_ref();
-    // This cluster was already verified in an earlier run; its members may have changed since.
+    // An earlier run already verified this cluster. Its members may have changed since, so they are not compared again.
     if record.is_some_and(|record| record.cluster_id.as_ref() == Some(&cluster)) {
         return Ok(());
     }
@@ -318,8 +319,8 @@ pub(crate) fn record_member(
     Ok(())
 }
 
-/// Updates this member's peer URLs in the cluster if they differ from the configuration, since the other members
-/// connect to them. A failure does not keep this member from serving.
+/// Updates this member's peer URLs in the cluster if they differ from the configuration, because the other members
+/// connect to those URLs. A failed update does not keep this member from serving.
 pub(crate) fn update_peer_urls(spec: &Spec, status: &MemberStatus, output: &Output) {
     if let Err(error) = try_update_peer_urls(spec, status, output) {
         output.progress(&format!(

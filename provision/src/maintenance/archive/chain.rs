@@ -84,8 +84,8 @@ impl SegmentChain {
                     continue;
                 }
                 (_, None) => vec![segment.from, segment.to],
-                // The name of a version 2 segment lacks the time of its first entry. A restore needs a backup anyway,
-                // and the backup's time is the lower bound.
+                // The name of a version 2 segment lacks the time of its first entry, so 0 is used. This is safe because
+                // a restore needs a backup anyway, and the backup's time is the lower bound.
                 _ if position == 0 && segment.last < segment.first => vec![0],
                 _ if position == 0 => vec![0, segment.to],
                 _ if segment.last > last && segment.last >= segment.first => vec![segment.to],
@@ -110,8 +110,9 @@ impl SegmentChain {
     fn add_branch(&mut self, fork: Segment, branch: Vec<Segment>) {
         let start = self.segments.partition_point(|it| it.last < fork.last);
         let own = &self.segments[start..];
-        // Two branches contradict each other if one has a further entry from a period in which the other claims that
-        // nothing was committed, or if their entries at the same index have different checksums.
+        // Two branches contradict each other in two cases: one branch has an additional entry from a period in which
+        // the other branch claims that nothing was committed, or their entries at the same index have different
+        // checksums.
         let contradicts = |claims: &[Segment], other: &[Segment]| {
             claims.iter().any(|claim| {
                 let later = other.partition_point(|it| it.first <= claim.last);
@@ -182,7 +183,8 @@ impl SegmentChain {
     pub(crate) fn after_backup(&self, index: u64, time: u64) -> Option<usize> {
         let position = self.segments.iter().position(|it| it.last >= index)?;
         let segment = self.segments[position];
-        // After a rollback of the data directory, an older backup has different entries at the same indexes.
+        // After a rollback of the data directory, an older backup has different entries at the same indexes, so the
+        // chain does not continue that backup.
         let is_older = !self.is_legacy() && segment.first <= index && time < segment.from;
         let is_before_root = segment.previous == 0 && !self.is_legacy() && time < segment.from;
         (segment.first <= index + 1 && !is_older && !is_before_root).then_some(position)

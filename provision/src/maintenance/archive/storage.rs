@@ -96,7 +96,7 @@ impl ArchiveStore<'_> {
     }
 
     /// Lists the segments whose names sort after the name of `segment`. In a bucket this takes one request, whereas a
-    /// full listing takes one per thousand segments.
+    /// full listing takes one request per thousand segments.
     pub(crate) fn list_after(&self, segment: Segment) -> Result<Vec<Segment>, MaintenanceError> {
         let mut segments = match &self.location {
             ArchiveLocation::Directory(_) => self.list()?,

@@ -19,9 +19,9 @@ pub(crate) struct SegmentWriter<'s> {
     /// The segment being built. Its checksum is not computed yet.
     open: Segment,
     content: Vec<u8>,
-    /// Whether `open` contains requests. Until it does, it carries over the clock and end time of `head`.
+    /// Whether `open` contains requests. While `open` has no requests, it inherits the clock and end time of `head`.
     has_requests: bool,
-    /// The checksums of the segments that were stored since [`SegmentWriter::take_stored`].
+    /// The checksums of the segments that were stored since the last call to [`SegmentWriter::take_stored`].
     stored: Vec<u64>,
 }
 

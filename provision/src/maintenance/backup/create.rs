@@ -23,10 +23,10 @@ use crate::member::MemberClient;
 use crate::progress::ProgressLine;
 use crate::state::Sha256Hex;
 
-/// The hash at the end of a snapshot.
+/// The length of the hash at the end of a snapshot.
 const TRAILER_BYTES: usize = 32;
-/// A database's size is a multiple of this alignment, so a snapshot's size is a multiple of it plus the 32-byte
-/// trailer.
+/// A database's size is a multiple of this value. A snapshot consists of the database and a 32-byte trailer, so its
+/// size is 32 bytes more than such a multiple.
 const PAGE_ALIGNMENT: u64 = 512;
 
 /// The options for a new backup.
@@ -81,7 +81,8 @@ pub(crate) fn create(
     let path = dir.join(name.to_string());
     let part = dir.join(format!("{name}{PART}"));
     let filled = create_private_dir(&part).and_then(|()| {
-        // Do this first: if a run as root is interrupted here, the timer's user must be able to remove the directory.
+        // Change the owner before writing anything: if a run as root is interrupted, the timer's user must be able to
+        // remove the directory.
         chown_like(&part, dir)?;
         let snapshot = part.join(SNAPSHOT);
         let (size, sha256) = download_snapshot(client, &snapshot, options)?;
@@ -127,7 +128,7 @@ pub(crate) fn create(
     let meta = match filled {
         Ok(meta) => meta,
         Err(error) => {
-            // The original error matters more; the next run removes what is left.
+            // A failed cleanup is ignored in favour of the original error. The next run removes any leftover files.
             let _ = std::fs::remove_dir_all(&part);
             return Err(error);
         }
@@ -146,7 +147,7 @@ fn create_private_dir(path: &Path) -> Result<(), MaintenanceError> {
     Ok(made.map_err(file_error("create", path.display()))?)
 }
 
-/// Writes the files that belong to a snapshot next to it.
+/// Writes a snapshot's accompanying files into the snapshot's directory.
 pub(super) fn write_sidecar_files(
     dir: &Path,
     meta: &BackupMeta,
@@ -177,7 +178,8 @@ fn download_snapshot(
     let mut whole = None;
     client.snapshot(options.deadline.remaining(), |chunk, left| {
         check.update(chunk);
-        // The free space was checked for the size announced first, which may not include the hash at the end.
+        // Free space was checked only for the size that the member announced first, so a longer stream is rejected. The
+        // limit allows for the trailing hash, which the announced size may not include.
         let announced = check.size.saturating_add(left);
         let whole = *whole.get_or_insert(announced.saturating_add(TRAILER_BYTES as u64));
         if check.size > whole {

@@ -6,7 +6,7 @@ use super::super::backup_name::BackupName;
 use crate::host::KeyHash;
 use crate::state::Sha256Hex;
 
-/// The format of `meta.json`; increases when a key changes its meaning.
+/// The format version of `meta.json`. It is increased when a key changes its meaning.
 pub(super) const META_SCHEMA: u32 = 1;
 /// A backup without a completion time may contain entries up to this many seconds after the time in its name.
 const ASSUMED_SAVE_SECONDS: u64 = 5;
@@ -35,7 +35,8 @@ pub(crate) struct BackupMeta {
     /// Hash of the snapshot file.
     pub(crate) sha256: Sha256Hex,
     pub(crate) revision: u64,
-    /// A log index that the snapshot includes; it may include later entries too. Not all backups record it.
+    /// The index of a log entry that the snapshot includes. The snapshot may include later entries too. Not all backups
+    /// record this index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) log_index: Option<u64>,
     /// Number of key-value pairs in all database buckets, and their hash, as reported by `holdfast snapshot status`.
@@ -45,7 +46,7 @@ pub(crate) struct BackupMeta {
     pub(crate) key_hash: KeyHash,
     pub(crate) provision_version: String,
     pub(crate) config_sha256: Sha256Hex,
-    /// How the snapshot is stored in a remote; only in the remote copy of this file.
+    /// How the snapshot is stored in a remote. Only the remote copy of `meta.json` has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) stored: Option<StoredSnapshot>,
 }
@@ -90,7 +91,7 @@ pub(crate) struct BackupInfo {
     /// RFC 3339, UTC.
     pub(crate) time: String,
     pub(crate) size: u64,
-    /// At least the member's revision when the snapshot was taken.
+    /// The backup's revision, which is at least the member's revision when the snapshot was taken.
     pub(crate) revision: u64,
     /// Whether the backup was verified, still has the same size, and has not failed a later check.
     pub(crate) verified: bool,

@@ -8,9 +8,9 @@
 //!     SHA256SUMS       of these three files, for sha256sum -c
 //! ```
 //!
-//! A backup is created as `NAME.part`, opened and hashed by the server's own tool, synced, and only then renamed. So
-//! a name without `.part` was once a complete and verified backup. A file `DAMAGED` in it means that a later check
-//! failed; such a backup no longer counts.
+//! A backup is created as `NAME.part`, opened and hashed by the server's own tool, synced, and only then renamed. A
+//! directory without `.part` was therefore once a complete and verified backup. If the directory contains a file
+//! `DAMAGED`, a later check failed, and the backup no longer counts as verified.
 
 mod create;
 mod meta;
@@ -84,7 +84,7 @@ fn info(dir: &Path, name: BackupName) -> BackupInfo {
 
 fn file_names(dir: &Path) -> Result<Vec<String>, MaintenanceError> {
     let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
-    // Our names are always UTF-8.
+    // Backup names are always UTF-8, so other names are skipped.
     Ok(entries
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
         .collect())

@@ -28,7 +28,7 @@ pub(crate) fn prune(
         .iter()
         .filter_map(|backup| Some((BackupName::parse(&backup.name)?, backup.verified)))
         .collect();
-    // Keeps the last backup of each cluster: this host's present cluster may have been created by mistake.
+    // Keep the last backup of each cluster, because this host's present cluster may have been created by mistake.
     let mut last_per_cluster = BTreeMap::new();
     for meta in existing.iter().filter_map(BackupInfo::verified_meta) {
         last_per_cluster.insert(meta.storage_key(), meta.name.as_str());

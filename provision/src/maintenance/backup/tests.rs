@@ -29,7 +29,8 @@ use crate::spec::Retention;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A member whose snapshot consists of these chunks; with `aborts`, an error replaces the last one.
+/// A member that streams `chunks` as its snapshot. If `aborts` is set, the member sends an error instead of the last
+/// chunk.
 #[derive(Clone)]
 struct MockMember {
     chunks: Vec<Bytes>,
@@ -136,7 +137,7 @@ fn serve(member: MockMember) -> MemberClient {
     MemberClient::connect(&MemberAddress { url, tls: None }).expect("connect")
 }
 
-/// A database of one page in three chunks, with the hash split between the last two.
+/// A one-page database in three chunks. The trailing hash is split across the last two chunks.
 fn valid_chunks() -> Vec<Bytes> {
     let page = vec![7; 4096];
     let mut all = page.clone();
@@ -165,13 +166,13 @@ fn create_in(dir: &Path, client: &mut MemberClient) -> MaintenanceError {
     create(client, &options).expect_err("no backup")
 }
 
-/// A backup that was never verified.
+/// Writes a backup that was never verified.
 fn write_unverified(dir: &Path, name: &str) {
     std::fs::create_dir(dir.join(name)).expect("directory");
     std::fs::write(dir.join(name).join(SNAPSHOT), "x").expect("file");
 }
 
-/// A backup that counts as verified according to its metadata.
+/// Writes a backup whose metadata marks it as verified.
 fn write_verified(dir: &Path, name: &str) {
     write_verified_for("c", dir, name);
 }

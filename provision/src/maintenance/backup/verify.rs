@@ -39,7 +39,8 @@ pub(crate) fn verify(
     })
 }
 
-/// The inner result is the verdict: the recorded data of the backup, or a description of the damage.
+/// Verifies the files of a backup. The inner result holds the backup's metadata if the backup is intact, or else a
+/// description of the damage.
 fn verify_files(
     path: &Path,
     tool: &ServerTool,
@@ -84,7 +85,7 @@ fn verify_files(
     verify_snapshot(&path.join(SNAPSHOT), meta, tool, deadline)
 }
 
-/// Opens a snapshot and compares its content with the recorded data.
+/// Opens a snapshot and compares its content with the backup's metadata.
 pub(in crate::maintenance) fn verify_snapshot(
     snapshot: &Path,
     meta: BackupMeta,

@@ -26,7 +26,7 @@ pub(crate) struct HostIdentity {
 impl HostIdentity {
     /// `position` is the member's log position, or `None` if the member does not respond.
     pub(crate) fn new(position: Option<&LogPosition>, data: &Path, state: &Path) -> HostIdentity {
-        // The server's file starts with the incarnation in hexadecimal.
+        // The server's `member/incarnation` file starts with the incarnation in hexadecimal.
         let stored = std::fs::read_to_string(data.join("member/incarnation")).unwrap_or_default();
         let stored = u64::from_str_radix(stored.split(' ').next().unwrap_or_default(), 16);
         HostIdentity {

@@ -241,8 +241,8 @@ impl Incarnation {
     }
 
     /// The base backup that `chain` needs to restore all times from `since` on, with the position of the first segment
-    /// to replay. If no backup is old enough, returns the oldest. `None` if the chain ends before `since` or has no
-    /// base backup.
+    /// to replay. If no backup is old enough, returns the oldest backup. Returns `None` if the chain ends before
+    /// `since` or has no base backup.
     fn first_needed(&self, chain: &SegmentChain, since: u64) -> Option<(&BaseBackup, usize)> {
         let bases = self.bases_of(chain);
         let before = bases

@@ -1,8 +1,9 @@
 //! Determines what can be restored, for `backup list`, `restore`, retention, `status`, the drill and the archiver.
 //!
-//! Backups and log are stored per incarnation, under the *storage key* `CLUSTER-INCARNATION`, or `CLUSTER` if the
-//! member had none. A host's *lineage* is its current incarnation and its predecessors. Other incarnations in the same
-//! bucket are never selected automatically, except on a host without data when there is only one.
+//! Backups and the log archive are stored per incarnation, under the *storage key* `CLUSTER-INCARNATION`, or `CLUSTER`
+//! if the member had no incarnation. A host's *lineage* is its current incarnation and that incarnation's predecessors.
+//! Other incarnations in the same bucket are never selected automatically, unless the host has no data and there is
+//! only one incarnation to choose from.
 
 mod host;
 mod incarnation;
@@ -40,7 +41,7 @@ pub(crate) struct Lineage {
 }
 
 impl<'a> BackupRepository<'a> {
-    /// Lists the directory, and reads the credentials of the bucket.
+    /// Opens the repository: lists the backup directory, and reads the credentials of the bucket.
     pub(crate) fn open(
         settings: &'a Backup,
         directory: &'a Path,
@@ -141,7 +142,7 @@ impl<'a> BackupRepository<'a> {
         Ok(found)
     }
 
-    /// The newest incarnation of each other cluster that has backups here.
+    /// The newest incarnation of each other cluster that has backups in this repository.
     pub(crate) fn others(&self, own: &Lineage) -> Result<Vec<Incarnation>, MaintenanceError> {
         let ids = self.ids()?.into_iter().filter(|id| own.get(id).is_none());
         let all: Vec<Incarnation> = ids

@@ -54,7 +54,8 @@ impl MemberClient {
                     now: position.now,
                 })
             }
-            // An etcd learner returns `Unavailable` for every call that it does not serve.
+            // An etcd learner returns `Unavailable` instead of `Unimplemented` for every call that it does not serve,
+            // so the error message is checked too.
             Err(MemberError::Refused { code, message, .. })
                 if code == Code::Unimplemented || message.contains("for learner") =>
             {
@@ -95,7 +96,7 @@ impl LogStream<'_> {
     /// The next message, which may have no entries.
     ///
     /// # Errors
-    /// When none arrives within `timeout`, or the member ends the stream.
+    /// When no message arrives within `timeout`, or the member ends the stream.
     pub(crate) fn next(&mut self, timeout: Duration) -> Result<PastLogResponse, MemberError> {
         let url = &self.client.url;
         let next = self
@@ -119,8 +120,8 @@ impl LogStream<'_> {
 }
 
 impl MemberError {
-    /// Whether the error means that the member does not have the entries after the requested index, either no longer or
-    /// never.
+    /// Whether the error means that the member lacks the entries after the requested index, either because it has
+    /// discarded them or because it never had them.
     pub(crate) fn lacks_entries(&self) -> bool {
         matches!(self, MemberError::Refused { code, .. } if *code == Code::OutOfRange)
     }

@@ -9,7 +9,7 @@ use crate::member::PeerMember;
 use crate::spec::MEMBERS_MAX;
 
 impl MemberClient {
-    /// This member's local view of the member list; needs no leader.
+    /// This member's local view of the member list. The call works without a leader.
     pub(crate) fn members(&mut self) -> Result<Vec<PeerMember>, MemberError> {
         let mut cluster = ClusterClient::new(self.channel.clone());
         let request = MemberListRequest {
@@ -47,7 +47,7 @@ impl MemberClient {
     pub(crate) fn count_keys(&mut self) -> Result<Option<u64>, MemberError> {
         let mut kv = KvClient::new(self.channel.clone());
         let request = RangeRequest {
-            // From the first key to the last.
+            // This range covers all keys.
             key: vec![0].into(),
             range_end: vec![0].into(),
             count_only: true,

@@ -1,7 +1,8 @@
 //! Renews the four certificates that kubeadm made for etcd, with kubeadm's CA.
 //!
-//! kubeadm leaves them out once its configuration has an external etcd. They are renewed in place, because the API
-//! server reads one of them there, and etcd needs the others after `adopt --back`. The member uses copies in `tls.dir`.
+//! kubeadm stops renewing these certificates once its configuration has an external etcd. They are renewed in kubeadm's
+//! directory, because the API server reads one of them from that directory, and etcd needs the others after `adopt
+//! --back`. The member uses copies in `tls.dir`.
 
 #[cfg(test)]
 mod tests;
@@ -34,8 +35,8 @@ pub(crate) struct RenewalOutcome {
     pub(crate) errors: Vec<PkiError>,
 }
 
-/// Renews the certificates in kubeadm's `dir` that are due, or with `all` every one, and updates the copies in
-/// `cert_dir`. The copies also follow certificates that somebody else has replaced.
+/// Renews the certificates in kubeadm's `dir` that are due, or every certificate if `all` is set, and updates the
+/// copies in `cert_dir`. A copy is also updated if somebody else has replaced its original.
 pub(crate) fn renew(
     dir: &Path,
     cert_dir: &CertDir,
@@ -68,7 +69,8 @@ pub(crate) fn renew(
     renewal
 }
 
-/// Copies nothing unless all three pairs are valid for kubeadm's CA: the present copies may still work.
+/// Updates the member's copies of the certificates. Nothing is copied unless all three pairs are valid for kubeadm's
+/// CA, because the present copies may still work.
 fn update_copies(
     dir: &Path,
     cert_dir: &CertDir,
@@ -136,8 +138,8 @@ impl CertificatePair {
         })
     }
 
-    /// Replaces the certificate by one for the same key, common name and names, so that a reader always gets a matching
-    /// pair. The API server reads both files for each new connection.
+    /// Replaces the certificate with a new certificate for the same key, common name and names. The key is kept so that
+    /// a reader always gets a matching pair: the API server reads both files for each new connection.
     fn renew(&self, dir: &Path, tls: &Tls, now: u64) -> Result<LeafCertificate, PkiError> {
         let (bundle, ca_key) = (read(&dir.join(CA_CERTIFICATE))?, dir.join(CA_KEY));
         if !ca_key.exists() {

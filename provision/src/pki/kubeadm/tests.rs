@@ -142,7 +142,7 @@ fn only_valid_pairs_are_copied_and_renewal_needs_ca_key() {
     let error = renewal.errors[0].to_string();
     assert!(error.contains("cannot be renewed without"), "{error}");
 
-    // The member would trust none of the certificates.
+    // With a new CA, the member would trust none of the existing certificates, so nothing is copied.
     host.make_ca();
     let renewal = host.renew_after(0);
     assert_eq!((renewal.changed.len(), renewal.errors.len()), (0, 1));

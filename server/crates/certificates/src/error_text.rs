@@ -1,4 +1,5 @@
-//! Why a certificate was rejected or a handshake failed, in the wording of etcd's log, which runbooks search for.
+//! Describes why a certificate was rejected or a handshake failed. The texts match etcd's log messages, because
+//! runbooks search for them.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -90,7 +91,7 @@ fn describe_certificate_error(error: &CertificateError) -> String {
             "certificate specifies an incompatible key usage".to_owned()
         }
         CertificateError::Revoked => "certificate revoked".to_owned(),
-        // The names are logged separately.
+        // The message omits the certificate's names, because they are logged separately.
         CertificateError::NotValidForName => {
             "client certificate authentication failed: none of its names is allowed".to_owned()
         }
@@ -133,7 +134,7 @@ fn describe_webpki_error(error: &(dyn Error + 'static)) -> String {
     }
 }
 
-/// Go's names of the alerts.
+/// The name that Go uses for a TLS alert.
 fn alert_name(alert: AlertDescription) -> String {
     let name = match alert {
         AlertDescription::BadCertificate => "bad certificate",

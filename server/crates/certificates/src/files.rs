@@ -9,14 +9,14 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    /// Its content is invalid.
+    /// The content of the file is invalid.
     #[error("{}: {what}", path.display())]
     Content {
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the content.
         what: String,
     },
     /// Certificate and key do not match.
@@ -43,7 +43,7 @@ impl FileError {
     }
 }
 
-/// The certificates in a file, at least one.
+/// Reads the certificates in a file. Fails if the file has none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let bytes = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();

@@ -12,7 +12,8 @@ use crate::files::{FileError, read_certificates, read_private_key};
 use crate::leaf::LeafCertificate;
 use crate::provider;
 
-/// Maximum number of attempts to read both files. While they are being replaced, one may be old and the other new.
+/// Maximum number of attempts to read the certificate and key files. Reading is retried because, while the files are
+/// being replaced, one may be old and the other new.
 const READ_ATTEMPTS_MAX: usize = 3;
 
 /// Loads a certificate chain and the key of its first certificate, for a server or client.
@@ -51,7 +52,7 @@ pub enum KeyPairError {
     /// The key is invalid.
     #[error("invalid key: {0}")]
     Key(String),
-    /// They do not match.
+    /// The key does not match the certificate.
     #[error("the key does not match the certificate")]
     Mismatch,
 }
@@ -59,7 +60,7 @@ pub enum KeyPairError {
 /// Combines a certificate chain with the key of its first certificate.
 ///
 /// # Errors
-/// If one of them is invalid or they do not match.
+/// If the certificate or the key is invalid, or they do not match.
 pub fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,

@@ -50,13 +50,14 @@ impl LeafCertificate {
         })
     }
 
-    /// The certificate for webpki. Its signature only matches `as_signed`.
+    /// The rewritten certificate, to pass to webpki. Its signature is only valid for the original bytes, which
+    /// `as_signed` returns.
     #[must_use]
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
 
-    /// Whether it is valid for this host or address.
+    /// Whether the certificate is valid for this host name or IP address.
     #[must_use]
     pub fn is_valid_for(&self, host: &str) -> bool {
         let Ok(name) = ServerName::try_from(host) else {
@@ -131,7 +132,7 @@ fn split_content(der: &[u8], tag: u8) -> Result<(&[u8], &[u8]), NotACertificate>
     }
 }
 
-/// An element with the content `parts`.
+/// Encodes a DER element whose content is the concatenation of `parts`.
 fn encode_element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
     let mut der = vec![tag];

@@ -42,8 +42,8 @@ pub fn client_config(
     }))
 }
 
-/// The cryptography provider for TLS. It supports what users of etcd have: P-521 keys, which etcd generates itself, and
-/// post-quantum key exchange, which etcd offers since 3.7.
+/// The cryptography provider for TLS. It supports two features that etcd deployments use: P-521 keys, which etcd
+/// generates itself, and post-quantum key exchange, which etcd offers since 3.7.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())

@@ -27,7 +27,7 @@ pub(crate) struct AnchorInfo {
     not_before: UnixTime,
     not_after: UnixTime,
     can_sign: bool,
-    /// Maximum number of intermediate CAs between it and a leaf.
+    /// Maximum number of intermediate CAs between this certificate and a leaf.
     max_path_len: Option<u32>,
     for_clients: bool,
     for_servers: bool,
@@ -48,12 +48,12 @@ impl TrustStore {
     /// Reads the system CA store.
     ///
     /// # Errors
-    /// If the store has no certificates, with the causes if they are known.
+    /// If the store has no certificates. The message includes the causes if they are known.
     pub fn from_system() -> Result<TrustStore, String> {
         let mut store = TrustStore::default();
         let system = rustls_native_certs::load_native_certs();
         for certificate in system.certs {
-            // The system's files may contain unusable certificates.
+            // The system's files may contain unusable certificates, which are skipped.
             let _ = store.add(&certificate);
         }
         if store.anchors.is_empty() {
@@ -69,7 +69,7 @@ impl TrustStore {
     /// Adds a trusted certificate.
     ///
     /// # Errors
-    /// If it is not a valid certificate.
+    /// If `certificate` is not a valid certificate.
     pub fn add(&mut self, certificate: &CertificateDer<'_>) -> Result<(), String> {
         let info = AnchorInfo::parse(certificate)?;
         let anchor = anchor_from_trusted_cert(certificate);
@@ -79,7 +79,7 @@ impl TrustStore {
         Ok(())
     }
 
-    /// The properties of `leaf` if it is trusted directly: it then needs no issuer.
+    /// The properties of `leaf` if the leaf itself is in the store. Such a leaf needs no issuer.
     pub(crate) fn find(&self, leaf: &CertificateDer<'_>) -> Option<&AnchorInfo> {
         self.infos.iter().find(|info| info.certificate == *leaf)
     }
@@ -144,8 +144,8 @@ impl AnchorInfo {
             .ok_or_else(|| usage.missing_eku_error(Vec::new()))
     }
 
-    /// Checks that the certificate may sign others, with `intermediates` intermediate CAs below it. webpki accepts every
-    /// trusted certificate as a CA; Go checks.
+    /// Checks that the certificate may sign other certificates, with `intermediates` intermediate CAs below it. Go
+    /// makes this check, whereas webpki accepts every trusted certificate as a CA.
     pub(crate) fn check_signer(&self, intermediates: usize) -> Result<(), webpki::Error> {
         if !self.can_sign {
             return Err(webpki::Error::UnknownIssuer);

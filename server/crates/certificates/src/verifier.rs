@@ -70,10 +70,10 @@ impl CertVerifier {
         }
     }
 
-    /// Rejects the certificates in these revocation lists.
+    /// Makes the verifier reject the certificates in these revocation lists.
     ///
     /// # Errors
-    /// If one of them is not a valid revocation list.
+    /// If one of the lists is invalid.
     pub fn with_crls(
         self,
         lists: &[CertificateRevocationListDer<'_>],
@@ -295,7 +295,7 @@ struct OriginalBytesVerifier<'a> {
 }
 
 impl OriginalBytesVerifier<'_> {
-    /// The same algorithm for 1024-bit keys, which old CAs have and Go accepts.
+    /// The variant of this algorithm that accepts 1024-bit RSA keys. Old CAs have such keys, and Go accepts them.
     fn with_short_keys(&self) -> Option<&'static RsaParameters> {
         let id = self.algorithm.signature_alg_id();
         let with_256 = || (id == alg_id::RSA_PKCS1_SHA256).then_some(&SHORT_SHA256);

@@ -46,8 +46,8 @@ impl Envelope {
         &mut self.0
     }
 
-    /// Wraps an outgoing message. Removes the fields that the raft crate adds to etcd's, because etcd members neither
-    /// send nor expect them.
+    /// Wraps an outgoing message. Clears the fields that exist in the raft crate's messages but not in etcd's, because
+    /// etcd members neither send nor expect them.
     pub(crate) fn outgoing(mut message: eraftpb::Message) -> Envelope {
         message.commit_term = 0;
         message.priority = 0;
@@ -62,8 +62,8 @@ impl Envelope {
         Envelope(message)
     }
 
-    /// Splits a message that exceeds the limit. The raft crate puts all entries for a member into one message, without
-    /// a limit, and the receiver must keep a whole message in memory.
+    /// Splits a message whose entries exceed `APPEND_BYTES_MAX`. The raft crate puts all entries for a member into one
+    /// message of unlimited size, and the receiver must keep a whole message in memory.
     pub(crate) fn split(mut message: eraftpb::Message) -> Vec<eraftpb::Message> {
         let entries = message.entries.iter();
         if entries.map(entry_size).sum::<usize>() <= APPEND_BYTES_MAX {
@@ -124,7 +124,7 @@ pub enum EnvelopeError {
         /// The member that received it.
         id: NodeId,
     },
-    /// The sender is not a possible member.
+    /// The sender's ID is not a valid ID for another member.
     #[error("message has the invalid sender {0}")]
     InvalidSender(NodeId),
     /// The message is a response, but its sender is not a member.
@@ -278,7 +278,8 @@ fn append_error(message: &eraftpb::Message) -> Option<String> {
             message.log_term, message.term
         ));
     }
-    // Beyond the end of the log the raft crate returns term 0, which would match here.
+    // The term must be 0 exactly when the index is 0. The raft crate returns term 0 for an index beyond the end of the
+    // log, so a message with term 0 would wrongly match there.
     if (message.log_term == 0) != (message.index == 0) {
         return Some(format!(
             "it follows the impossible entry {} of term {}",
@@ -314,7 +315,7 @@ mod tests {
     use crate::node::{InitialState, Node, Options, SnapshotMark};
     use crate::wire::kind_from_wire;
 
-    /// One of three members, with entries 4 and 5 after a snapshot at 3. Entry 4 is committed.
+    /// Creates a node in a cluster of three, with entries 4 and 5 after a snapshot at index 3. Entry 4 is committed.
     fn node() -> Node {
         let voters = vec![NodeId(1), NodeId(2), NodeId(3)];
         let entry = |index| Entry {
@@ -542,7 +543,7 @@ mod tests {
         node
     }
 
-    /// The messages of a leader to member 2.
+    /// The messages that a leader sends to member 2 after proposals of the given lengths.
     fn sent_with_proposals(lengths: &[usize]) -> Vec<eraftpb::Message> {
         let mut node = leader();
         for length in lengths {

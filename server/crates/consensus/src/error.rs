@@ -12,7 +12,7 @@ pub enum ConsensusError {
     /// The member ID is reserved.
     #[error("member id {0} is reserved")]
     ReservedId(NodeId),
-    /// The election timeout does not match the heartbeat interval.
+    /// The election timeout is not valid for the heartbeat interval.
     #[error(
         "invalid election timeout ({election} ticks) or heartbeat interval ({heartbeat} ticks); \
          the interval needs at least 1 tick, the timeout more than the interval"
@@ -26,7 +26,7 @@ pub enum ConsensusError {
     /// The configuration stored with a snapshot or with the database is invalid.
     #[error("the configuration stored with the state at index {index} is invalid: {reason}")]
     InvalidMembers {
-        /// Index of the last entry in that state.
+        /// Index of the last entry that the snapshot or database includes.
         index: Index,
         /// What is wrong.
         reason: String,
@@ -39,7 +39,7 @@ pub enum ConsensusError {
         /// The next index found.
         found: Index,
     },
-    /// The term is lower than that of an earlier entry, or out of range.
+    /// An entry's term is lower than the term of an earlier entry, or is out of range.
     #[error("entry {index} has the invalid term {term}")]
     EntryTerm {
         /// Index of the entry.
@@ -103,10 +103,10 @@ pub enum ProposeError {
     /// The leader is transferring leadership or was removed.
     #[error("the proposal was dropped; try again")]
     Dropped,
-    /// The data is empty, like in the first entry of a leader's term.
+    /// The proposal is empty. Empty entries are reserved for the first entry of a leader's term.
     #[error("a proposal must not be empty")]
     Empty,
-    /// Larger than [`ENTRY_BYTES_MAX`].
+    /// The proposal is larger than [`ENTRY_BYTES_MAX`].
     #[error("a proposal of {bytes} bytes is larger than the limit of {ENTRY_BYTES_MAX}")]
     TooLarge {
         /// Size of the proposal.

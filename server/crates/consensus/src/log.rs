@@ -31,18 +31,18 @@ impl fmt::Display for Term {
     }
 }
 
-/// Every received index or term must be below this, because the raft crate adds to them without overflow checks. No
-/// real log gets close.
+/// Every received index or term must be below this limit, because the raft crate adds to indexes and terms without
+/// overflow checks. No real log comes close to the limit.
 pub const INDEX_MAX: u64 = 1 << 62;
 
-/// Maximum size of applied entries kept in memory, in bytes, for followers that lag a little. A follower that lags more
-/// needs a snapshot. A single-member cluster keeps none.
+/// Maximum size in bytes of the applied entries that are kept in memory for slightly lagging followers. A follower that
+/// lags further needs a snapshot. A single-member cluster keeps no applied entries.
 pub const LOG_BYTES_KEPT: usize = 64 * 1024 * 1024;
 
 /// The type of an entry, with raft's enum values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EntryKind {
-    /// A command, or empty: the first entry of a leader's term.
+    /// A command, or the empty entry with which a leader starts its term.
     Normal = 0,
     /// A [`crate::ConfigurationChange`].
     ConfigurationChange = 1,
@@ -55,11 +55,11 @@ pub enum EntryKind {
 pub struct Entry {
     /// The type of `data`.
     pub kind: EntryKind,
-    /// Term of the leader that proposed it.
+    /// The term of the leader that proposed the entry.
     pub term: Term,
     /// The entry's index.
     pub index: Index,
-    /// Opaque to this crate unless it is a configuration change.
+    /// The payload. It is opaque to this crate unless the entry is a configuration change.
     pub data: Bytes,
 }
 
@@ -161,7 +161,7 @@ pub(crate) struct Log {
     unapplied_bytes: usize,
     /// The configuration at `applied`.
     conf_state: ConfState,
-    /// The raft crate reads this once, when the node starts.
+    /// The state that the raft crate reads once, when the node starts.
     initial: RaftState,
 }
 
@@ -188,7 +188,8 @@ impl Log {
         log
     }
 
-    /// Appends entries. If the first one is inside the log, the log is truncated there first.
+    /// Appends entries. If the log already has an entry at the first new index, the log is first truncated at that
+    /// index.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else {
             return;
@@ -232,7 +233,8 @@ impl Log {
         self.conf_state = conf_state;
     }
 
-    /// Records that all entries up to `applied` were applied. Indexes up to a restored snapshot are already recorded.
+    /// Records that all entries up to `applied` were applied. Does nothing for an index that is already recorded, such
+    /// as an index covered by a restored snapshot.
     pub(crate) fn advance_applied(&mut self, applied: Index) {
         if applied <= self.applied {
             return;

@@ -64,7 +64,7 @@ impl ConfState {
         None
     }
 
-    /// The configuration after an effective change.
+    /// The configuration that results from applying an accepted change.
     pub(crate) fn with_change(&self, change: &ConfigurationChange) -> ConfState {
         let mut after = self.clone();
         let id = change.node_id;
@@ -130,13 +130,14 @@ impl ConfigurationChangeKind {
 /// A proposed configuration change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigurationChange {
-    /// ID of the request, with which the proposer finds its caller.
+    /// The ID of the request. The member that proposed the change uses the ID to find the waiting caller.
     pub id: u64,
     /// The type of the change.
     pub kind: ConfigurationChangeKind,
     /// The member to change.
     pub node_id: NodeId,
-    /// Opaque here; in etcd the JSON of the member. `None` is not the same as empty.
+    /// Data that is opaque to this crate. etcd stores the member's JSON in it. `None` is not the same as an empty
+    /// value.
     pub context: Option<Bytes>,
 }
 
@@ -154,7 +155,7 @@ impl ConfigurationChange {
         out.freeze()
     }
 
-    /// Decodes the data of a log entry. The context shares its memory.
+    /// Decodes the data of a log entry. The decoded context shares memory with `data`.
     ///
     /// # Errors
     /// If the data is not a valid `raftpb.ConfChange`, or its type is unknown.

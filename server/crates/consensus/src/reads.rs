@@ -1,9 +1,9 @@
 //! Tracks linearizable reads and their contexts.
 //!
-//! On a leader the raft crate identifies reads by their contexts, and confirms a context together with all earlier
-//! ones. If a context were used twice, a response to its first use would confirm the second one at too old an index.
-//! etcd members up to 3.5.27 and 3.6.8 do reuse contexts. So a leader assigns a new context to every request and
-//! restores the original one in the response.
+//! On a leader, the raft crate identifies reads by their contexts, and confirms a context together with all earlier
+//! contexts. If a context were used twice, a response to the first read would confirm the second read at an outdated
+//! index. etcd members up to 3.5.27 and 3.6.8 do reuse contexts. So a leader assigns a new context to every request and
+//! restores the original context in the response.
 
 use std::collections::HashMap;
 
@@ -13,8 +13,8 @@ use raft::eraftpb;
 use crate::log::Index;
 use crate::work::{ReadContext, ReadReady};
 
-/// Maximum number of unconfirmed requests. Members send one at a time and retry if they get no response. Further
-/// requests are dropped.
+/// Maximum number of unconfirmed read requests. Requests beyond the limit are dropped, which is safe because each
+/// member sends one request at a time and retries if it gets no response.
 const PENDING_READS_MAX: usize = 4096;
 
 /// Unconfirmed and confirmed reads.
@@ -34,8 +34,8 @@ enum ReadOrigin {
 }
 
 impl ReadIndexTracker {
-    /// Sets the term in which this member is the leader, if it is, and drops the requests of other terms. The raft
-    /// crate has dropped them, too.
+    /// Sets the term in which this member leads, or `None` if it is not the leader. Requests of other terms are
+    /// dropped, because the raft crate has dropped them too.
     pub(crate) fn set_leader_term(&mut self, term: Option<u64>) {
         if self.leader_term != term {
             self.pending.clear();
@@ -75,8 +75,8 @@ impl ReadIndexTracker {
         }
     }
 
-    /// Processes the reads confirmed by the raft crate, either as the leader in `self.leader_term` or by a response
-    /// from the leader.
+    /// Processes the reads that the raft crate has confirmed. The confirmation comes either from this member, as the
+    /// leader in `self.leader_term`, or from a response of the leader.
     pub(crate) fn confirm(&mut self, confirmed: Vec<raft::ReadState>) {
         for state in confirmed {
             let Some(context) = parse_context(&state.request_ctx) else {

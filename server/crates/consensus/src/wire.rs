@@ -7,8 +7,8 @@
 //! Snapshot: 1 data   2 metadata { 1 conf_state, 2 index, 3 term }
 //! ```
 //!
-//! etcd up to 3.6 writes zeros, later versions omit them, and all versions read both. Fields 13 and up have a different
-//! meaning in the raft crate than in etcd, so they are neither written nor read.
+//! etcd up to 3.6 writes fields whose value is zero, later versions omit them, and all versions read both forms. Fields
+//! 13 and up have a different meaning in the raft crate than in etcd, so they are neither written nor read.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{self, DecodeContext};
@@ -24,8 +24,9 @@ use crate::node::SnapshotMark;
 /// Maximum size of a received message, in bytes; etcd's value.
 pub const MESSAGE_BYTES_MAX: u64 = 512 << 20;
 
-/// Maximum number of entries in a message. A leader sends at most 1 MiB of entries at a time, and each has at least
-/// four bytes. But a decoded entry takes a hundred times as much memory, even if it is empty.
+/// Maximum number of entries in a message. The limit bounds memory use, because even an empty entry takes a hundred
+/// times as much memory decoded as encoded. Valid messages stay within the limit: a leader sends at most 1 MiB of
+/// entries at a time, and each entry has at least four bytes.
 const ENTRIES_MAX: u64 = 1 << 18;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -230,7 +231,7 @@ fn from_wire(message: Message) -> Result<eraftpb::Message, MalformedMessage> {
         context: message.context.unwrap_or_default(),
         ..Default::default()
     };
-    // etcd 3.5 writes an empty snapshot into every message.
+    // etcd 3.5 writes an empty snapshot into every message, so a snapshot with index 0 is ignored.
     if let Some(snapshot) = message.snapshot.map(snapshot_from_wire)
         && snapshot.get_metadata().index != 0
     {
@@ -409,8 +410,8 @@ impl AppendReader {
         }
     }
 
-    /// Removes the next frame from the start of `received`. Returns `None` if it is incomplete; until it is complete,
-    /// the caller may only append to `received`.
+    /// Removes the next frame from the start of `received`. Returns `None` if the frame is incomplete. Until the frame
+    /// is complete, the caller may only append to `received`.
     ///
     /// # Errors
     /// If the data is invalid. The connection must then be closed.
@@ -473,8 +474,8 @@ impl AppendReader {
         Ok(Some(Frame::Envelope(Envelope::received(message))))
     }
 
-    /// The number of entries in the first frame and their end, if the frame is complete. Continues where the previous
-    /// call stopped, because a large frame arrives in many pieces.
+    /// Returns the number of entries in the first frame and the offset where they end, or `None` if the frame is
+    /// incomplete. The scan continues where the previous call stopped, because a large frame arrives in many pieces.
     fn end_of_entries(
         &mut self,
         received: &[u8],
@@ -544,7 +545,8 @@ pub fn read_length_prefixed(received: &mut BytesMut) -> Result<Option<Frame>, Ma
     }))
 }
 
-/// The size at offset `at`, if the data that it refers to is complete.
+/// Reads the length prefix at offset `at`. Returns `None` until the prefix and the data that follows it have been
+/// received completely.
 fn peek_length_prefix(received: &[u8], at: usize) -> Result<Option<usize>, MalformedMessage> {
     let Some(size) = peek_u64(received, at) else {
         return Ok(None);
@@ -577,7 +579,7 @@ pub enum EnvelopeKind {
 }
 
 impl Envelope {
-    /// Whether it is an append message, which an [`AppendWriter`] can encode.
+    /// Whether this is an append message, which an [`AppendWriter`] can encode.
     pub fn is_append(&self) -> bool {
         self.kind() == EnvelopeKind::Append
     }
@@ -592,14 +594,14 @@ impl Envelope {
         }
     }
 
-    /// The index of its snapshot, if it has one.
+    /// The index of the snapshot in the message, if there is a snapshot.
     pub fn snapshot_index(&self) -> Option<Index> {
         let snapshot = self.message().snapshot.as_ref()?;
         Some(Index(snapshot.get_metadata().index))
     }
 
-    /// Replaces the snapshot in the message. The snapshot is created when the message is sent, which is later than when
-    /// the node decides to send it. `data` is opaque here; in etcd it is the v2 store as JSON.
+    /// Replaces the snapshot in the message. This is needed because the snapshot is created when the message is sent,
+    /// not when the node decides to send it. `data` is opaque to this crate; in etcd it is the v2 store as JSON.
     pub fn with_snapshot(mut self, mark: &SnapshotMark, data: Bytes) -> Envelope {
         let mut snapshot = eraftpb::Snapshot {
             data,
@@ -613,7 +615,7 @@ impl Envelope {
         self
     }
 
-    /// Size of its entries in bytes.
+    /// The size of the message's entries in bytes.
     pub fn entry_bytes(&self) -> usize {
         self.message()
             .entries
@@ -725,7 +727,8 @@ mod tests {
         let mut reader = AppendReader::new(NodeId(2), NodeId(1));
         let mut received = BytesMut::from(&hex("01 0000000000000002 0000000000000000")[..]);
         assert_eq!(reader.read(&mut received), Ok(None));
-        // Reading these bytes again would result in an invalid size.
+        // Overwrite the size of the first entry with an invalid value, so that the read fails if it scans that entry
+        // again.
         received[9..17].fill(0xff);
         received.put_u64(0);
         assert_eq!(reader.read(&mut received), Ok(None));

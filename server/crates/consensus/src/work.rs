@@ -18,11 +18,12 @@ pub struct Work {
     pub number: WorkNumber,
     /// Messages to send at once, without waiting for the disk.
     pub messages: Vec<Envelope>,
-    /// A snapshot that replaces the log and the applied state. Its content arrived with the message. Record it in the
-    /// log before `entries`, and apply it before any later `committed`.
+    /// A snapshot that replaces the log and the applied state. The snapshot's content arrived with the leader's
+    /// message. Record the snapshot in the log before `entries`, and apply it before the `committed` entries of any
+    /// later work.
     pub snapshot: Option<SnapshotReceived>,
-    /// Entries to append to the log, in this order. The first one may replace the end of the log, which another leader
-    /// did not commit.
+    /// Entries to append to the log, in this order. They may overwrite uncommitted entries of an earlier leader at the
+    /// end of the log.
     pub entries: Vec<Entry>,
     /// The hard state to write to the log after `entries`.
     pub hard_state: Option<HardState>,
@@ -31,7 +32,7 @@ pub struct Work {
     pub must_sync: bool,
     /// Messages to send only after this work is durable.
     pub messages_after_sync: Vec<Envelope>,
-    /// Entries to apply, in order. They are already durable here and on a quorum.
+    /// Entries to apply, in order. They are already durable on this member and on a quorum.
     pub committed: Vec<Entry>,
     /// Confirmed reads, which may be executed once their index is applied.
     pub reads: Vec<ReadReady>,
@@ -42,12 +43,13 @@ pub struct Work {
 pub struct SnapshotReceived {
     /// The last entry in the snapshot, and the configuration at that entry.
     pub mark: SnapshotMark,
-    /// The data in the message, opaque here.
+    /// The data of the snapshot message, which is opaque to this crate.
     pub data: Bytes,
 }
 
 /// ID of a request for a linearizable read. The caller must never use a value twice, not even to retry the same read or
-/// after a restart: a late response to the first request would confirm the second one at too old an index.
+/// after a restart. Otherwise a late response to the first request would confirm the second request at an outdated
+/// index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReadContext(pub u64);
 
@@ -78,11 +80,11 @@ pub enum Role {
 pub struct Status {
     /// ID of the node.
     pub id: NodeId,
-    /// Its role in `term`.
+    /// The node's role in `term`.
     pub role: Role,
-    /// Its current term.
+    /// The node's current term.
     pub term: Term,
-    /// The candidate that it voted for in `term`.
+    /// The candidate that the node voted for in `term`.
     pub vote: Option<NodeId>,
     /// The known leader of `term`.
     pub leader: Option<NodeId>,
@@ -94,7 +96,7 @@ pub struct Status {
     pub persisted: Index,
     /// Index of the last entry, durable or not.
     pub last_index: Index,
-    /// Index of the first entry still held in memory; one above the last if there is none.
+    /// Index of the first entry still held in memory, or `last_index + 1` if no entry is in memory.
     pub first_index: Index,
     /// Bytes of the entries held in memory.
     pub log_bytes: usize,
@@ -111,8 +113,8 @@ pub struct Status {
 pub struct Progress {
     /// The member, which may be the leader itself.
     pub id: NodeId,
-    /// Its log matches the leader's up to this index.
+    /// The member's log matches the leader's log up to this index.
     pub matched: Index,
-    /// Whether it has responded within the last election timeout.
+    /// Whether the member has responded within the last election timeout.
     pub is_active: bool,
 }

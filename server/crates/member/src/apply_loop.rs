@@ -26,13 +26,13 @@ use crate::wal_conversion::{rebuild_members, to_wal_conf_state};
 pub struct ApplyOptions {
     /// Longest time that a change waits for its commit.
     pub commit_interval: Duration,
-    /// Number of changes that triggers a commit at once.
+    /// A commit starts immediately once this many changes are pending.
     pub commit_operations: u64,
     /// Applied entries between two raft snapshots.
     pub snapshot_count: u64,
     /// Keys or records that one step of a compaction examines.
     pub compaction_step: usize,
-    /// Pause between two such steps.
+    /// The pause between two steps of a compaction.
     pub compaction_pause: Duration,
 }
 
@@ -40,9 +40,9 @@ pub struct ApplyOptions {
 pub struct ApplyStartState {
     /// The state found at startup.
     pub machine: StateMachine,
-    /// The settings to open a state with.
+    /// The settings for opening a state machine.
     pub settings: StateMachineSettings,
-    /// Consensus' configuration as of the last applied entry.
+    /// The raft configuration as of the last applied entry.
     pub configuration: ConfState,
     /// The index of the last raft snapshot.
     pub snapshot_index: u64,
@@ -50,14 +50,14 @@ pub struct ApplyStartState {
     pub has_v2_requests: bool,
 }
 
-/// Whether a raft snapshot must truncate the log early. At startup, etcd reads its log from the last snapshot on. An
-/// older version exits if it finds the newer cluster version there; from 3.6 on, etcd exits if it finds requests of the
-/// v2 API, which 3.5 logs at startup.
+/// Whether the log must be truncated early, by a raft snapshot, so that etcd can start on the data directory. At
+/// startup, etcd reads its log from the last snapshot on. An older etcd exits if it finds a newer cluster version in
+/// those entries. etcd 3.6 and later exit if they find v2 API requests, which etcd 3.5 logs at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum LogTruncation {
     Unneeded,
-    /// Truncate when the member stops, before another binary opens the log. v2 requests can be too frequent to truncate
-    /// after each.
+    /// Truncate when the member stops, before another binary opens the log. This is used for v2 requests, which can be
+    /// too frequent to truncate the log after each request.
     AtStop,
     /// Truncate with the next commit.
     Now,
@@ -65,25 +65,25 @@ enum LogTruncation {
 
 /// The state machine, and everything that waits for its commits. `W` is a waiting caller.
 ///
-/// The disk does one job at a time, and entries are applied meanwhile: the caller takes a [`PendingCommit`] when the
-/// disk is idle, writes [`PendingCommit::batch`], and calls [`ApplyLoop::committed`]. Times are relative to an
-/// arbitrary epoch.
+/// Only one disk write is in progress at a time, and entries continue to be applied during the write. When the disk is
+/// idle, the caller takes a [`PendingCommit`], writes [`PendingCommit::batch`], and calls [`ApplyLoop::committed`].
+/// Times are relative to an arbitrary epoch.
 pub struct ApplyLoop<W> {
     machine: StateMachine,
     settings: StateMachineSettings,
     options: ApplyOptions,
-    /// Consensus' configuration as of the last applied entry.
+    /// The raft configuration as of the last applied entry.
     configuration: ConfState,
     /// Index of the last raft snapshot, finished or in progress.
     snapshot_index: u64,
     /// The cluster version after the last batch of entries.
     version: Option<(u64, u64)>,
-    /// Whether the log since that snapshot holds something that another version of etcd cannot read.
+    /// Whether the log after the last raft snapshot has entries that another version of etcd cannot read.
     truncation: LogTruncation,
     /// When the oldest uncommitted change must be committed.
     commit_due: Option<Duration>,
     compaction_due: Option<Duration>,
-    /// Messages that wait for a committed state to be sent with them.
+    /// Snapshot messages that wait for the next commit, because they carry the committed state.
     snapshots_to_send: Vec<Envelope>,
     /// Callers that wait for a commit.
     flushes: Vec<W>,
@@ -93,7 +93,7 @@ pub struct ApplyLoop<W> {
 
 /// The outcome of applying an entry.
 pub enum ApplyOutcome {
-    /// It was applied. There is no result if it had been applied before.
+    /// The entry was applied. The value is `None` if the entry had already been applied before.
     Applied(Option<AppliedEntry>),
     /// A membership change: pass [`PendingChange::change`] to consensus, and the resulting configuration to
     /// [`ApplyLoop::finish_member_change`].
@@ -122,17 +122,17 @@ pub struct AppliedChanges {
     pub authors: Vec<AuthoredRevisions>,
 }
 
-/// Changes for the disk.
+/// A batch of changes that is ready to be committed to the database.
 pub struct PendingCommit<W> {
     /// The changes.
     pub batch: Batch,
-    /// Actions to take once they are durable.
+    /// Actions to take once the changes are durable.
     pub after: AfterCommit<W>,
 }
 
 /// Actions that must wait until a commit is durable.
 pub struct AfterCommit<W> {
-    /// Messages to be sent with the committed state.
+    /// Snapshot messages to send, together with the committed state.
     pub to_send: Vec<Envelope>,
     /// Save this raft snapshot, and remove the log before it.
     pub snapshot: Option<RaftSnapshot>,
@@ -150,10 +150,10 @@ impl<W> AfterCommit<W> {
 
 /// The next action that a compaction needs.
 pub enum CompactionAction {
-    /// Nothing now.
+    /// There is nothing to do now.
     Idle,
-    /// Part of the index was compacted at this revision. Publish the state: the previous one keeps the old index in
-    /// memory.
+    /// Part of the index was compacted at this revision. The caller should publish the new state, because the
+    /// previously published state keeps the old index in memory.
     IndexCompacted(Revision),
     /// Call [`CompactionStep::read`], which reads from disk, and pass the result to
     /// [`ApplyLoop::finish_compaction_step`].
@@ -164,7 +164,7 @@ pub enum CompactionAction {
 pub struct CompactionProgress {
     /// The revision of the compaction.
     pub at: Revision,
-    /// The number of records.
+    /// The number of records that the step deleted.
     pub records: usize,
     /// Whether there is nothing more to delete.
     pub is_last: bool,
@@ -172,9 +172,9 @@ pub struct CompactionProgress {
 
 /// The state before a leader's snapshot replaced it.
 pub struct ReplacedState {
-    /// Its revision. Later changes were not published to watchers.
+    /// The revision of the replaced state. Later changes were not published to watchers.
     pub revision: Revision,
-    /// Its members.
+    /// The members in the replaced state.
     pub members: Arc<Members>,
 }
 
@@ -189,7 +189,8 @@ impl<W> ApplyLoop<W> {
             snapshot_index,
             has_v2_requests,
         } = start;
-        // The member may have stopped before it made the raft snapshot that a lower version needs.
+        // The member may have stopped before it made the raft snapshot that an older etcd version needs, so make that
+        // snapshot with the first commit.
         let truncation = if has_v2_requests || machine.downgrade().enabled {
             LogTruncation::Now
         } else {
@@ -204,7 +205,7 @@ impl<W> ApplyLoop<W> {
             snapshot_index,
             truncation,
             commit_due: None,
-            // An interrupted compaction resumes at once; the next input may be hours away.
+            // An interrupted compaction resumes at once instead of waiting for the next input, which may be hours away.
             compaction_due: Some(Duration::ZERO),
             snapshots_to_send: Vec::new(),
             flushes: Vec::new(),
@@ -212,13 +213,14 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// The state.
+    /// The state machine.
     #[must_use]
     pub fn machine(&self) -> &StateMachine {
         &self.machine
     }
 
-    /// The state, for draining its pending notifications. Changes go through [`ApplyLoop::apply`].
+    /// The state machine, for draining its pending notifications. All other changes must go through
+    /// [`ApplyLoop::apply`].
     pub fn machine_mut(&mut self) -> &mut StateMachine {
         &mut self.machine
     }
@@ -235,7 +237,7 @@ impl<W> ApplyLoop<W> {
         self.snapshot_index
     }
 
-    /// Consensus' configuration as of the last applied entry.
+    /// The raft configuration as of the last applied entry.
     #[must_use]
     pub fn configuration(&self) -> &ConfState {
         &self.configuration
@@ -244,7 +246,7 @@ impl<W> ApplyLoop<W> {
     /// Applies the next entry.
     ///
     /// # Errors
-    /// When it cannot be applied, or the disk fails. The member must stop.
+    /// When the entry cannot be applied, or the disk fails. The member must stop.
     pub fn apply(&mut self, entry: &Entry) -> Result<ApplyOutcome, StateMachineError> {
         let position = LogPosition {
             index: entry.index.0,
@@ -272,7 +274,8 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// A change applies to the members first, if it is valid, then to consensus.
+    /// Applies a membership change to the state machine's member list if the change is valid. The caller applies it to
+    /// consensus afterwards.
     fn change_members(
         &mut self,
         position: LogPosition,
@@ -291,7 +294,8 @@ impl<W> ApplyLoop<W> {
         })
     }
 
-    /// Continues after a change of the members. Returns its result, and the change if it had an effect.
+    /// Completes a membership change after consensus has applied it. Returns the result of the entry, and the change if
+    /// it had an effect.
     pub fn finish_member_change(
         &mut self,
         pending: PendingChange,
@@ -338,18 +342,19 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Sends this message with the state of the next commit.
+    /// Queues a snapshot message, to be sent with the state of the next commit.
     pub fn send_snapshot(&mut self, envelope: Envelope) {
         self.snapshots_to_send.push(envelope);
     }
 
-    /// Gives this caller the state of the next commit.
+    /// Queues `waiter` to receive the state of the next commit.
     pub fn flush(&mut self, waiter: W) {
         self.flushes.push(waiter);
     }
 
-    /// Truncates the log if another version of etcd would exit on it; otherwise drops the waiter. `is_truncating` says
-    /// whether the commit in progress truncates it.
+    /// Schedules a log truncation if another version of etcd would exit on the current log. `is_truncating` says
+    /// whether the commit in progress already truncates the log. In both cases `waiter` waits for the next commit;
+    /// otherwise it is dropped.
     pub fn truncate_log(&mut self, waiter: W, is_truncating: bool) {
         self.check_log_truncation();
         if self.truncation > LogTruncation::Unneeded {
@@ -374,7 +379,8 @@ impl<W> ApplyLoop<W> {
         ended.map(|(_, waiting)| waiting).collect()
     }
 
-    /// The next deadline, if no further input arrives. Nothing is committed while the disk is busy.
+    /// The time at which the loop must run next if no further input arrives. The commit deadline is ignored while the
+    /// disk is busy.
     #[must_use]
     pub fn next_due(&self, is_disk_busy: bool) -> Option<Duration> {
         let commit_due = self.commit_due.filter(|_| !is_disk_busy);
@@ -409,7 +415,7 @@ impl<W> ApplyLoop<W> {
             || self.commit_due.is_some_and(|due| due <= now)
     }
 
-    /// Everything applied so far, as a commit.
+    /// Returns a commit that contains everything applied so far.
     pub fn commit(&mut self) -> PendingCommit<W> {
         let position = self.machine.applied();
         let snapshot = self.is_snapshot_due(position).then(|| {
@@ -446,7 +452,7 @@ impl<W> ApplyLoop<W> {
     }
 
     fn is_snapshot_due(&mut self, position: LogPosition) -> bool {
-        // A database received from a leader is still ahead of the log.
+        // No raft snapshot is made while a database received from a leader is still ahead of the log.
         let has_gap = self.machine.members_applied() < position.index;
         let is_due = !has_gap && (self.is_log_long(position) || self.is_truncation_due());
         if is_due {
@@ -535,13 +541,13 @@ impl<W> ApplyLoop<W> {
         deleted
     }
 
-    /// Whether a [`CompactionStep`] of this state is being read.
+    /// Whether a [`CompactionStep`] of the current state machine is reading its records.
     pub fn is_compaction_reading(&mut self) -> bool {
         self.machine.store().compaction_state() == CompactionState::Scanning
     }
 
-    /// Continues from a leader's snapshot, which is now the database. Nothing applied here is lost: the leader has
-    /// committed everything that this member has.
+    /// Replaces the state machine with a leader's snapshot, which is now the database. No applied entry is lost,
+    /// because the leader has committed every entry that this member has applied.
     ///
     /// # Errors
     /// When the database cannot be used. The member must stop.

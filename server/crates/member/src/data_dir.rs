@@ -1,4 +1,4 @@
-//! The data directory: created for a new member, otherwise opened as it is.
+//! Creates the data directory of a new member, or opens the directory of an existing member.
 //!
 //! ```text
 //! DATA/member/snap/db                     the database
@@ -7,8 +7,8 @@
 //! DATA/member/wal/                        the log, or --wal-dir
 //! ```
 //!
-//! All checks run before the directory is modified. The only exception is a database received from a leader, which
-//! replaces the old one first: the member cannot start without it.
+//! All checks run before the directory is modified, with one exception. A database received from a leader replaces the
+//! old database before the checks, because the member cannot start without the received database.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -68,7 +68,7 @@ pub struct DataDirPaths {
 }
 
 impl DataDirPaths {
-    /// The paths in a directory; the log may be elsewhere.
+    /// The paths in the data directory `data`. If `wal_dir` is set, the log is in that directory instead.
     #[must_use]
     pub fn in_dir(data: &Path, wal_dir: Option<&Path>) -> DataDirPaths {
         let member = data.join("member");
@@ -94,11 +94,11 @@ pub struct CreatedDataDir {
     pub initial: InitialState,
 }
 
-/// Creates the directories, the database and the log of a new member. An earlier start may have been interrupted in this:
-/// then there may be a database, which is empty, but no log.
+/// Creates the directories, the database and the log of a new member. If an earlier start was interrupted during this
+/// step, an empty database may already exist without a log.
 ///
-/// In a new cluster the log starts with the members: all members write the same `entries`, so these count as committed.
-/// A member that joins a running cluster starts with an empty log, and the leader fills it.
+/// In a new cluster, the log starts with the entries that add the members. All members write the same `entries`, so
+/// these count as committed. A member that joins a running cluster starts with an empty log, which the leader fills.
 ///
 /// # Errors
 /// If the disk fails.
@@ -163,8 +163,8 @@ fn open_machine(
 const IGNORED_SYNC_ERRORS: [io::ErrorKind; 2] =
     [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
 
-/// Creates a directory and its parents, unless they exist. Its name is durable afterwards in any case: the process
-/// that created it may have ended before the sync.
+/// Creates a directory and its parents, unless they exist. The directory entry is synced even if the directory already
+/// existed, because the process that created it may have exited before syncing.
 ///
 /// # Errors
 /// If the disk fails.
@@ -194,9 +194,9 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), StorageErro
 pub enum StartupNotice<'n> {
     /// A raft snapshot was skipped.
     UnreadableSnapshot {
-        /// Its file.
+        /// The snapshot's file.
         path: &'n Path,
-        /// What is wrong with it.
+        /// Why the file cannot be read.
         reason: &'n str,
     },
     /// The database received from a leader is in use now.
@@ -211,7 +211,7 @@ pub struct RecoveredDataDir {
     pub store: Store,
     /// The state in it.
     pub machine: StateMachine,
-    /// The last raft snapshot, and the configuration there.
+    /// The last raft snapshot, with the configuration at its index.
     pub snapshot: SnapshotMark,
     /// The log after the snapshot, not modified yet.
     pub log: wal::LockedLog,
@@ -239,7 +239,7 @@ pub fn reopen(
     supported: &str,
     mut notify: impl FnMut(&StartupNotice<'_>),
 ) -> Result<RecoveredDataDir, DataDirError> {
-    // 1. The start of the log: the newest snapshot that both the log and a file have.
+    // 1. Find the start of the log: the newest snapshot that has both a record in the log and a snapshot file.
     let snapshots = raft_snapshot::list(&**disk, &paths.snap)?;
     let oldest = snapshots.first().map_or(wal::Index(0), |name| name.index);
     let marks = wal::valid_snapshots_from(&**disk, &paths.wal, oldest)?;
@@ -258,7 +258,7 @@ pub fn reopen(
     let recovered = log.recovered();
 
     // 3. Open the database. If a leader's database was received with that snapshot and the member stopped before using
-    // it, adopt it first.
+    // it, first replace the member's database with the received database.
     let adopted = snapshot_db::adopt(&**disk, paths, start.index)?;
     if adopted {
         notify(&StartupNotice::AdoptedSnapshotDb(start.index));
@@ -305,7 +305,8 @@ pub fn reopen(
 const RECOVERY_HINT: &str = "restore this member from a backup, or remove it from its cluster and add it again \
                      with an empty data directory";
 
-/// Refuses data of a later version: it may hold records that this version does not know and would leave out.
+/// Refuses data of a later storage version, because the data may contain records that this version does not know and
+/// would ignore.
 fn check_storage_version(
     paths: &DataDirPaths,
     store: &Store,
@@ -357,7 +358,8 @@ fn check_db_matches_wal(
     };
     let members = machine.members();
     let applied = machine.applied().index;
-    // The raft snapshot is stored with the database, and may be more current: see `rebuild_members`.
+    // The members in the raft snapshot also count as known, because they may be more current than the members in the
+    // database: see `rebuild_members`.
     let ConfState { voters, learners } = &snapshot.conf_state;
     let known = members.get(MemberId(own_id.0)).is_some()
         || members.is_removed(MemberId(own_id.0))
@@ -384,8 +386,8 @@ fn check_db_matches_wal(
         .entries
         .last()
         .map_or(snapshot.index.0, |entry| entry.index.0);
-    // A database that came with a leader's snapshot may be ahead of the log: see `StateMachine::start_at`. A single
-    // member never receives the missing entries.
+    // A database that came with a leader's snapshot may be ahead of the log: see `StateMachine::start_at`. That is
+    // accepted only if there is another voter, because a single member would never receive the missing entries.
     let can_catch_up = recovered.entries.is_empty() && voters.iter().any(|it| *it != own_id);
     if applied > last && !can_catch_up {
         return refused(format!(
@@ -397,7 +399,7 @@ fn check_db_matches_wal(
     Ok(())
 }
 
-/// The end of the log, if the database is ahead of it.
+/// The index at which the log ends, if the database is ahead of the log.
 fn log_end_if_behind_db(
     snapshot: &SnapshotMark,
     entries: &[wal::Entry],
@@ -410,7 +412,8 @@ fn log_end_if_behind_db(
     (applied > index).then_some(LogPosition { index, term })
 }
 
-/// etcd before 3.5 does not store the term of the applied position, which the next raft snapshot needs.
+/// Recovers the term of the last applied entry. etcd before 3.5 does not store that term, but the next raft snapshot
+/// needs it.
 fn recover_applied_term(
     paths: &DataDirPaths,
     machine: &mut StateMachine,
@@ -432,8 +435,8 @@ fn recover_applied_term(
         })
 }
 
-/// The entry that adds this member to the cluster, according to the log. A member that has joined may have applied
-/// entries from before it was added.
+/// The index at which the log adds this member to the cluster. A member that has joined may so far have applied only
+/// earlier entries, and its database then does not list it yet.
 fn member_added_index(
     own_id: NodeId,
     snapshot: &SnapshotMark,
@@ -450,7 +453,7 @@ fn member_added_index(
     entries.iter().find(adds_it).map(|entry| entry.index.0)
 }
 
-/// Refuses entries that this version does not know: none may be skipped.
+/// Refuses a log with entries that this version cannot decode, because no entry may be skipped.
 fn check_entries_decode(
     paths: &DataDirPaths,
     applied: LogPosition,

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use consensus::{Entry, Index, Term};
 use state_machine::RequestId;
 
-/// When this many proposals are tracked, the proposals without a waiting caller are dropped.
+/// When this many proposals are tracked, those without a waiting caller are removed from the list.
 const TRACKED_MAX: usize = 16_384;
 
 /// The proposals of this member that may still be in flight.

@@ -17,11 +17,11 @@ pub struct RetentionOptions {
     pub disk: Arc<dyn Disk>,
     /// Directory of the raft snapshots.
     pub snapshot_dir: PathBuf,
-    /// Log segments kept; 0 keeps all.
+    /// The number of log segments to keep; 0 keeps all.
     pub segments_max: usize,
-    /// Entries before a raft snapshot that stay in memory, for members that lag slightly.
+    /// The number of entries before a raft snapshot that stay in memory, for members that lag slightly.
     pub entries_kept: u64,
-    /// Raft snapshots kept; 0 keeps all.
+    /// The number of raft snapshots to keep; 0 keeps all.
     pub snapshots_max: usize,
 }
 
@@ -34,7 +34,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Continues a log.
+    /// Creates a journal that appends to an open log.
     #[must_use]
     pub fn new(log: wal::Log, files: RetentionOptions) -> Journal {
         Journal {
@@ -100,8 +100,9 @@ impl Journal {
         }
     }
 
-    /// Saves the raft snapshot for a state received from the leader. Its database was stored before the snapshot
-    /// message arrived here. If the member crashes before the commit index is written, the snapshot has no effect.
+    /// Saves the raft snapshot for a state received from the leader. The received database was already stored before
+    /// the snapshot message reached consensus. If the member crashes before the commit index is written, the snapshot
+    /// has no effect.
     fn save_received(
         &mut self,
         received: &SnapshotReceived,
@@ -126,8 +127,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Saves the raft snapshot of a state that the database holds, and removes the segments of the log that it
-    /// replaces. Returns the index up to which the entries in memory are no longer needed.
+    /// Saves the raft snapshot for a state that is committed to the database, and removes the log segments that the
+    /// snapshot replaces. Returns the index up to which the entries in memory are no longer needed.
     ///
     /// # Errors
     /// When the disk fails.
@@ -136,8 +137,8 @@ impl Journal {
         snapshot: &RaftSnapshot,
         on_step: impl FnMut(SaveStep),
     ) -> Result<Index, StorageError> {
-        // Startup skips snapshot marks beyond the commit index in the log, and the segments that they replace may be
-        // purged by then.
+        // Write the commit index first. Otherwise the next start would skip this snapshot because it is beyond the
+        // commit index in the log, although the segments that the snapshot replaces may already be purged.
         self.write_commit()?;
         self.save(snapshot, on_step)?;
         self.log.release_to(snapshot.index);

@@ -3,7 +3,7 @@
 //! `raft_thread` of the server runs this code with channels, clocks and metrics around it; `tests/sim` runs the same
 //! code with a simulated clock, network and disk.
 //!
-//! [`RaftLoop`] decides about proposals, reads and messages, and [`Journal`] writes. One round is:
+//! [`RaftLoop`] decides what to do with proposals, reads and messages, and [`Journal`] writes the log. One round is:
 //!
 //! 1. pass all waiting inputs to the loop;
 //! 2. call [`RaftLoop::next_work`] and execute its effects;

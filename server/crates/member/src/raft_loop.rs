@@ -15,14 +15,14 @@ use crate::reads::ReadBatcher;
 
 /// A proposed log entry. `T` is the request's trace.
 pub struct Proposal<T> {
-    /// The request that waits for it.
+    /// The ID of the request that waits for the proposal's result.
     pub id: RequestId,
     /// The content of the entry.
     pub content: ProposalContent,
-    /// The term in which this member must lead, for requests that only a leader may make. If it does not, the proposal
-    /// is refused, and not forwarded to another leader.
+    /// The term in which this member must be the leader, for requests that only a leader may make. If this member is
+    /// not the leader in that term, the proposal is refused instead of being forwarded.
     pub required_leader_term: Option<Term>,
-    /// Returned in [`Effect::Proposed`].
+    /// The request's trace, which is returned in [`Effect::Proposed`].
     pub trace: Option<T>,
 }
 
@@ -39,16 +39,16 @@ pub enum ProposalContent {
 pub enum ProposalFailure {
     /// The proposal requires the leader of a certain term, and this member is not that leader.
     NotLeader,
-    /// There was no leader to take it.
+    /// There was no leader to accept the proposal.
     NoLeader,
-    /// It is too large for an entry.
+    /// The proposal is too large for a log entry.
     TooLarge,
     /// Too many entries are not applied yet.
     TooManyUnapplied,
     /// Another change of the members is in progress.
     ConfChangePending,
-    /// The leader that received the proposal is gone, and the new leader's term began without it. The proposal may
-    /// still be applied.
+    /// The leader that received the proposal is gone, and the new leader's term began without the proposal in the log.
+    /// The proposal may still be applied.
     LeaderFailed,
 }
 
@@ -58,14 +58,14 @@ pub enum Effect<R, T> {
     Send(Vec<Envelope>),
     /// Send this message with a snapshot of the apply loop's state.
     SendSnapshot(Envelope),
-    /// Apply these entries, which are durable here and on a quorum.
+    /// Apply these entries, which are durable on this member and on a quorum.
     Apply(Vec<Entry>),
     /// Install a leader's snapshot.
     Install(SnapshotReceived),
     /// Notify these readers of their read index.
     ReadIndexReady(Vec<R>, Index),
-    /// From now on, a state that has applied this index serves linearizable reads without ReadIndex. `None` disables
-    /// such local reads. This effect precedes the messages that carry a membership change.
+    /// From now on, linearizable reads are served without ReadIndex once the state machine has applied this index.
+    /// `None` disables such local reads. This effect is emitted before the messages that carry a membership change.
     LocalReads(Option<Index>),
     /// A traced request was given to consensus.
     Proposed(T),
@@ -75,7 +75,7 @@ pub enum Effect<R, T> {
     Status {
         /// The status.
         now: Box<Status>,
-        /// The leader before.
+        /// The previously known leader.
         before: Option<NodeId>,
     },
 }
@@ -86,7 +86,7 @@ pub type Effects<R, T> = Vec<Effect<R, T>>;
 /// Whether the caller of a request still waits for it.
 pub type IsWaiting<'w> = &'w dyn Fn(RequestId) -> bool;
 
-/// Consensus, and everything that waits for it.
+/// The raft node, together with the proposals and reads that wait for it.
 pub struct RaftLoop<R, T> {
     node: Node,
     reads: ReadBatcher<R>,
@@ -102,7 +102,8 @@ pub struct RaftLoop<R, T> {
 }
 
 impl<R, T> RaftLoop<R, T> {
-    /// At most `held_max` proposals wait for a leader. The only voter starts an election at once.
+    /// Creates the loop. At most `held_max` proposals may wait for a leader. If this member is the only voter, it
+    /// starts an election at once.
     #[must_use]
     pub fn new(node: Node, reads: ReadBatcher<R>, held_max: usize) -> RaftLoop<R, T> {
         let mut raft = RaftLoop {
@@ -124,13 +125,13 @@ impl<R, T> RaftLoop<R, T> {
         self.node.status()
     }
 
-    /// The replication progress of all members, if this one leads.
+    /// The replication progress of all members. Empty unless this member is the leader.
     #[must_use]
     pub fn progress(&self) -> Vec<Progress> {
         self.node.progress()
     }
 
-    /// Proposes this, or holds it back until there is a leader.
+    /// Passes a proposal to consensus, or queues it until there is a leader.
     pub fn propose(
         &mut self,
         proposal: Proposal<T>,
@@ -199,7 +200,7 @@ impl<R, T> RaftLoop<R, T> {
         self.reads.enqueue(reader);
     }
 
-    /// Takes a message of another member.
+    /// Processes a message from another member.
     ///
     /// # Errors
     /// When the message is not valid, or not for this member.
@@ -233,13 +234,14 @@ impl<R, T> RaftLoop<R, T> {
         let lost = self.in_flight.take_lost(index).into_iter();
         effects.extend(lost.map(|id| Effect::Reject(id, ProposalFailure::LeaderFailed)));
         if self.leader.is_none() {
-            // At startup the members come out of the log, and only then can a leader be elected.
+            // At startup, the members are only known once their log entries are applied, so check again whether this
+            // member is the only voter.
             self.campaign_if_alone();
         }
     }
 
-    /// Applies a configuration change, or none if it was rejected and has no effect. Returns the configuration after
-    /// it.
+    /// Applies a configuration change and returns the resulting configuration. Pass `None` for a change that was
+    /// rejected and has no effect.
     ///
     /// # Errors
     /// When no voter would be left.
@@ -255,7 +257,7 @@ impl<R, T> RaftLoop<R, T> {
         self.node.compact_log(index);
     }
 
-    /// The only voter starts an election at once: no other member could lead.
+    /// Starts an election at once if this member is the only voter, because no other member could become the leader.
     fn campaign_if_alone(&mut self) {
         let status = self.node.status();
         if status.voters == [status.id] {
@@ -287,8 +289,8 @@ impl<R, T> RaftLoop<R, T> {
         self.node.broadcast_commit();
     }
 
-    /// The next work that must be written; `None` if there is none. Execute the effects in either case, before the work
-    /// is written.
+    /// Returns the next work that must be written, or `None` if there is no work. In both cases the caller must execute
+    /// the effects, and must do so before writing the work.
     pub fn next_work(
         &mut self,
         now: Duration,
@@ -301,8 +303,8 @@ impl<R, T> RaftLoop<R, T> {
                 self.has_local_reads = commit.is_some();
                 effects.push(Effect::LocalReads(commit));
             }
-            // Runs after each work too: it may have completed the ReadIndex request in flight, and the reads that
-            // arrived meanwhile wait for the next one.
+            // This call is repeated after each work, because the work may have completed the ReadIndex request in
+            // flight, and the reads that arrived meanwhile need a new request.
             self.reads.send_request(&mut self.node, now);
             if let Some(mut work) = self.node.next_work() {
                 send(std::mem::take(&mut work.messages), effects);
@@ -321,7 +323,7 @@ impl<R, T> RaftLoop<R, T> {
         }
     }
 
-    /// Continues once the work is durable.
+    /// Reports that `work` is durable, and adds the effects that had to wait for the disk.
     pub fn persisted(&mut self, work: Work, effects: &mut Effects<R, T>) {
         self.node.persisted(work.number);
         effects.extend(work.snapshot.map(Effect::Install));
@@ -350,14 +352,16 @@ fn reject<R, T>(id: RequestId, error: &ProposeError) -> Effect<R, T> {
     let reason = match error {
         ProposeError::NoLeader => ProposalFailure::NoLeader,
         ProposeError::TooLarge { .. } => ProposalFailure::TooLarge,
-        // A change was checked against the current members, so it must not follow another pending change.
+        // A membership change is validated against the current members, so it is rejected instead of being queued
+        // behind a pending change.
         ProposeError::ConfigurationPending => ProposalFailure::ConfChangePending,
         _ => ProposalFailure::TooManyUnapplied,
     };
     Effect::Reject(id, reason)
 }
 
-/// Snapshot messages go through the apply loop, which owns the state that they carry.
+/// Adds the effects that send these messages. Snapshot messages go through the apply loop, which owns the state that
+/// they carry.
 fn send<R, T>(envelopes: Vec<Envelope>, effects: &mut Effects<R, T>) {
     let is_snapshot = |envelope: &Envelope| envelope.kind() == EnvelopeKind::Snapshot;
     let (snapshots, others) = if envelopes.iter().any(is_snapshot) {

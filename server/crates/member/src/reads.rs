@@ -1,7 +1,8 @@
 //! Batches linearizable reads (ReadIndex). A read must see every write acknowledged to any client before it started.
 //!
 //! All reads that wait at the same time share one request to the leader. A read does not join a request that is already
-//! in flight, since that may be about an earlier moment. The only member of a cluster needs no request.
+//! in flight, because that request may return an index from before the read started. The only member of a cluster needs
+//! no request.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub struct ReadBatcher<R> {
     /// Generates the context that identifies a ReadIndex request. Contexts are unique within the cluster.
     next_context: Box<dyn FnMut() -> u64 + Send>,
-    /// Reads for the next request.
+    /// Reads that wait for the next ReadIndex request.
     waiting: Vec<R>,
     in_flight: Option<InFlightRequest<R>>,
 }
@@ -59,7 +60,7 @@ impl<R> ReadBatcher<R> {
     /// Returns the readers whose ReadIndex request was answered, and the log index that must be applied before they
     /// read.
     pub fn take_confirmed(&mut self, ready: &[ReadReady]) -> Option<(Vec<R>, Index)> {
-        // At most one request is in flight; other responses are for abandoned ones.
+        // At most one request is in flight, so any other response belongs to an abandoned request and is ignored.
         ready.iter().find_map(|ready| {
             let in_flight = self
                 .in_flight
@@ -68,7 +69,8 @@ impl<R> ReadBatcher<R> {
         })
     }
 
-    /// Abandons a request that gets no response; [`ReadBatcher::send_request`] sends a new one.
+    /// Abandons the request in flight if it has waited too long for a response. [`ReadBatcher::send_request`] then
+    /// sends a new request.
     pub fn tick(&mut self, now: Duration) {
         if self
             .in_flight
@@ -79,7 +81,7 @@ impl<R> ReadBatcher<R> {
         }
     }
 
-    /// Abandons the request in flight: after a change of leaders, it gets no response.
+    /// Abandons the request in flight. Call this after a leader change, because the request will then get no response.
     pub fn abandon_request(&mut self) {
         if let Some(in_flight) = self.in_flight.take() {
             self.waiting.extend(in_flight.waiting);

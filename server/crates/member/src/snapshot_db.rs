@@ -1,6 +1,7 @@
-//! A database received from a leader, `<index as 16 hex digits>.snap.db`, next to the member's own.
+//! A database received from a leader. It is stored as `<index as 16 hex digits>.snap.db` next to the member's own
+//! database.
 //!
-//! The steps by which it takes effect, and what a crash after each leaves:
+//! The received database takes effect in three steps. Each step also describes the state after a crash:
 //!
 //! 1. it is received as `tmp…`, synced and renamed: an orphan, removed once the member has passed its index;
 //! 2. a raft snapshot with its index is saved, then marked in the log: from here on the log starts after entries that
@@ -20,7 +21,7 @@ use crate::data_dir::{DataDirError, DataDirPaths};
 const SUFFIX: &str = ".snap.db";
 /// File name prefix of a database that is being received.
 const TEMP_PREFIX: &str = "tmp";
-/// Files that were being written when the member, or `holdfast defrag`, stopped.
+/// Name prefixes of the incomplete files that remain if the member, or `holdfast defrag`, stops while writing.
 const TEMP_PREFIXES: [&str; 2] = [TEMP_PREFIX, DEFRAGMENTED_PREFIX];
 /// File name prefix of a defragmented database until it replaces the original.
 pub const DEFRAGMENTED_PREFIX: &str = "db.tmp";
@@ -31,7 +32,7 @@ pub fn snapshot_db_name(index: Index) -> String {
     format!("{:016x}{SUFFIX}", index.0)
 }
 
-/// A database that is arriving. An incomplete one is removed on drop.
+/// A database that is being received from the leader. If the transfer is incomplete, the file is removed on drop.
 pub struct IncomingSnapshot {
     disk: Arc<dyn Disk>,
     file: Arc<dyn File>,
@@ -197,8 +198,8 @@ pub fn clean_snapshot_dir(
     })
 }
 
-/// Removes received databases whose index the member has already applied. Others may still be arriving. Returns the
-/// removed paths.
+/// Removes received databases whose index the member has already applied, and returns the removed paths. Other files
+/// are kept, because they may still be being received.
 ///
 /// # Errors
 /// If the disk fails.

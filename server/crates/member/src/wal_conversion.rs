@@ -68,7 +68,7 @@ pub fn to_wal_conf_state(configuration: &ConfState) -> wal::ConfState {
     }
 }
 
-/// The position of a raft snapshot in the log, and the configuration there.
+/// The position of a raft snapshot in the log, and the configuration at that position.
 #[must_use]
 pub fn to_snapshot_mark(snapshot: Option<&RaftSnapshot>) -> SnapshotMark {
     let Some(snapshot) = snapshot else {
@@ -85,7 +85,7 @@ pub fn to_snapshot_mark(snapshot: Option<&RaftSnapshot>) -> SnapshotMark {
     }
 }
 
-/// The voters and the learners.
+/// Converts the member list to a raft configuration of voters and learners.
 #[must_use]
 pub fn to_conf_state(members: &Members) -> ConfState {
     let ids = |learner| {

@@ -216,7 +216,7 @@ fn some_keys() -> KeyRange {
     }
 }
 
-/// Returns keys in random order.
+/// The key with this number. Consecutive numbers give keys in pseudo-random order.
 fn key(number: u64) -> Vec<u8> {
     let scattered = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     format!("/registry/pods/{scattered:016x}").into_bytes()

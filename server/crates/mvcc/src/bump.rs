@@ -1,8 +1,8 @@
 //! Raises the revision of a database file that is restored into a new cluster.
 //!
-//! Clients of the old cluster may have seen revisions that the backup lacks. These must not be reused with other
-//! content, so the file gets an empty record at a much higher revision, as with etcd's own tool. A compaction scheduled
-//! there makes watches from an old revision fail with a compaction error.
+//! Clients of the old cluster may have seen revisions that the backup lacks. Those revisions must not be reused for
+//! other content, so the file gets an empty record at a much higher revision, as with etcd's own tool. A compaction is
+//! scheduled at the new revision, so that watches from an old revision fail with a compaction error.
 
 use bytes::Bytes;
 use storage::{Batch, Committed};
@@ -26,7 +26,8 @@ pub fn last_record_revision(committed: &Committed) -> Result<Revision, MvccError
     }
 }
 
-/// Makes `revision`, which must be higher than all others, the current one and schedules a compaction at it.
+/// Makes `revision` the current revision and schedules a compaction at it. `revision` must be higher than every
+/// revision in the file.
 pub fn bump_revision(revision: Revision, batch: &mut Batch) {
     let (key, length) = RecordKey::live(ChangePosition::first(revision)).encode();
     batch.put(

@@ -8,11 +8,11 @@
 //!    records up to C are read in order, hashed, and deleted if they are no longer needed.
 //! 4. `finishedCompactRev` = C is added to the batch with the last deletions.
 //!
-//! The records of a step may be read on another thread, because this can involve disk reads. This is safe: for
-//! revisions up to C the index no longer changes.
+//! The records of a step may be read on another thread, because reading may block on the disk. This is safe because the
+//! index no longer changes for revisions up to C.
 //!
-//! Each step reads the newest committed state and starts after the last record of the previous step. So no old state of
-//! the file is held, and records whose deletion is not committed yet are not visited again.
+//! Each step reads the newest committed state and starts after the last record of the previous step. As a result, the
+//! compaction keeps no old state of the file alive, and does not revisit records whose deletion is not committed yet.
 
 use std::sync::Arc;
 
@@ -39,10 +39,10 @@ const STEP_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Compaction {
     running: Option<CompactionJob>,
-    /// The queued compaction, which starts when the running one ends. A later request replaces the queued one, because
-    /// it deletes everything that the earlier request would.
+    /// The queued compaction, which starts when the running compaction ends. A later request replaces the queued
+    /// compaction, because the later compaction deletes everything that the earlier one would.
     waiting: Option<CompactionJob>,
-    /// Revision and batch of the last compaction, if its finished mark is not durable yet.
+    /// The revision and batch number of the last compaction, while its `finishedCompactRev` mark is not durable yet.
     finishing: Option<(Revision, u64)>,
     finished: Option<Revision>,
 }
@@ -99,10 +99,10 @@ impl ScanResult {
 /// The action that the store's owner must take next for the compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CompactionState {
-    /// Nothing.
+    /// There is nothing to do.
     Idle,
-    /// Commit the batch: the compaction's mark must be durable before anything is deleted, and the number of pending
-    /// deletions is bounded.
+    /// Commit the batch. Either the compaction's mark is not durable yet, which it must be before anything is deleted,
+    /// or the pending deletions have reached their limit.
     AwaitingCommit,
     /// Call [`Store::compact_step`] until it returns another state.
     Runnable,
@@ -182,7 +182,7 @@ impl Store {
         Ok(self.compaction_state())
     }
 
-    /// Like [`Store::compact_step`], but returns a step that reads records instead of running it.
+    /// Like [`Store::compact_step`], but a step that reads records is returned to the caller instead of being run.
     ///
     /// # Errors
     /// When a record cannot be read.

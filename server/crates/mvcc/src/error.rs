@@ -36,7 +36,7 @@ pub enum MvccError {
         bucket: &'static str,
         /// The entry's key, in printable form.
         entry: String,
-        /// What is wrong with it.
+        /// What is wrong with the entry.
         what: &'static str,
     },
     /// A record of bucket `key` cannot be decoded.
@@ -47,7 +47,7 @@ pub enum MvccError {
     InvalidRecord {
         /// Position of the record in the history.
         position: ChangePosition,
-        /// What is wrong with it.
+        /// What is wrong with the record.
         source: MalformedRecord,
     },
     /// The index refers to a record that does not exist.

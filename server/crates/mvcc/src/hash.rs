@@ -7,8 +7,8 @@ use crate::record::KeyValue;
 use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::{KEY_BUCKET, StoreState};
 
-/// Number of compaction hashes to keep, highest revisions first. etcd keeps the same number, and two members compare
-/// the hashes that both have.
+/// Number of compaction hashes to keep; those with the highest revisions are kept. etcd keeps the same number. Two
+/// members compare the hashes that both have.
 pub(crate) const HASHES_MAX: usize = 10;
 
 /// A hash and the revisions it covers. Only hashes with the same two revisions are comparable.
@@ -62,8 +62,8 @@ pub(crate) fn hash(state: &StoreState, requested: Option<Revision>) -> Result<Ke
 pub(crate) struct Digest {
     hash: u32,
     compacted: Option<Revision>,
-    /// Whether any record remains after a compaction at the hash's revision. If not, etcd includes all records that the
-    /// last compaction kept.
+    /// Whether any record remains after a compaction at the hash's revision. If no record remains, etcd's hash includes
+    /// all records that the last compaction kept.
     any_survives: bool,
 }
 
@@ -78,9 +78,9 @@ impl Digest {
 
     /// Adds the next record to the hash, unless it is excluded.
     ///
-    /// For records up to the last compaction, `is_included(any_survives)` decides. Given true, it must return whether
-    /// the record survives a compaction at the hash's revision; given false, whether the record survives the last
-    /// compaction.
+    /// For a record up to the last compaction, `is_included(any_survives)` decides whether it is hashed. If the
+    /// argument is true, the callback must return whether the record survives a compaction at the hash's revision. If
+    /// the argument is false, the callback must return whether the record survives the last compaction.
     pub(crate) fn add(
         &mut self,
         key: RecordKey,

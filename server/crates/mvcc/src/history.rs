@@ -7,8 +7,8 @@
 //! older    2_0  3_0  4_0t  6_0                 ascending, t marks a tombstone
 //! ```
 //!
-//! Compacting at 5 leaves `older = 6_0`. Compacting at 4 leaves `4_0t 6_0`: a tombstone of exactly the compacted
-//! revision stays, for watchers that start there.
+//! Compacting at 5 leaves `older = 6_0`. Compacting at 4 leaves `4_0t 6_0`: a tombstone at exactly the compacted
+//! revision is kept for watchers that start at that revision.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::revision::{ChangePosition, Revision, SUB_MAX};
 /// next change (copy-on-write); 64 changes take 1 KiB.
 const SEGMENT_LENGTH: usize = 64;
 
-/// A change, in 16 bytes.
+/// One change of a key, packed into 16 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyChange {
     revision: Revision,
@@ -57,7 +57,7 @@ impl KeyChange {
     }
 }
 
-/// The changes of a key that no compaction has removed; at least one.
+/// The changes of a key that no compaction has removed. A history always has at least one change.
 #[derive(Debug, Clone)]
 pub(crate) struct KeyHistory {
     /// The newest change, split into fields so that `older_length` fills the alignment gap.
@@ -65,13 +65,13 @@ pub(crate) struct KeyHistory {
     newest_sub_and_flag: u32,
     /// Number of changes in `older`.
     older_length: u32,
-    /// The revision that created the key, if it exists.
+    /// The revision that created the key, if the key currently exists.
     created: Revision,
     version: i64,
     older: Option<Arc<HistorySegment>>,
 }
 
-/// Consecutive changes of a key, at least one, and a link to earlier ones.
+/// One or more consecutive changes of a key, and a link to the segment with the earlier changes.
 #[derive(Debug, Clone)]
 struct HistorySegment {
     changes: Vec<KeyChange>,
@@ -259,8 +259,9 @@ impl KeyHistory {
 /// Whether the record of `change` remains on disk after a compaction at `at`.
 ///
 /// `last` is the key's last change up to `at` according to the index, which is the change that readers at `at` see. A
-/// tombstone at exactly `at` also remains, because a watcher that starts at `at` must receive the delete event. That
-/// holds even if the same transaction recreated the key, so that the index does not need the tombstone.
+/// tombstone at exactly `at` also remains, because a watcher that starts at `at` must receive the delete event. The
+/// tombstone's record remains even if the same transaction recreated the key, although the index then no longer needs
+/// the tombstone.
 pub(crate) fn record_survives(change: KeyChange, last: Option<KeyChange>, at: Revision) -> bool {
     change.revision > at
         || if change.tombstone() {

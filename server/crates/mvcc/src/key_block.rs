@@ -11,8 +11,8 @@
 
 use std::cmp::Ordering;
 
-/// Maximum length of a key in the index: a node holds only a few keys of this size, and offsets in a block have 32
-/// bits. The log rejects requests far smaller than this.
+/// Maximum length of a key in the index. Offsets in a block have 32 bits, which is enough because a node holds only a
+/// few keys of this size. The log already rejects requests that are far smaller than this limit.
 pub const KEY_BYTES_MAX: usize = 1 << 29;
 
 #[derive(Debug, Clone, Default)]
@@ -68,7 +68,8 @@ impl KeyBlock {
         Err(low)
     }
 
-    /// Compares a suffix with `other`, whose first eight bytes are `leading`. Most suffixes differ within those.
+    /// Compares the suffix at `slot` with `other`. `leading` holds the first eight bytes of `other`, which are enough
+    /// to decide most comparisons.
     fn compare(&self, slot: usize, other: &[u8], leading: u64) -> Ordering {
         let (start, end) = (self.start(slot), self.ends[slot] as usize);
         if let Some(bytes) = self.bytes[start..].first_chunk() {

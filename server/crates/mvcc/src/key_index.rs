@@ -18,9 +18,9 @@ use crate::key_block::{KeyBlock, KeyParts, separator};
 use crate::range::KeyRange;
 use crate::revision::{ChangePosition, Revision};
 
-/// Maximum number of keys in a leaf. A leaf that readers hold is copied before it changes: 32 keys of usual length take
-/// about 2 KiB. With a million keys, 64 or 128 saved four to six bytes per key and did not speed up puts
-/// (`examples/costs.rs`).
+/// Maximum number of keys in a leaf. A leaf that readers hold is copied before it changes, and 32 keys of usual length
+/// take about 2 KiB. In a benchmark with a million keys (`examples/costs.rs`), a limit of 64 or 128 saved only four to
+/// six bytes per key and did not speed up puts.
 const LEAF_KEYS_MAX: usize = 32;
 
 /// Maximum number of children of an inner node. It is lower than for a leaf, because copying a node updates the
@@ -53,7 +53,8 @@ struct Leaf {
     histories: Vec<KeyHistory>,
 }
 
-/// `bounds[i]` separates child `i` from child `i + 1`, whose keys are greater than or equal to it.
+/// An inner node. `bounds[i]` separates child `i` from child `i + 1`: all keys of child `i + 1` are greater than or
+/// equal to `bounds[i]`.
 #[derive(Debug, Clone)]
 struct Inner {
     bounds: KeyBlock,
@@ -150,7 +151,7 @@ impl KeyIndex {
         found.is_break()
     }
 
-    /// Calls `visit` for each key in `range` that existed at `revision`, in order, until it breaks.
+    /// Calls `visit` for each key in `range` that existed at `revision`, in order, until `visit` returns `Break`.
     pub(crate) fn walk(
         &self,
         range: &KeyRange,
@@ -165,7 +166,7 @@ impl KeyIndex {
         }
     }
 
-    /// Sets the position of the new value of `key`. It must be later than all others.
+    /// Records a new value of `key` at `position`, which must be later than all positions in the index.
     pub(crate) fn put(&mut self, key: &[u8], position: ChangePosition) -> PutOutcome {
         let mut outcome = PutOutcome {
             previous: None,
@@ -238,8 +239,8 @@ impl KeyIndex {
         *self = loader.finish();
     }
 
-    /// Compacts at most `keys_max` keys from `from` on at revision `at`. A subtree with nothing to remove counts as one
-    /// key. Returns the key to continue from, or `None` at the end.
+    /// Compacts at most `keys_max` keys at revision `at`, starting at the key `from`. A subtree with nothing to remove
+    /// counts as one key. Returns the key to continue from, or `None` if the end of the index was reached.
     pub(crate) fn compact(
         &mut self,
         from: &[u8],
@@ -379,7 +380,8 @@ impl<'a> Bounds<'a> {
         (first, end.max(first))
     }
 
-    /// The bounds for child `at`. Only the first and the last child of the range have a bound of their own.
+    /// The bounds for child `at`. Only the first and the last child of the range need a bound, because the children
+    /// between them are entirely inside the range.
     fn for_child(self, at: usize, first: usize, last: usize) -> Bounds<'a> {
         Bounds {
             from: self.from.filter(|_| at == first),
@@ -641,8 +643,8 @@ struct Split {
     right: Child,
 }
 
-/// Changes the history of `key` below `node`. Returns the new summary of the subtree; after a split, of both halves
-/// together.
+/// Changes the history of `key` below `node`, and returns the new summary of the subtree. If the node was split, the
+/// summary covers both halves.
 fn update_node(
     node: &mut Arc<Node>,
     summary: Summary,
@@ -669,7 +671,8 @@ fn update_node(
     if !node.is_too_large() {
         return (summary, None);
     }
-    // Splitting in the middle would leave half-full nodes if keys arrive in ascending order.
+    // If the key is the node's last, split near the end. Splitting in the middle would leave half-full nodes when keys
+    // arrive in ascending order.
     let at = if node.keys().count_up_to(key) >= node.keys().len() {
         (node.len() * 7 / 8).clamp(1, node.len() - 1)
     } else {
@@ -822,8 +825,8 @@ fn compact_children(
             step.left -= 1;
             continue;
         }
-        // This copies the path before it is known whether anything changes. A subtree with removable changes usually
-        // does change.
+        // `make_mut` copies a shared node before it is known whether anything below it changes. The copy is rarely
+        // wasted, because a subtree with removable changes usually does change.
         let Node::Inner(inner) = Arc::make_mut(node) else {
             unreachable!("an inner node")
         };
@@ -870,7 +873,8 @@ impl Inner {
         let (left, right) = (&*self.children[at].node, &*self.children[at + 1].node);
         let underfull = left.len_max() / MERGE_DIVISOR;
         let bytes = left.keys().bytes() + right.keys().bytes() + self.bounds.bytes();
-        // The merged block may lose its common prefix, which is then stored with every key.
+        // Estimate the merged size generously, because the merged block may lose its common prefix, which is then
+        // stored with every key.
         let uncompressed_bytes = bytes.saturating_mul(2);
         (left.len() < underfull || right.len() < underfull)
             && left.len() + right.len() <= left.len_max() * 3 / 4
@@ -929,7 +933,7 @@ fn new_history<'a>(
 /// Builds a tree of well-filled nodes from keys in ascending order.
 #[derive(Default)]
 struct BulkLoader {
-    /// Finished leaves, each with the bound that separates it from the previous one.
+    /// The finished leaves, each with the bound that separates it from the previous leaf.
     leaves: Vec<(Vec<u8>, Child)>,
     leaf: Leaf,
     /// The last key of the previous leaf.
@@ -1063,7 +1067,7 @@ mod tests {
         keys: &mut Vec<Vec<u8>>,
     ) {
         let own = node.summary();
-        // After a compaction `newest` may refer to a removed change, but it is never too low.
+        // After a compaction, `newest` may be too high because it refers to a removed change. It is never too low.
         assert_eq!(
             (own.live, own.compactable),
             (summary.live, summary.compactable)

@@ -1,7 +1,8 @@
 //! A multi-version key-value store: revisions, ranges, compaction.
 //!
 //! One thread owns the [`Store`] and writes to it through a [`WriteTxn`]. Readers on any thread hold a [`View`].
-//! Nothing here blocks or reads the clock: the owner decides when to commit and when to continue a compaction.
+//! This crate never blocks or reads the clock: the store's owner decides when to commit and when to continue a
+//! compaction.
 
 mod error;
 mod range;

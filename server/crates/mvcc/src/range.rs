@@ -92,7 +92,7 @@ pub enum RangeContent {
     CountOnly,
 }
 
-/// Bounds on a pair's revisions. Pairs outside are not returned, but still counted.
+/// Bounds on a pair's revisions. Pairs outside the bounds are not returned, but are still counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RevisionFilters {
     /// Minimum revision of the last change.

@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use crate::revision::{ChangePosition, RecordKey, Revision};
 
-/// Number of records in a segment. A segment takes 64 KiB without its records. Publishing a view copies only a pointer,
-/// unless a segment was added.
+/// Number of records in a segment. A segment takes 64 KiB, not counting the records' data. Publishing a view copies
+/// only one pointer, unless a segment was added.
 const SEGMENT_RECORDS: usize = 1024;
 
 /// A record with its key.

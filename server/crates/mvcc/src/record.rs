@@ -135,8 +135,8 @@ impl fmt::Debug for KeyValue {
 #[error("{0}")]
 pub struct MalformedRecord(pub &'static str);
 
-/// A new record for the storage batch: its key in bucket `key`, and the pair whose [`KeyValue::record`] is the value.
-/// Both share one allocation.
+/// A new record for the storage batch. It consists of the record's key in bucket `key` and a pair, whose
+/// [`KeyValue::record`] is the stored value. The key and the pair share one allocation.
 pub(crate) struct NewRecord {
     pub(crate) stored_key: Bytes,
     pub(crate) pair: KeyValue,
@@ -218,7 +218,7 @@ impl<'a> RecordFields<'a> {
         }
         let mut rest = Cursor(record);
         while let Some(tag) = rest.0.first() {
-            // etcd's tags are one byte long.
+            // All tags that etcd writes are one byte long, so the first byte identifies the field.
             match u64::from(*tag) {
                 KEY => fields.key = rest.skip_tag()?.length_delimited()?,
                 CREATE_REVISION => fields.create_revision = Revision(rest.skip_tag()?.number()?),
@@ -370,7 +370,8 @@ impl Span {
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
-    /// Skips a whole record that has a key, three varints, a value and an optional lease; `None` for any other layout.
+    /// Skips a whole record that has a key, three varints, a value and an optional lease. Returns `None` if the record
+    /// has any other layout.
     #[inline]
     fn skip_common_layout(&mut self) -> Option<()> {
         self.expect_tag(KEY)?.length_delimited().ok()?;
@@ -416,7 +417,7 @@ impl<'a> Cursor<'a> {
     #[inline]
     fn varint(&mut self) -> Result<u64, MalformedRecord> {
         match self.0.split_first() {
-            // Lengths and versions mostly have one byte.
+            // Fast path: most lengths and versions fit in one byte.
             Some((byte, rest)) if *byte < 0x80 => {
                 self.0 = rest;
                 Ok(u64::from(*byte))

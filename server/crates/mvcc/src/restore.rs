@@ -1,8 +1,8 @@
 //! Rebuilds the key index from the records when a store opens.
 //!
-//! The file stores records by revision, so their keys are in random order. Inserting them one by one would mean a
-//! lookup for each in an index far larger than the CPU caches. Instead, records are collected into chunks and sorted by
-//! key, and each chunk is merged with the index in a single pass over both. Chunks grow with the index, so that the
+//! The file stores records by revision, so their keys are in random order. Inserting the records one by one would need
+//! a lookup per record in an index far larger than the CPU caches. Instead, records are collected into chunks and
+//! sorted by key, and each chunk is merged with the index in a single pass. Chunks grow with the index, so that the
 //! number of passes stays small.
 
 use std::cmp::Ordering;
@@ -26,10 +26,10 @@ use crate::state::{KEY_BUCKET, decode_record_key};
 /// Number of records in the first chunk: about 20 MiB with keys of usual length.
 const CHUNK_RECORDS_MIN: u64 = 1 << 18;
 
-/// Maximum number of records in a chunk: about 80 MiB, which is freed when the store is open.
+/// Maximum number of records in a chunk. Such a chunk takes about 80 MiB, which is freed once the store has opened.
 const CHUNK_RECORDS_MAX: u64 = 1 << 20;
 
-/// A chunk is complete once it has this many bytes of keys. Offsets of keys have 32 bits.
+/// A chunk is complete once it has this many bytes of keys, so that the offsets of its keys fit in 32 bits.
 const CHUNK_KEY_BYTES: usize = 256 << 20;
 
 /// The state restored from the records of a file.
@@ -41,7 +41,8 @@ pub(crate) struct RestoredHistory {
     pub(crate) attached: HashMap<Bytes, LeaseId>,
 }
 
-/// Reads all records. One thread reads and sorts chunks while another merges them, which takes about as long.
+/// Reads all records and builds the index. One thread reads and sorts chunks while another thread merges them; both
+/// tasks take about the same time.
 pub(crate) fn restore(records: Option<&Bucket>) -> Result<RestoredHistory, MvccError> {
     let Some(records) = records else {
         return Ok(RestoredHistory {
@@ -51,7 +52,8 @@ pub(crate) fn restore(records: Option<&Bucket>) -> Result<RestoredHistory, MvccE
         });
     };
     thread::scope(|scope| {
-        // A full chunk waits until the previous one is merged, so at most two are in memory.
+        // The channel has no buffer, so a full chunk waits until the previous chunk is merged, and at most two chunks
+        // are in memory.
         let (sender, chunks) = sync_channel::<SortedChunk>(0);
         let merging = scope.spawn(move || {
             let mut index = KeyIndex::default();
@@ -113,8 +115,8 @@ fn attach(attached: &mut LeaseByKey, at: RecordKey, record: &RecordFields<'_>) {
     }
 }
 
-/// Checks that positions strictly ascend. A live record and a tombstone at the same position have different keys, so
-/// the file could hold both, but that is invalid.
+/// Checks that positions strictly ascend. The file's key order does not guarantee this, because a live record and a
+/// tombstone at the same position have different keys.
 fn check_order(last: Option<ChangePosition>, position: ChangePosition) -> Result<(), MvccError> {
     if last < Some(position) {
         return Ok(());

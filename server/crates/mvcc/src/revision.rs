@@ -45,8 +45,8 @@ impl fmt::Display for ChangePosition {
     }
 }
 
-/// Maximum of [`ChangePosition::sub`]. The index stores it in 31 bits. The request size and the number of existing keys limit
-/// a transaction to far fewer changes.
+/// Maximum of [`ChangePosition::sub`], which the index stores in 31 bits. The request size and the number of existing
+/// keys limit a transaction to far fewer changes.
 pub const SUB_MAX: u32 = (1 << 31) - 1;
 
 /// Length in bytes of a live record's key in bucket `key`.

@@ -27,7 +27,7 @@ const LOCKED_READS_MAX: u32 = 1000;
 /// key, the read takes a few microseconds.
 const LOCKED_REVISIONS_MAX: i64 = 10_000;
 
-/// The index, of the writer or of a view.
+/// A handle to the shared index, held by the writer or by a view.
 #[derive(Debug)]
 pub(crate) struct SharedIndex {
     shared: Arc<RwLock<KeyIndex>>,
@@ -35,7 +35,7 @@ pub(crate) struct SharedIndex {
     view_state: Option<IndexView>,
 }
 
-/// A view's state of the index.
+/// The part of an index handle that belongs to one view.
 #[derive(Debug)]
 struct IndexView {
     revision: Revision,
@@ -54,7 +54,7 @@ impl SharedIndex {
         }
     }
 
-    /// Creates the handle for a view of this revision, which must be the newest one.
+    /// Creates the handle for a view at `revision`, which must be the newest revision.
     pub(crate) fn view(&self, revision: Revision) -> SharedIndex {
         SharedIndex {
             shared: self.shared.clone(),
@@ -74,7 +74,7 @@ impl SharedIndex {
         self.shared = Arc::new(RwLock::new(index));
     }
 
-    /// Sets the position of the new value of `key`. It must be later than all others.
+    /// Records a new value of `key` at `position`, which must be later than all positions in the index.
     pub(crate) fn put(&mut self, key: &[u8], position: ChangePosition) -> PutOutcome {
         self.write().put(key, position)
     }
@@ -107,7 +107,7 @@ impl SharedIndex {
         }
     }
 
-    /// Whether `key` exists, for the writer.
+    /// Whether `key` currently exists. This method is meant for the writer's handle.
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
         self.read().metadata(key).is_some()
     }
@@ -168,8 +168,8 @@ impl SharedIndex {
         }
     }
 
-    /// Runs a read of any part of the index. Views use a snapshot; the writer takes the lock, since it cannot block
-    /// itself.
+    /// Runs a read that may visit any part of the index. A view reads a snapshot, so that it does not block the writer.
+    /// The writer's own reads take the lock, because they cannot run at the same time as a write.
     fn scan<T>(&self, look: impl FnOnce(&KeyIndex) -> T) -> T {
         match &self.view_state {
             Some(view_state) => look(self.snapshot(view_state)),

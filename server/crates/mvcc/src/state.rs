@@ -63,7 +63,8 @@ impl StoreState {
         Ok(())
     }
 
-    /// The revision to read for a request, if it is readable. `current` is the current revision.
+    /// Resolves the revision of a request, and fails if that revision is not readable. `current` is the current
+    /// revision.
     pub(crate) fn resolve_revision(
         &self,
         requested: Option<Revision>,
@@ -206,7 +207,7 @@ impl StoreState {
         Ok((pairs, more))
     }
 
-    /// Positions of the first values of a range, at most `limit_keys`.
+    /// The positions of the values of the first `limit_keys` keys in a range.
     fn positions(
         &self,
         keys: &KeyRange,
@@ -343,7 +344,7 @@ impl<'s> RecordRef<'s> {
     }
 }
 
-/// The pair in a record that must exist.
+/// Decodes the pair in a record. A missing record is an error.
 fn decode_pair(position: ChangePosition, record: Option<Bytes>) -> Result<KeyValue, MvccError> {
     let record = record.ok_or(MvccError::MissingRecord { position })?;
     KeyValue::decode(record).map_err(|source| MvccError::InvalidRecord { position, source })

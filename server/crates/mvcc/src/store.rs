@@ -43,7 +43,7 @@ pub struct Store {
     pub(crate) compaction: Compaction,
 }
 
-/// The state of the batches.
+/// Tracks the current batch and the batch that is being committed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatchTracker {
     /// Number of the current batch.
@@ -162,7 +162,7 @@ impl Store {
         &self.state.committed
     }
 
-    /// The current batch, to add other changes that belong to the same commit.
+    /// The current batch. Callers add their own changes to it, so that these are part of the same commit.
     pub fn batch_mut(&mut self) -> &mut Batch {
         &mut self.batch
     }
@@ -187,8 +187,8 @@ impl Store {
         self.state.index.heap_bytes()
     }
 
-    /// Returns the current batch, which the caller must commit. Only one can be in progress: call
-    /// [`Store::batch_committed`] before taking the next.
+    /// Returns the current batch, which the caller must commit. Only one commit can be in progress, so call
+    /// [`Store::batch_committed`] before taking the next batch.
     pub fn take_batch(&mut self) -> Batch {
         assert!(
             self.batches.in_flight.is_none(),

@@ -39,7 +39,7 @@ impl View {
             let position = at.position;
             let fields = RecordFields::decode(&record);
             let fields = fields.map_err(|source| MvccError::InvalidRecord { position, source })?;
-            // A revision bump leaves a record without a key.
+            // Skip the record without a key that a revision bump leaves.
             if fields.key.is_empty() || !fields.key.starts_with(prefix) {
                 continue;
             }

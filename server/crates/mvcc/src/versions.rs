@@ -15,18 +15,18 @@ impl View {
         surviving.map(KeyChange::position).collect()
     }
 
-    /// Whether a change survives the last compaction, which may not have reached it yet.
+    /// Whether a change survives the last compaction, even if that compaction has not processed the change yet.
     fn survives_compaction(&self, change: KeyChange, key: &[u8]) -> bool {
         let compacted = self.compact_revision().unwrap_or(Revision(0));
         let last = self.state.index.last_change(key, compacted);
         record_survives(change, last, compacted)
     }
 
-    /// The changes of keys from a position on, in order: first the older values that the last compaction kept because
-    /// they were current, then all changes since that compaction.
+    /// The changes of keys from a position on, in order. First come the values that the last compaction kept because
+    /// they were current at its revision, then all changes since that compaction.
     ///
-    /// A single key needs only its own records. A range scans the records of the whole store, so run it on a separate
-    /// thread.
+    /// A query for a single key reads only that key's records. A query for a range scans the records of the whole
+    /// store, so run it on a separate thread.
     ///
     /// # Errors
     /// When a record cannot be read.
@@ -58,7 +58,7 @@ impl View {
                 Err(error) => return Some(Err(error)),
             };
             let key = event.pair.key();
-            // A revision bump leaves a record without a key.
+            // Skip the record without a key that a revision bump leaves.
             let is_in_range = !key.is_empty() && keys.contains(key);
             let change = KeyChange::new(at.position, at.tombstone);
             (is_in_range && self.survives_compaction(change, key)).then_some(Ok(event))

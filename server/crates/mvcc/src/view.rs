@@ -65,8 +65,8 @@ impl View {
         self.state.records(query, self.state.revision)
     }
 
-    /// Number of keys in `keys` at a revision; `None` means the current one. The cost depends on how many keys changed
-    /// since that revision, not on the number of keys.
+    /// Number of keys in `keys` at `revision`, or at the current revision if `revision` is `None`. The cost depends on
+    /// how many keys changed since that revision, not on the number of keys.
     ///
     /// # Errors
     /// See [`View::range`].
@@ -75,7 +75,7 @@ impl View {
         Ok(self.state.index.count(keys, revision))
     }
 
-    /// The pair of `key` at a revision; `None` means the current one.
+    /// The pair of `key` at `revision`, or at the current revision if `revision` is `None`.
     ///
     /// # Errors
     /// See [`View::range`].

@@ -9,14 +9,15 @@ use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::KEY_BUCKET;
 use crate::store::Store;
 
-/// Keys deleted per acquisition of the index lock, which blocks readers for a few microseconds.
+/// Number of keys that are deleted each time the index lock is taken. Deleting this many keys blocks readers for a few
+/// microseconds.
 const DELETE_BATCH_KEYS: usize = 64;
 
 /// A write transaction. Its changes share one revision, and later operations see earlier ones. A transaction without
 /// changes creates no revision.
 ///
-/// It cannot be rolled back: the caller must check everything before the first change. A transaction with changes must
-/// be finished; dropping it panics.
+/// A transaction cannot be rolled back, so the caller must check everything before the first change. A transaction with
+/// changes must be finished; dropping it panics.
 pub struct WriteTxn<'a> {
     store: &'a mut Store,
     events: Vec<Event>,
@@ -49,7 +50,7 @@ pub struct PutInfo {
     pub previous: Option<ChangePosition>,
     /// The revision that created the key.
     pub create_revision: Revision,
-    /// Number of changes since its creation, including this one.
+    /// Number of changes since the key was created, including this put.
     pub version: i64,
 }
 
@@ -58,16 +59,16 @@ pub struct PutInfo {
 pub struct DeletedKey {
     /// The key.
     pub key: Bytes,
-    /// Position of its last value, for [`WriteTxn::pair`].
+    /// Position of the key's last value, for [`WriteTxn::pair`].
     pub previous: ChangePosition,
 }
 
 /// A finished transaction that changed something.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevisionEvents {
-    /// The revision that it created.
+    /// The revision that the transaction created.
     pub revision: Revision,
-    /// Its changes, in order.
+    /// The transaction's changes, in order.
     pub events: Vec<Event>,
 }
 
@@ -121,7 +122,8 @@ impl<'a> WriteTxn<'a> {
         let count = usize::try_from(count).expect("the keys are in memory");
         let mut removed = Vec::with_capacity(count);
         if count > 1 {
-            // Page faults take half the time of a large delete, and growing the vectors incrementally would cause more.
+            // Reserve the memory up front. Page faults take half the time of a large delete, and growing the vectors
+            // incrementally would cause more page faults.
             self.events.reserve(count);
             self.store.batch.reserve(KEY_BUCKET, count);
         }
@@ -214,7 +216,7 @@ impl<'a> WriteTxn<'a> {
             .put(KEY_BUCKET, stored_key, pair.record().clone());
         self.store.state.recent.push(at, pair.record().clone());
         if self.events.is_empty() {
-            // Most transactions have one change.
+            // Most transactions have only one change, so reserve space for exactly one event.
             self.events.reserve_exact(1);
         }
         self.events.push(Event::new(at, pair));

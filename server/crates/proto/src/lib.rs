@@ -23,11 +23,11 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 pub struct Rules {
     /// The gRPC method path, such as `/etcdserverpb.KV/Put`.
     pub method: &'static str,
-    /// Who may call it while authentication is enabled.
+    /// Who may call the method while authentication is enabled.
     pub access: Access,
-    /// Whether learners serve it.
+    /// Whether learners serve the method.
     pub learner: bool,
-    /// Its paths in the JSON gateway.
+    /// The method's paths in the JSON gateway.
     pub paths: &'static [&'static str],
 }
 

@@ -29,7 +29,7 @@ impl AlarmKind {
         }
     }
 
-    /// Its protobuf number.
+    /// The protobuf number of this kind.
     pub fn to_wire(self) -> i32 {
         match self {
             AlarmKind::NoSpace => 1,
@@ -37,7 +37,7 @@ impl AlarmKind {
         }
     }
 
-    /// Its protobuf name, which operators see.
+    /// The protobuf name of this kind, which is shown to operators.
     pub fn name(self) -> &'static str {
         match self {
             AlarmKind::NoSpace => "NOSPACE",
@@ -49,7 +49,7 @@ impl AlarmKind {
 /// An alarm of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Alarm {
-    /// The member that raised it.
+    /// The member that raised the alarm.
     pub member: MemberId,
     /// The type of the alarm.
     pub kind: AlarmKind,

@@ -107,7 +107,7 @@ pub struct AppliedEntry {
     pub operation: Option<AppliedOperation>,
     /// The result for the caller.
     pub result: Result<CommandResult, RequestError>,
-    /// The store's revision afterwards.
+    /// The store's revision after the entry was applied.
     pub revision: Revision,
 }
 
@@ -148,7 +148,7 @@ pub struct StateMachine {
     /// Index of the last entry whose membership changes are applied. It is behind `applied` only after
     /// [`StateMachine::start_at`].
     members_applied: u64,
-    /// The applied position in the last batch.
+    /// The applied position that was stored with the last batch.
     saved: LogPosition,
 }
 
@@ -238,11 +238,11 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Ties the state to the raft snapshot at `mark`, from which the members were rebuilt.
+    /// Records that the log starts after the raft snapshot at `mark`, from which the members were rebuilt.
     ///
-    /// The database may hold later entries: an etcd leader that has just restarted sends its database with the position
-    /// up to which it has replayed its log. Those entries are skipped when they arrive, except for their membership
-    /// changes.
+    /// The database may already contain entries after `mark`. This happens when an etcd leader has just restarted: it
+    /// labels the database that it sends with the position up to which it has replayed its log. When those entries
+    /// arrive, only their membership changes are applied.
     pub fn start_at(&mut self, mark: LogPosition) {
         if self.applied.index <= mark.index {
             self.applied = mark;
@@ -377,8 +377,8 @@ impl StateMachine {
         }
     }
 
-    /// Applies the configuration change at `position`. If it is refused, only the position changes, and the caller must
-    /// cancel the change in consensus.
+    /// Applies the configuration change at `position`. If the change is refused, only the applied position advances,
+    /// and the caller must cancel the change in consensus.
     pub fn apply_member_change(
         &mut self,
         position: LogPosition,
@@ -410,7 +410,7 @@ impl StateMachine {
         }
     }
 
-    /// Stores the raft configuration. Must be called after each change of it.
+    /// Stores the raft configuration. Must be called after each configuration change.
     pub fn set_configuration(&mut self, voters: &[MemberId], learners: &[MemberId]) {
         let key = Bytes::from_static(schema::CONF_STATE);
         self.store
@@ -461,7 +461,8 @@ impl StateMachine {
             Request::Txn(txn) => {
                 self.write_txn(|writer| txn::apply(writer, &txn).map(CommandResult::Txn))
             }
-            // In etcd, the compacted revision of a store without compactions is -1.
+            // In etcd, the compacted revision of a store without compactions is -1, so a negative revision counts as
+            // already compacted.
             Request::Compact(revision) if revision < Revision(0) => {
                 Err(RequestError::Compacted.into())
             }
@@ -479,11 +480,11 @@ impl StateMachine {
                 self.lease_changes.push(LeaseChange::Granted { id, ttl });
                 Ok(CommandResult::LeaseGranted(ttl))
             }
-            // Handled separately because it is the most frequent auth request, and does not require a copy of the users
-            // and roles.
+            // `Authenticate` is handled separately because it is the most frequent auth request, and does not require a
+            // copy of the users and roles.
             Request::Auth(AuthRequest::Authenticate { name, token }) => {
-                // etcd 3.5 and later end a simple token with the index of the entry before the login entry, and accept
-                // no other index.
+                // A simple token ends with a log index. etcd 3.5 and later use the index of the entry before the login
+                // entry, and accept no other index.
                 let index = self.applied.index - 1;
                 let change = self.auth.authenticate(name, token, index)?;
                 self.auth_changes.push(change);
@@ -570,8 +571,8 @@ impl StateMachine {
         }
     }
 
-    /// Checks permissions again, because users and roles may have changed since the member that received the request
-    /// checked them.
+    /// Checks the permissions again at apply time. The member that received the request has already checked them, but
+    /// users and roles may have changed since then.
     fn check_permission(
         &self,
         request: &Request,

@@ -9,7 +9,7 @@ pub enum RequestError {
     /// The revision is newer than the current one.
     #[error("required revision is a future revision")]
     FutureRevision,
-    /// A put that keeps the value or the lease requires an existing key.
+    /// The key does not exist, but the put asks to keep the key's current value or lease.
     #[error("key not found")]
     KeyNotFound,
     /// The lease does not exist.
@@ -42,7 +42,7 @@ pub enum RequestError {
     /// The user does not have the role.
     #[error("role is not granted")]
     RoleNotGranted,
-    /// A request to grant a permission does not contain one.
+    /// The request to grant a permission contains no permission.
     #[error("permission is not given")]
     PermissionNotGiven,
     /// The role does not have the permission.
@@ -75,7 +75,7 @@ pub enum RequestError {
     /// The database has reached its quota.
     #[error("database space exceeded")]
     NoSpace,
-    /// The data of members differs.
+    /// The members' data is inconsistent.
     #[error("corrupt cluster")]
     Corrupt,
     /// The member exists already.
@@ -93,7 +93,7 @@ pub enum RequestError {
     /// The cluster has the maximum number of learners.
     #[error("too many learners")]
     TooManyLearners,
-    /// Another member has one of these peer URLs.
+    /// Another member already uses one of the requested peer URLs.
     #[error("peer URL exists")]
     PeerUrlExists,
 }
@@ -123,7 +123,7 @@ pub enum StateMachineError {
         bucket: String,
         /// The record's key, in printable form.
         key: String,
-        /// What is wrong with it.
+        /// What is wrong with the record.
         what: String,
     },
     /// An entry of the log cannot be applied.

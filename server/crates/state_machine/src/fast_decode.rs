@@ -17,7 +17,8 @@ const PUT: u64 = 4;
 const DELETE_RANGE: u64 = 5;
 const TXN: u64 = 6;
 const HEADER: u64 = 100;
-/// The field in which a Holdfast leader records the time. It has no effect on the state, and etcd skips it.
+/// The protobuf field in which a Holdfast leader records an entry's timestamp. The field has no effect on the state,
+/// and etcd skips it.
 pub const STAMP_FIELD: u32 = 18_000;
 
 /// The value of [`STAMP_FIELD`] in the data of a normal entry.
@@ -32,7 +33,7 @@ pub fn stamp_of(data: &[u8]) -> Option<&[u8]> {
     last.filter(is_stamp).map(|field| &data[field.value])
 }
 
-/// The command in an entry with the common layout; `None` for any other.
+/// Decodes an entry that has the common layout. Returns `None` for any other layout.
 pub(crate) fn try_decode(data: &Bytes) -> Option<Command> {
     let mut at = 0;
     let (field, value_range) = next_message(data, &mut at)?;
@@ -63,7 +64,8 @@ pub(crate) fn try_decode(data: &Bytes) -> Option<Command> {
     })
 }
 
-/// The field that begins at `at`, if it is a message: its number and the byte range of its value.
+/// Reads the field that begins at `at`. If the field is a message, returns its field number and the byte range of its
+/// value.
 fn next_message(data: &[u8], at: &mut usize) -> Option<(u64, Range<usize>)> {
     let field = ProtoField::next(data, at).ok()??;
     field

@@ -30,7 +30,7 @@ impl KvWriter<'_> {
     }
 }
 
-/// Puts a key. A rejection is returned before anything is changed.
+/// Puts a key. If the put is rejected, nothing has been changed.
 pub(crate) fn put(writer: &mut KvWriter<'_>, put: &Put) -> Result<PutResult, ApplyError> {
     check_lease(put, |id| writer.leases.get(id).is_some())?;
     let previous = if put.prev_kv || needs_previous(put) {
@@ -83,7 +83,7 @@ pub(crate) fn check_lease(put: &Put, exists: impl Fn(LeaseId) -> bool) -> Result
     }
 }
 
-/// Whether a put keeps the value or lease of an existing pair, and so requires one.
+/// Whether a put keeps the key's current value or lease, in which case the key must already exist.
 pub(crate) fn needs_previous(put: &Put) -> bool {
     put.value.is_none() || put.lease == PutLease::Keep
 }

@@ -1,9 +1,10 @@
 //! Leases: groups of keys that expire together.
 //!
-//! Leases are granted, checkpointed and revoked through the log, with the same result on every member. Expiry is not
-//! decided here: the leader's clock determines it, and the leader then proposes to revoke the lease. The attached keys
-//! are stored only in the records of the keys. Everything else is in one record per lease in bucket [`schema::LEASE`]:
-//! the ID in 8 bytes, big endian, and a `leasepb.Lease`.
+//! Leases are granted, checkpointed and revoked through the log, with the same result on every member. This module does
+//! not decide when a lease expires: the leader decides that by its own clock, and then proposes to revoke the lease.
+//! The attachment of a key to a lease is stored only in the key's record. Everything else is stored in one record per
+//! lease in bucket [`schema::LEASE`]. The record's key is the lease ID in 8 bytes, big endian, and its value is a
+//! `leasepb.Lease`.
 
 use std::ops::Bound;
 
@@ -25,7 +26,8 @@ pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 pub struct Lease {
     /// Time to live without a renewal, in seconds.
     pub ttl: i64,
-    /// Remaining seconds at the last checkpoint; `None` if there was none since a renewal.
+    /// Remaining seconds at the last checkpoint; `None` if there has been no checkpoint since the lease was granted or
+    /// renewed.
     pub remaining: Option<i64>,
     keys: RedBlackTreeSetSync<Bytes>,
     key_bytes: usize,
@@ -63,7 +65,7 @@ impl Lease {
     }
 }
 
-/// A change of a lease, for the lease clocks.
+/// A change of a lease that the lease clocks must be told about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseChange {
     /// The lease was granted.
@@ -93,7 +95,7 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// Loads the records. A time to live below `ttl_min` seconds is raised to it.
+    /// Loads the leases from the database. A time to live below `ttl_min` seconds is raised to `ttl_min`.
     pub(crate) fn load(committed: &Committed, ttl_min: i64) -> Result<Leases, StateMachineError> {
         let mut leases = Leases::default();
         let Some(bucket) = committed.bucket(schema::LEASE)? else {
@@ -167,7 +169,7 @@ impl Leases {
         Ok(ttl)
     }
 
-    /// Removes a lease without attached keys.
+    /// Removes a lease. The lease must have no attached keys.
     pub(crate) fn remove(&mut self, id: LeaseId, batch: &mut Batch) {
         if let Some(lease) = self.by_id.get(&id) {
             assert!(
@@ -179,7 +181,8 @@ impl Leases {
         }
     }
 
-    /// Records the remaining seconds of a lease; 0 means the full time to live. Persists this if there is a `batch`.
+    /// Records the remaining seconds of a lease; 0 means the full time to live. The checkpoint is persisted only if a
+    /// `batch` is given.
     pub(crate) fn checkpoint(&mut self, id: LeaseId, remaining: i64, batch: Option<&mut Batch>) {
         let Some(lease) = self.by_id.get_mut(&id) else {
             return;
@@ -190,7 +193,7 @@ impl Leases {
         }
     }
 
-    /// Attaches a key to an existing lease, or to none. Detaches it from its previous lease.
+    /// Detaches a key from its previous lease and, unless `lease` is `None`, attaches the key to that existing lease.
     pub(crate) fn attach(&mut self, key: &Bytes, lease: Option<LeaseId>) {
         if lease.is_some() && self.lease_by_key.get(key) == lease.as_ref() {
             return;
@@ -199,7 +202,8 @@ impl Leases {
         let Some(id) = lease else {
             return;
         };
-        // The database of a damaged cluster may refer to leases that do not exist. etcd ignores them, too.
+        // The database of a damaged cluster may refer to leases that do not exist. Ignore such references, as etcd
+        // does.
         if let Some(lease) = self.by_id.get_mut(&id) {
             // Copy `key`: it is a slice of its log entry and would keep the whole entry in memory.
             let key = Bytes::copy_from_slice(key);

@@ -4,8 +4,8 @@
 //! time of its last checkpoint, or the full time to live, plus an election timeout. All expiry times are in one ordered
 //! set, so that leases need no timers of their own.
 //!
-//! No method but [`LeaseClocks::new`] does work in proportion to the number of leases, because renewals wait
-//! meanwhile: scans go in steps, and a change of the leader touches no lease.
+//! Renewals have to wait while any method runs, so only [`LeaseClocks::new`] does work in proportion to the number of
+//! leases. Scans run in bounded steps, and a leader change updates no individual lease.
 //!
 //! Times are durations since an arbitrary fixed moment, chosen by the caller.
 
@@ -17,7 +17,7 @@ use mvcc::LeaseId;
 
 use crate::lease::{LeaseChange, Leases};
 
-/// Maximum number of expired leases returned at once. They share a sync of the log.
+/// Maximum number of expired leases returned at once. Their revocations share one sync of the log.
 const EXPIRED_BATCH_MAX: usize = 128;
 /// Maximum number of leases that one step of a scan visits; also etcd's limit for the leases in a checkpoint.
 const STEP_LEASES_MAX: usize = 1000;
@@ -31,13 +31,15 @@ pub struct LeaseClocks {
     leadership: Option<Leadership>,
     /// How often this member has become the leader.
     epochs: u64,
-    /// The clock of each lease. A B-tree, because a hash table moves all entries when it grows.
+    /// The clock of each lease. This is a B-tree because a hash table moves all its entries when it grows, which would
+    /// delay renewals.
     leases: BTreeMap<LeaseId, LeaseClock>,
-    /// When each lease is next checked for expiry, soonest first. A check is due no later than the lease expires,
-    /// unless it is the retry of a revocation. An early check just looks up the current expiry.
+    /// The time at which each lease is next checked for expiry, soonest first. A check is scheduled no later than the
+    /// lease's expiry, unless the check retries a revocation. A check that comes too early is rescheduled for the
+    /// lease's current expiry.
     ///
-    /// Followers maintain the set too. A new leader only postpones expiries, so the set is valid as soon as the member
-    /// is elected.
+    /// Followers maintain the set too. A leader change only postpones expiries, so the set is valid as soon as the
+    /// member is elected.
     checks: BTreeSet<(Duration, LeaseId)>,
 }
 
@@ -46,11 +48,11 @@ struct Leadership {
     term: u64,
     /// The value of [`LeaseClocks::epochs`] that identifies this leadership.
     epoch: u64,
-    /// The time from which the TTLs of pre-existing leases run.
+    /// The time at which the TTLs start to run for leases that existed before this leadership.
     start: Duration,
     /// When the last round of checkpoints began.
     checkpointed_at: Option<Duration>,
-    /// The last lease that the current round has visited, if one is in progress.
+    /// The last lease that the current checkpoint round has visited; `None` if no round is in progress.
     checkpointed_to: Option<LeaseId>,
 }
 
@@ -59,14 +61,15 @@ struct LeaseClock {
     ttl: i64,
     /// Remaining seconds at the last checkpoint.
     remaining: Option<i64>,
-    /// The expiry time, and the leadership epoch in which it was set. It is valid only in that epoch.
+    /// The leadership epoch in which the expiry time was set, and the expiry time. The time is valid only in that
+    /// epoch.
     expiry: Option<(u64, Duration)>,
     /// The time of this lease's entry in [`LeaseClocks::checks`].
     check_at: Duration,
 }
 
 impl LeaseClock {
-    /// The time that a new leader gives the lease.
+    /// The time to live that a new leader gives the lease: the checkpointed remainder, or else the full TTL.
     fn initial_ttl(&self) -> Duration {
         seconds(self.remaining.unwrap_or(self.ttl))
     }
@@ -106,7 +109,7 @@ pub enum LeaseRenewal {
 }
 
 impl LeaseClocks {
-    /// Starts with the existing leases. None of them expires before this member becomes the leader.
+    /// Creates clocks for the existing leases. No lease expires before this member becomes the leader.
     pub fn new(leases: &Leases) -> LeaseClocks {
         let mut clocks = LeaseClocks::default();
         for (id, lease) in leases.iter() {
@@ -160,7 +163,7 @@ impl LeaseClocks {
         }
     }
 
-    /// Starts the clocks when this member becomes the leader in `term`. The time of all leases runs from `start` on,
+    /// Starts the clocks when this member becomes the leader in `term`. Every lease starts to count down at `start`,
     /// which must not be in the past.
     pub fn start_leading(&mut self, term: u64, start: Duration) {
         self.epochs += 1;
@@ -178,7 +181,7 @@ impl LeaseClocks {
         self.leadership = None;
     }
 
-    /// The term in which this member is the leader, if it is.
+    /// The term in which this member is the leader; `None` if it is not the leader.
     pub fn leader_term(&self) -> Option<u64> {
         self.leadership.map(|leadership| leadership.term)
     }
@@ -219,8 +222,8 @@ impl LeaseClocks {
         found.is_some_and(|(clock, leadership)| clock.expiry(leadership) <= now)
     }
 
-    /// One step of a scan by ascending ID: the leases that follow `after`, with their expiries if this member is the
-    /// leader. Empty at the end.
+    /// Runs one step of a scan over all leases by ascending ID. Returns the leases that follow `after`, with their
+    /// expiry times if this member is the leader. The result is empty when the scan is complete.
     pub fn expiries(&self, after: Option<LeaseId>) -> Vec<(Option<Duration>, LeaseId)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let step = self.leases.range((from, Bound::Unbounded));
@@ -238,8 +241,8 @@ impl LeaseClocks {
                 .is_some_and(|(check_at, _)| *check_at <= now)
     }
 
-    /// Returns the next expired leases in order of expiry, skipping leases that were already returned within the last
-    /// `retry`. More may remain while [`LeaseClocks::is_due`] is true.
+    /// Returns the next expired leases in order of expiry. A lease that was already returned is returned again only
+    /// after the interval `retry`. More expired leases may remain as long as [`LeaseClocks::is_due`] is true.
     pub fn expired(&mut self, now: Duration, retry: Duration) -> Vec<LeaseId> {
         let mut expired = Vec::new();
         let Some(leadership) = &self.leadership else {
@@ -438,7 +441,7 @@ mod tests {
     }
 
     impl Cluster {
-        /// The first member is the leader and grants a lease.
+        /// Creates a cluster whose first member is the leader and has granted one lease.
         fn with_lease(ttl: i64, checkpoints: bool, now: Duration) -> Cluster {
             let mut cluster = Cluster {
                 clocks: [(); 3].map(|()| LeaseClocks::default()),
@@ -457,7 +460,7 @@ mod tests {
             }
         }
 
-        /// The leader's check, twice a second. Returns whether the lease has expired.
+        /// Runs the expiry check that the leader makes twice a second. Returns whether the lease has expired.
         fn check_expiry(&mut self, now: Duration) -> bool {
             while self.checkpoints
                 && let Some(step) = self.clocks[self.leader].checkpoints(now)
@@ -511,7 +514,8 @@ mod tests {
             let lifetime =
                 Cluster::with_lease(3600, true, start).run_until_expiry(tenure, CHANGES, start);
             assert!(lifetime >= ttl, "{lifetime:?}");
-            // Checkpoints round seconds up, and the leader checks only at intervals.
+            // Checkpoints round seconds up, and the leader checks only at intervals, so the lease may expire slightly
+            // late.
             let rounding = Duration::from_secs(1) + 2 * CHECK_INTERVAL;
             let late = CHANGES * (since_checkpoint + ELECTION + rounding) + CHECK_INTERVAL;
             assert!(lifetime <= ttl + late, "{since_checkpoint:?}: {lifetime:?}");
@@ -549,8 +553,8 @@ mod tests {
         assert!(cluster.check_expiry(end));
     }
 
-    /// [E3] In any order and with repetitions: a lease can be renewed only if it was granted, not revoked, and has not
-    /// expired.
+    /// [E3] For any sequence of grants, renewals and revocations, a lease can be renewed only if it was granted, has
+    /// not been revoked, and has not expired.
     #[test]
     fn any_grant_renew_revoke_order_matches_model() {
         #[derive(Clone, Copy, Debug)]
@@ -568,11 +572,11 @@ mod tests {
                 (0..LENGTH).map(|digit| STEPS[number / STEPS.len().pow(digit) % STEPS.len()]);
             let mut clocks = leader_with(&[], start);
             let mut now = start;
-            // The expiry time, while the lease exists.
+            // The expected expiry time; `None` while the lease does not exist.
             let mut lives_until = None;
             for step in order.clone() {
                 match step {
-                    // The state machine refuses this while the lease exists.
+                    // The state machine refuses to grant a lease that already exists, so the clocks see no change.
                     Step::Grant if lives_until.is_some() => {}
                     Step::Grant => {
                         clocks.apply_change(LeaseChange::Granted { id: LEASE, ttl: 10 }, now);

@@ -27,10 +27,10 @@ impl fmt::Display for MemberId {
 pub struct Member {
     /// The ID.
     pub id: MemberId,
-    /// The peer URLs. Absent in a promotion.
+    /// The member's peer URLs. A configuration change that promotes the member omits them.
     #[serde(rename = "peerURLs", deserialize_with = "null_is_empty", default)]
     pub peer_urls: Vec<String>,
-    /// Whether it is a learner, which has no vote and does not count towards the quorum.
+    /// Whether the member is a learner. A learner has no vote and does not count towards the quorum.
     #[serde(
         rename = "isLearner",
         default,
@@ -114,8 +114,8 @@ impl Members {
         self.learners_max = LearnersMax(learners_max);
     }
 
-    /// The effective learner limit. etcd 3.5 allows one learner regardless of the setting, so 3.5 members would reject
-    /// a second one.
+    /// The effective learner limit. etcd 3.5 allows only one learner regardless of the setting, so a cluster that may
+    /// have 3.5 members is limited to one learner: those members would reject a second.
     fn learners_max(&self) -> usize {
         let LearnersMax(max) = self.learners_max;
         let is_old = self.version_numbers().is_some_and(|it| it < (3, 6));
@@ -233,8 +233,9 @@ impl Members {
         }
     }
 
-    /// The membership after `entries`, which follow a snapshot. `self` is the membership in the database, which may be
-    /// newer; it supplies the details that the snapshot and the entries lack.
+    /// Rebuilds the membership by replaying `entries`, which follow a snapshot. `self` is the membership in the
+    /// database, which may be newer than the entries. `self` supplies the details that the snapshot and the entries
+    /// lack.
     pub(crate) fn rebuilt<'e>(
         &self,
         log_start: &LogStart<'_>,
@@ -242,15 +243,15 @@ impl Members {
     ) -> Members {
         let mut members = self.at_log_start(log_start);
         members.learners_max = LearnersMax(usize::MAX);
-        // The caller stores the result.
+        // The caller stores the rebuilt membership, so the changes collected in this batch are discarded.
         let unused = &mut Batch::new();
         for entry in entries {
             match entry {
                 LoggedEntry::MemberChange(change) => {
                     let is_known = |id| self.get(id).is_some() || self.is_removed(id);
                     let is_accepted = match &change {
-                        // The learner limit may have been different when the entry was first applied. The database
-                        // shows which learners were added.
+                        // The learner limit may have been different when the entry was first applied, so accept an
+                        // additional learner only if the database shows that it was added.
                         MemberChange::Add(new) if new.learner && members.has_learner() => {
                             is_known(new.id)
                         }
@@ -317,7 +318,7 @@ impl Members {
         }
     }
 
-    /// Replaces the `stored` members in the database with these members.
+    /// Adds to `batch` the changes that turn `stored`, the membership in the database, into this membership.
     pub(crate) fn write_diff(&self, stored: &Members, batch: &mut Batch) {
         for member in self.iter().filter(|it| stored.get(it.id) != Some(it)) {
             let json = go_json(member);
@@ -376,7 +377,7 @@ impl Members {
         }
     }
 
-    /// Sets the attributes that a member publishes after it has started. Ignored for a removed member.
+    /// Sets the attributes that a member publishes after it has started. Does nothing if the member has been removed.
     pub(crate) fn set_attributes(
         &mut self,
         id: MemberId,
@@ -395,19 +396,19 @@ impl Members {
         version_numbers(self.version()?)
     }
 
-    /// Major and minor number of the settled version: the cluster version without the effect of a downgrade.
+    /// Major and minor number of the settled version, which is the cluster version as it would be without a downgrade.
     pub fn settled_numbers(&self) -> Option<(u64, u64)> {
         let settled = self.settled_version.as_deref().or(self.version());
         version_numbers(settled?)
     }
 
-    /// Whether the cluster version is at least this one.
+    /// Whether the cluster version is at least `major.minor`.
     pub(crate) fn is_version_at_least(&self, major: u64, minor: u64) -> bool {
         self.version_numbers() >= Some((major, minor))
     }
 
-    /// Sets the cluster version, and with it the storage version: the file may only have fields that all members can
-    /// read. A version set during a downgrade does not change the settled version.
+    /// Sets the cluster version. Also sets the storage version, because the database file may only have fields that all
+    /// members can read. A version that is set during a downgrade does not change the settled version.
     pub(crate) fn set_version(
         &mut self,
         version: String,
@@ -479,8 +480,8 @@ impl Members {
         })
     }
 
-    /// The membership as the JSON of etcd's v2 store for a raft snapshot, from which etcd 3.5 reads the members.
-    /// `index` is the index of the snapshot.
+    /// Encodes the membership as the JSON of etcd's v2 store, which is the data of a raft snapshot. etcd 3.5 reads its
+    /// members from that data. `index` is the index of the snapshot.
     pub fn to_v2_tree(&self, index: u64) -> Bytes {
         let members = self
             .iter()
@@ -501,7 +502,7 @@ impl Members {
         }
         let top = [
             ("0".to_owned(), dir(index, "/0", cluster)),
-            // Keys of v2 clients. There are none.
+            // This directory holds the keys of v2 clients and is always empty.
             ("1".to_owned(), dir(index, "/1", [])),
         ];
         let root = dir(index, "/", top);
@@ -552,7 +553,7 @@ fn node(index: u64, path: &str, value: &str, children: Option<&Children>) -> ser
     })
 }
 
-/// JSON text in which `<`, `>` and `&` are escaped, as by Go's encoder.
+/// Encodes `value` as JSON and escapes `<`, `>` and `&`, as Go's encoder does.
 ///
 /// # Panics
 /// When a map has keys that are not strings.

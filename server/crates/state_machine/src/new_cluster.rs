@@ -67,8 +67,9 @@ impl NewCluster {
         Ok(batch)
     }
 
-    /// The members as the JSON of etcd's v2 store, for the raft snapshot. It has no names, which members publish when
-    /// they start, and no cluster version, which is determined again.
+    /// Encodes the members as the JSON of etcd's v2 store, for the raft snapshot. The JSON omits the member names,
+    /// because members publish them when they start. It also omits the cluster version, which the new cluster
+    /// determines again.
     pub fn v2_tree(&self) -> Bytes {
         let unnamed = self.members.iter().map(|member| Member {
             name: String::new(),

@@ -1,11 +1,13 @@
 //! Strings that are not valid UTF-8.
 //!
-//! etcd 3.5 and 3.6 accept any bytes as the name of a user or role, and log and store them unchanged. Here names are
-//! strings: each byte that is not part of valid UTF-8 becomes one character of a reserved range ([`escape`]), and the
-//! same byte again in the database ([`unescape`]). The two are inverses, so records stay identical to etcd's.
+//! etcd 3.5 and 3.6 accept any bytes as the name of a user or role, and log and store them unchanged. Holdfast keeps
+//! names in Rust strings. So [`escape`] maps each byte that is not part of valid UTF-8 to a character of a reserved
+//! range, and [`unescape`] restores the byte when the name is written to the database. The two functions are inverses,
+//! so the records stay identical to etcd's.
 //!
 //! prost cannot decode messages with such strings, nor some of the unknown fields that etcd logs along with a request.
-//! [`decode`] then rewrites the message, guided by its descriptor: strings are escaped, and unknown fields are dropped.
+//! When prost fails, [`decode`] uses the message's descriptor to escape the strings and drop the unknown fields, and
+//! then tries again.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -20,10 +22,10 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use crate::command::CommandError;
 use crate::proto_field::{FIXED_32, FIXED_64, LENGTH_DELIMITED, ProtoField, VARINT};
 
-/// The code point to which an escaped byte is added. Only bytes from 0x80 up are escaped.
+/// An escaped byte is represented by this code point plus the byte's value. Only bytes from 0x80 up are escaped.
 const ESCAPE_BASE: u32 = 0x10_FF00;
 
-/// The string for the bytes of a name.
+/// Converts the bytes of a name to a string, escaping each byte that is not part of valid UTF-8.
 pub(crate) fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     let push_bytes = |text: &mut String, bytes: &[u8]| {
@@ -34,7 +36,8 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             match escaped_byte(character) {
-                // A literal character of the reserved range would later be mistaken for an escaped byte.
+                // A literal character of the reserved range would later be mistaken for an escaped byte, so its UTF-8
+                // bytes are escaped too.
                 Some(_) => push_bytes(&mut text, character.encode_utf8(&mut [0; 4]).as_bytes()),
                 None => text.push(character),
             }
@@ -62,7 +65,8 @@ pub(crate) fn unescape(text: &str) -> Cow<'_, [u8]> {
     Cow::Owned(bytes)
 }
 
-/// The name as Go's JSON encoder writes it: a replacement character for each invalid byte.
+/// Replaces each escaped byte in a name with the Unicode replacement character, as Go's JSON encoder does for invalid
+/// bytes.
 pub(crate) fn as_json_text(text: String) -> String {
     let replaced = |character| match escaped_byte(character) {
         Some(_) => char::REPLACEMENT_CHARACTER,
@@ -79,7 +83,8 @@ fn escaped_byte(character: char) -> Option<u8> {
     u8::try_from(byte).ok().filter(|byte| *byte >= 0x80)
 }
 
-/// Decodes the message `name` as etcd does. It must not be a recursive type.
+/// Decodes `data` as the protobuf message type `name`, accepting what etcd accepts. The message type must not be
+/// recursive.
 pub(crate) fn decode<M: Message + Default>(name: &str, data: &Bytes) -> Result<M, CommandError> {
     M::decode(data.clone()).or_else(|error| {
         let escaped = escaped_message(name, data);
@@ -88,16 +93,16 @@ pub(crate) fn decode<M: Message + Default>(name: &str, data: &Bytes) -> Result<M
     })
 }
 
-/// The known fields of the encoded message `name`, with [`escape`] applied to its strings; `None` if it is not such a
-/// message.
+/// Rewrites `data`, an encoded message of the type `name`: drops unknown fields and applies [`escape`] to all strings.
+/// Returns `None` if `data` is not a message of that type.
 pub(crate) fn escaped_message(name: &str, data: &[u8]) -> Option<Vec<u8>> {
     let transform = |text: &[u8]| escape(text).into_bytes();
     rewrite_message(name, data, &transform)
 }
 
-/// The encoded message `name` with [`escape`] reversed in its strings.
+/// Rewrites `data`, an encoded message of the type `name`, by reversing [`escape`] in all its strings.
 pub(crate) fn unescaped_message(name: &str, data: Vec<u8>) -> Vec<u8> {
-    // The first UTF-8 byte of every escape character.
+    // The UTF-8 encoding of every escape character starts with 0xF4, so data without that byte needs no change.
     if !data.contains(&0xF4) {
         return data;
     }
@@ -116,8 +121,8 @@ enum FieldKind {
     Other,
 }
 
-/// The fields of each message, by number and wire type. To etcd 3.7, a known number with another wire type is an unknown
-/// field.
+/// The fields of each message type, keyed by field number and wire type. The wire type is part of the key because etcd
+/// 3.7 treats a known number with a different wire type as an unknown field.
 type Schema = HashMap<String, HashMap<(u64, u8), FieldKind>>;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {

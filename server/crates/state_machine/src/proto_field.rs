@@ -1,7 +1,7 @@
 //! Splits an encoded protobuf message into its fields.
 //!
-//! etcd logs a request together with the unknown fields that its client sent, so this accepts everything that Go's
-//! decoders skip: groups of any depth, varints that overflow, and field numbers out of range.
+//! etcd logs a request together with the unknown fields that its client sent, so this parser accepts everything that
+//! Go's decoders skip: groups of any depth, varints that overflow, and field numbers out of range.
 
 use std::ops::Range;
 
@@ -23,12 +23,12 @@ pub(crate) struct ProtoField {
     pub(crate) wire_type: u8,
     /// The payload of a length-delimited field.
     pub(crate) value: Range<usize>,
-    /// The field with its key and length.
+    /// The byte range of the whole field, including its key and length.
     pub(crate) span: Range<usize>,
 }
 
 impl ProtoField {
-    /// The field that begins at `at`, which is advanced past it; `None` at the end of the message.
+    /// Reads the field that begins at `at` and advances `at` past the field. Returns `None` at the end of the message.
     pub(crate) fn next(data: &[u8], at: &mut usize) -> Result<Option<ProtoField>, CommandError> {
         if *at == data.len() {
             return Ok(None);
@@ -63,7 +63,7 @@ impl ProtoField {
         Some(field)
     }
 
-    /// One key and its value. The start and the end of a group have no value.
+    /// Reads one field key and the value that follows it. The keys that start and end a group have no value.
     fn read_token(data: &[u8], start: usize) -> Option<ProtoField> {
         let mut at = start;
         let key = varint(data, &mut at)?;

@@ -45,19 +45,19 @@ pub struct DeleteRangeResult {
 /// The result of a transaction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TxnResult {
-    /// Whether its compares succeeded.
+    /// Whether the transaction's compares succeeded.
     pub succeeded: bool,
     /// One result for each executed operation, in order.
     pub operations: Vec<OperationResult>,
 }
 
 /// Once the ranges of a transaction have returned this many pairs, further ranges are skipped. Every member holds the
-/// pairs in memory while it applies the entry, at some hundred bytes each, and one request could otherwise read the
+/// pairs in memory while it applies the entry, at a few hundred bytes each. Without a limit, one request could read the
 /// whole store thousands of times. Reads change no state, so skipping them cannot make members diverge.
 pub const TXN_PAIRS_MAX: usize = 2_000_000;
 
 impl TxnResult {
-    /// The number of pairs in the result; `None` if it is incomplete.
+    /// The number of pairs in the result; `None` if a range was skipped.
     pub fn pairs(&self) -> Option<usize> {
         let pairs = self.operations.iter().map(|operation| match operation {
             OperationResult::Range(range) => Some(range.pairs.len()),
@@ -75,7 +75,7 @@ impl TxnResult {
 pub enum OperationResult {
     /// The result of a read. Its revision belongs in the response header.
     Range(RangeResult),
-    /// A read that was not executed, because those before it had returned [`TXN_PAIRS_MAX`] pairs.
+    /// A read that was skipped because earlier reads in the transaction had already returned [`TXN_PAIRS_MAX`] pairs.
     SkippedRange,
     /// The result of a put, and the revision that it created.
     Put(PutResult, Revision),

@@ -39,22 +39,22 @@ pub const ALL_BUCKETS: [&str; 10] = [
 
 /// In [`META`]: raft index of the last applied entry, 8 bytes, big endian.
 pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-/// In [`META`]: raft term of that entry, 8 bytes, big endian.
+/// In [`META`]: raft term of the last applied entry, 8 bytes, big endian.
 pub const TERM: &[u8] = b"term";
 /// In [`META`]: raft's configuration as JSON.
 pub const CONF_STATE: &[u8] = b"confState";
-/// In [`META`]: the storage version as a string, that is, the etcd version whose fields the file may have. Absent up to
-/// etcd 3.5.
+/// In [`META`]: the storage version as a string. This is the newest etcd version whose fields the file may contain.
+/// etcd 3.5 and older do not write this key.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 /// In [`CLUSTER`]: the cluster version as a string, `X.Y.0`.
 pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
-/// In [`CLUSTER`]: the cluster version without the effect of a downgrade. etcd does not have this key.
+/// In [`CLUSTER`]: the cluster version as it would be without a downgrade. etcd does not have this key.
 pub const SETTLED_VERSION: &[u8] = b"holdfastSettledVersion";
 /// In [`CLUSTER`]: the state of a downgrade, as JSON.
 pub const DOWNGRADE: &[u8] = b"downgrade";
 /// In [`AUTH`]: one byte, 1 if authorization is on.
 pub const AUTH_ENABLED: &[u8] = b"authEnabled";
-/// In [`AUTH`]: 8 bytes, big endian; 1 in a fresh store.
+/// In [`AUTH`]: the auth revision, 8 bytes, big endian. It is 1 in a fresh store.
 pub const AUTH_REVISION: &[u8] = b"authRevision";
 
 /// Encodes a number as in [`META`] and [`AUTH`]: eight bytes, big endian.

@@ -17,7 +17,8 @@ use crate::kv::{self, KvWriter};
 use crate::lease::Leases;
 use crate::result::{OperationResult, TXN_PAIRS_MAX, TxnResult};
 
-/// Number of pairs that the compare of a range reads at a time. This limits memory for large ranges.
+/// Number of pairs that are read at a time to evaluate a compare over a key range. This limits memory use for large
+/// ranges.
 const COMPARE_PAGE: NonZeroUsize = NonZeroUsize::new(1000).expect("not zero");
 
 /// A readable state of the key space.
@@ -105,10 +106,10 @@ impl TxnReader for PrecheckState<'_> {
     }
 }
 
-/// Rejects, before proposing, a transaction that etcd 3.5 and 3.6 members would execute differently, as far as the
-/// current state shows. These versions check reads of old revisions only on the member that received the request: that
-/// member rejects the transaction, while all other members apply its writes. Older patch releases also allow nested
-/// puts while the quota is exceeded.
+/// Checks a transaction against the current state before it is proposed, and rejects it if etcd 3.5 and 3.6 members
+/// would execute it differently. Those versions check reads of old revisions only on the member that received the
+/// request, so that member rejects the transaction while all other members apply its writes. Their older patch releases
+/// also allow nested puts while the database quota is exceeded.
 pub fn precheck(
     view: &View,
     leases: &Leases,
@@ -125,7 +126,7 @@ pub fn precheck(
             request_error @ (RequestError::Compacted | RequestError::FutureRevision),
         )) => Err(request_error.into()),
         Err(error @ ApplyError::Fatal(_)) => Err(error),
-        // The state may have changed by the time the transaction is applied.
+        // The state may change before the transaction is applied, so all other rejections are left until then.
         _ => Ok(()),
     }
 }
@@ -205,7 +206,7 @@ fn choose_path<'t>(state: &impl TxnReader, txn: &'t Txn) -> Result<TxnPath<'t>, 
     Ok(TxnPath { succeeded, steps })
 }
 
-/// The effect of an earlier operation on keys, needed to check later ones.
+/// The effect that an operation has on keys. It is needed to check the later operations of the same transaction.
 enum KeyEffect<'t> {
     Put(&'t [u8]),
     Delete(&'t KeyRange),
@@ -238,15 +239,16 @@ fn check_range(state: &impl TxnReader, range: &TxnRange) -> Result<(), ApplyErro
     if revision > state.revision() {
         return Err(RequestError::FutureRevision.into());
     }
-    // The compacted revision of a store without compactions is -1.
+    // A store that was never compacted counts as compacted at revision -1.
     if range.revision != 0 && revision < state.compact_revision().unwrap_or(Revision(-1)) {
         return Err(RequestError::Compacted.into());
     }
     Ok(())
 }
 
-/// Checks a put. If it keeps the value or lease, its key must exist before the transaction and must not be deleted by
-/// an earlier operation. etcd checks only that the key existed, and panics if it was deleted.
+/// Checks a put. If the put keeps the key's value or lease, the key must exist before the transaction and must not be
+/// deleted by an earlier operation. etcd checks only that the key existed, and panics if an earlier operation deleted
+/// the key.
 fn check_put(
     state: &impl TxnReader,
     put: &Put,
@@ -304,7 +306,7 @@ fn evaluate_compare(state: &impl TxnReader, compare: &Compare) -> Result<bool, A
     loop {
         let result = state.range(&query)?;
         if first && result.pairs.is_empty() {
-            // The value of a missing key is neither equal nor unequal to anything.
+            // The value of a missing key is neither equal nor unequal to anything, so a value compare always fails.
             return Ok(!matches!(compare.operand, CompareOperand::Value(_))
                 && satisfies(compare.operator, ordering(None, &compare.operand)));
         }

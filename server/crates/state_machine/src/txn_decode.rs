@@ -1,7 +1,8 @@
 //! Decodes the transactions of the log.
 //!
 //! prost's recursion limit is 100 messages, or 49 nested transactions. etcd 3.5 and 3.6 have no limit, and 3.7 has the
-//! limit of Go's decoder. A member must apply every entry that other members have logged.
+//! limit of Go's decoder. A member must apply every entry that other members have logged, so this module decodes the
+//! nesting itself.
 
 use bytes::{Bytes, BytesMut};
 use proto::etcdserverpb as wire;
@@ -13,8 +14,8 @@ use crate::proto_field::ProtoField;
 
 /// Maximum nesting of transactions: etcd 3.7's own limit.
 const DEPTH_MAX: usize = 5_000;
-/// Stack size of a thread that decodes, applies or drops commands: about 5 KiB per nesting level. Untouched stack takes
-/// no memory.
+/// Stack size for a thread that decodes, applies or drops commands. Each nesting level of a transaction needs about 5
+/// KiB. Stack pages that are never touched take no memory.
 pub const TXN_STACK_BYTES: usize = 64 << 20;
 
 /// The transaction's field number in `InternalRaftRequest`.
@@ -43,7 +44,7 @@ pub(crate) fn split_txn(data: &Bytes) -> Result<(Option<Bytes>, Bytes), CommandE
     Ok((txn, others.freeze()))
 }
 
-/// Decodes a transaction inside `depth` others.
+/// Decodes a transaction that is nested inside `depth` other transactions.
 pub(crate) fn decode_txn(data: &Bytes, depth: usize) -> Result<Txn, CommandError> {
     if depth > DEPTH_MAX {
         let reason = format!("transactions are nested deeper than {DEPTH_MAX}");
@@ -82,8 +83,8 @@ fn push_exact<T>(list: &mut Vec<T>, entry: T) {
 }
 
 /// Decodes a `RequestOp`. No server encodes a `RequestOp` with several requests, but Holdfast logs may hold a client's
-/// raw bytes, whose meaning must not change. The last request wins. Unless it is a transaction, it is merged with the
-/// requests of the same kind directly before it.
+/// raw bytes, whose meaning must not change. If there are several requests, the last one wins. Unless that request is a
+/// transaction, it is merged with the requests of the same kind that directly precede it.
 fn request_op(data: &Bytes, depth: usize) -> Result<Operation, CommandError> {
     let (mut kind, mut request) = (0, Bytes::new());
     let mut merged = Vec::new();
@@ -109,8 +110,8 @@ fn request_op(data: &Bytes, depth: usize) -> Result<Operation, CommandError> {
     }
 }
 
-/// Decodes an operation other than a transaction. Not inlined into [`request_op`], which has one stack frame per
-/// nesting level.
+/// Decodes an operation other than a transaction. This function is not inlined, to keep the stack frame of
+/// [`request_op`] small: there is one such frame per nesting level.
 #[inline(never)]
 fn simple_operation(kind: u64, data: &Bytes) -> Result<Operation, CommandError> {
     let request = match kind {

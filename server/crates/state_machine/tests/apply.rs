@@ -58,7 +58,7 @@ impl Fixture {
         self.apply_as("", 0, request)
     }
 
-    /// Applies a request of a user who was authenticated at an auth revision.
+    /// Applies a request on behalf of a user who was authenticated at the given auth revision.
     fn apply_as(
         &mut self,
         user: &str,
@@ -492,8 +492,8 @@ fn members_are_rebuilt_from_snapshot_and_log() {
     let at_snapshot = fixture.machine.members();
     let tree = at_snapshot.to_v2_tree(4);
 
-    // After the snapshot: 2 is promoted and publishes its name, 4 has the URL of 3 and is refused, 3 is removed, 5 is
-    // added, and 6 exceeds the learner limit.
+    // The log after the snapshot promotes member 2, which then publishes its name. Member 4 is refused because it has
+    // the URL of member 3. Then member 3 is removed, member 5 is added, and member 6 exceeds the learner limit.
     let taken = Member {
         peer_urls: member(3, false).peer_urls,
         ..member(4, false)
@@ -533,8 +533,8 @@ fn members_are_rebuilt_from_snapshot_and_log() {
     let changes = || after_snapshot.clone().map(LoggedEntry::MemberChange);
     let log = || changes().into_iter().chain([LoggedEntry::Command(&named)]);
     assert!(!fixture.machine.rebuild_members(&log_start, log()));
-    // Rebuild again, this time from the first log entry. Members that are removed later still cause conflicting
-    // additions to be refused.
+    // Rebuild again, this time from the first log entry. An addition that conflicts with a member must be refused even
+    // if that member is removed later in the log.
     let all = first
         .map(LoggedEntry::MemberChange)
         .into_iter()
@@ -889,8 +889,8 @@ fn auth_enabled_fixture() -> Fixture {
     fixture
 }
 
-/// [AU-6]: an entry of etcd 3.4 contains the plain-text password. Each member computes the same hash from it, also in a
-/// replay.
+/// [AU-6]: an entry written by etcd 3.4 contains the plain-text password. Every member computes the same hash from the
+/// password, including when it replays the entry.
 #[test]
 fn plaintext_password_is_hashed_on_apply() {
     let (one, other) = (auth_enabled_fixture(), auth_enabled_fixture());
@@ -904,7 +904,7 @@ fn plaintext_password_is_hashed_on_apply() {
 }
 
 /// [AU-15], [AU-16], [AU-17], [A10]: a user who had the permission when the request was received may have lost it by
-/// now.
+/// the time the request is applied.
 #[test]
 fn permissions_are_checked_at_apply_time() {
     let mut fixture = auth_enabled_fixture();
@@ -966,8 +966,8 @@ fn storage_version_follows_cluster_version() {
     }
 }
 
-/// A version lowered by a downgrade is restored when the downgrade is cancelled. A version lowered without a downgrade
-/// stays.
+/// A cluster version that a downgrade lowered is restored when the downgrade is cancelled. A version that was lowered
+/// without a downgrade is not restored.
 #[test]
 fn cancelled_downgrade_restores_cluster_version() {
     let mut fixture = Fixture::new();
@@ -1006,7 +1006,8 @@ fn cancelled_downgrade_restores_cluster_version() {
 #[test]
 fn non_utf8_names_are_stored_unchanged() {
     let mut fixture = Fixture::new();
-    // A placeholder of the same length, replaced in the encoded request.
+    // Put a placeholder of the same length in place of the invalid byte. The placeholder is replaced after the request
+    // is encoded.
     let odd = |text: &str| text.replace('?', "\u{1f}").into_bytes();
     let mut apply = |request: InternalRaftRequest| {
         let mut data = request.encode_to_vec();

@@ -28,12 +28,13 @@ const SETTINGS: StateMachineSettings = StateMachineSettings {
     learners_max: 1,
 };
 const TERM: u64 = 2;
-/// Small enough that the file grows and is truncated during a run.
+/// Size steps that are small enough for the file to grow and be truncated during a run.
 const SIZE_STEPS: SizeSteps = SizeSteps {
     growth: 8 << 10,
     truncate_max: 24 << 10,
 };
-/// Number of entries per batch, and by how many entries the commit lags.
+/// Each pair gives the number of entries per batch, and the number of further entries that are applied before the batch
+/// is committed.
 const TIMINGS: [(u64, u64); 5] = [(1, 0), (1, 2), (2, 1), (3, 0), (5, 3)];
 
 /// An entry of the log.
@@ -61,7 +62,7 @@ fn content(committed: &Committed) -> Content {
         .collect()
 }
 
-/// A state machine whose batches are committed later than they are taken, as on a member.
+/// A state machine that, like a real member, commits each batch some time after taking it.
 struct Fixture {
     store: Store,
     machine: StateMachine,
@@ -107,7 +108,8 @@ impl Fixture {
             Entry::Change(change) => {
                 let result = self.machine.apply_member_change(position, change.clone());
                 if is_new && result.is_ok() {
-                    // Consensus applies the same change, or none if it is refused.
+                    // On a member, raft applies the change only if the state machine accepted it, so update the raft
+                    // configuration in the same way.
                     let members = self.machine.members();
                     let ids = |learner| {
                         let members = members.iter().filter(move |it| it.learner == learner);
@@ -126,7 +128,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Background work of a member between commits: a compaction step, then a vacuum.
+    /// Does the background work that a member does between commits: a compaction step, then a vacuum.
     fn run_maintenance(&mut self) -> Result<(), StorageError> {
         if self.machine.store().compaction_state() == CompactionState::Runnable {
             self.machine.store().compact_step(2).expect("readable");
@@ -156,7 +158,7 @@ impl Fixture {
     }
 }
 
-/// How a run commits.
+/// When a test run commits its batches.
 #[derive(Clone, Copy, Debug)]
 struct Timing {
     /// Whether compaction and vacuum run between commits.
@@ -167,8 +169,8 @@ struct Timing {
     lag: u64,
 }
 
-/// Applies and commits until the end or a disk error. Returns the index of the last entry that was reported durable,
-/// and whether the run reached the end.
+/// Applies and commits `entries` until all are done or the disk fails. Returns the index of the last entry that was
+/// reported durable, and whether all entries were applied.
 fn run(disk: &SimulatedDisk, entries: &[Entry], timing: Timing) -> (Option<u64>, bool) {
     let Ok(mut fixture) = Fixture::create(disk) else {
         return (None, false);
@@ -365,7 +367,7 @@ fn crash_during_apply_neither_skips_nor_repeats_entries() {
             lease_revoke: Some(LeaseRevokeRequest { id: 7 }),
             ..Default::default()
         }),
-        // Refused, but still counts as applied.
+        // This put is refused, but its entry still counts as applied.
         put_entry("c", 99),
         put_entry("c", 0),
         put_entry("d", 0),
@@ -435,11 +437,11 @@ fn members_match_conf_state_after_crash() {
         MemberChange::Promote(MemberId(2)),
         MemberChange::Update(moved),
         MemberChange::Add(member(3, true)),
-        // Refused: there is one learner already.
+        // This change is refused because the cluster already has a learner.
         MemberChange::Add(member(4, true)),
         MemberChange::Remove(MemberId(2)),
         MemberChange::Promote(MemberId(3)),
-        // Refused: it was removed.
+        // This change is refused because member 2 was removed.
         MemberChange::Add(member(2, false)),
         MemberChange::Remove(MemberId(1)),
     ]

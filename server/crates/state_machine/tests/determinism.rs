@@ -113,7 +113,8 @@ impl Replica {
         }
     }
 
-    /// Replaces the state with that on another member's disk, like a member that receives a leader's snapshot.
+    /// Replaces this member's state with the state on the disk of `other`, as when a member receives a leader's
+    /// snapshot.
     fn install_snapshot_from(&mut self, other: &mut Replica) {
         other.commit();
         let disk = other.disk.crash(PowerLoss::AllKept);
@@ -180,13 +181,13 @@ impl Replica {
 struct ReplicaSet {
     log: Vec<Entry>,
     outcomes: Vec<Outcome>,
-    /// Commits only at the end.
+    /// A member that commits only at the end of the test.
     lazy: Replica,
-    /// Commits after each entry.
+    /// A member that commits after each entry.
     eager: Replica,
-    /// Restarts repeatedly and loses uncommitted changes.
+    /// A member that restarts repeatedly and loses its uncommitted changes.
     restarted: Replica,
-    /// Is offline for a long time, and then receives the state of another member.
+    /// A member that is offline for a long time and then receives the state of another member.
     offline: Replica,
     rng: Rng,
 }
@@ -204,7 +205,7 @@ impl ReplicaSet {
         }
     }
 
-    /// Appends an entry to the log. Each member applies it at its own time.
+    /// Appends an entry to the log. Each member applies the entry on its own schedule.
     fn commit(&mut self, entry: Entry) -> &Outcome {
         self.log.push(entry);
         let index = self.log.len() as u64;
@@ -233,7 +234,8 @@ impl ReplicaSet {
         &self.outcomes[self.outcomes.len() - 1]
     }
 
-    /// Applies the missing entries on a member and checks that the results are the same as on the first one.
+    /// Applies the entries that the selected member lacks, and checks that each result equals the result recorded for
+    /// that entry.
     fn catch_up(&mut self, select: impl Fn(&mut ReplicaSet) -> &mut Replica) {
         let first = select(self).machine.applied().index;
         for index in first + 1..=self.log.len() as u64 {
@@ -324,7 +326,7 @@ fn edge_case_entries(number: i64) -> Vec<InternalRaftRequest> {
     };
     let mut entries = edge_case_leases(number);
     for range in edge_case_ranges(number, small) {
-        // A read in a transaction that also writes, so that a refusal makes a difference.
+        // Put the read in a transaction that also writes, so that refusing the read changes the resulting state.
         let success = vec![op(Op::RequestPut(put("t", 0))), op(Op::RequestRange(range))];
         entries.push(entry!(txn: TxnRequest { success, ..Default::default() }));
     }
@@ -483,7 +485,7 @@ fn edge_case_numbers_apply_identically_on_all_members() {
         }
         let mut done = 0;
         for turn in 0..EDGE_NUMBERS.len() {
-            // Use a different order each time, because earlier entries matter.
+            // Use a different order each time, because the result of an entry depends on the entries before it.
             let number = EDGE_NUMBERS[(turn + seed as usize) % EDGE_NUMBERS.len()];
             for request in edge_case_entries(number) {
                 done += usize::from(replicas.commit(Entry::command(&request)).0.is_ok());
@@ -519,8 +521,8 @@ fn edge_case_numbers_apply_identically_on_all_members() {
     }
 }
 
-/// [D6] etcd #18667: whether a transaction was executed before one of its reads was refused depended on the member's
-/// progress in a compaction.
+/// [D6] etcd #18667: when a read in a transaction was refused, the transaction's writes were executed on some members
+/// and not on others, depending on each member's progress in a compaction.
 #[test]
 fn txn_outcome_is_independent_of_compaction_progress() {
     for seed in 0..10 {
@@ -536,7 +538,8 @@ fn txn_outcome_is_independent_of_compaction_progress() {
                 physical: false,
             };
             replicas.commit(Entry::command(&entry!(compaction: compaction)));
-            // The last refused and the first accepted revision, at both ends of the readable range.
+            // At both ends of the range of readable revisions, test the revision just outside and the revision just
+            // inside.
             for (is_old, distance) in [(true, -1), (true, 0), (false, 0), (false, 1)] {
                 let newest = replicas.lazy.machine.store().revision().0;
                 let read = RangeRequest {
@@ -631,7 +634,7 @@ fn any_guarded_request(rng: &mut Rng) -> InternalRaftRequest {
 }
 
 /// [D8] etcd #11651, #14571: a member that received a snapshot had not computed the users' permissions, or had the
-/// wrong auth revision, and decided differently than the others.
+/// wrong auth revision, so its permission checks gave different results than those of the other members.
 #[test]
 fn lagging_members_make_same_permission_decisions() {
     let (mut allowed, mut denied) = (0, 0);

@@ -1,4 +1,4 @@
-//! A consistent copy of the file, read while the file is in use: the content of a backup.
+//! Reads a consistent copy of the database file while the file is in use. The copy is the content of a backup.
 
 use bytes::Bytes;
 
@@ -45,7 +45,8 @@ impl BackupReader {
         self.committed.size()
     }
 
-    /// The next bytes of the copy, at most `limit`, which must be at least one page. Empty only at the end.
+    /// Returns the next bytes of the copy, at most `limit` of them. `limit` must be at least one page. The result is
+    /// empty only at the end of the copy.
     pub fn read(&mut self, limit: usize) -> Result<Bytes, StorageError> {
         let page_size = u64::from(self.committed.meta().page_size);
         let offset = self.offset;
@@ -92,7 +93,8 @@ impl BackupReader {
     }
 }
 
-/// Encodes a meta page for position 0 or 1, regardless of its transaction's parity.
+/// Encodes a meta page for page `position` (0 or 1). Normally the parity of the transaction number determines that
+/// page.
 fn encode_meta_at(meta: &Meta, position: u64) -> Vec<u8> {
     let mut page = meta.encode();
     let header = PageHeader::decode(&page).expect("a whole page");

@@ -30,7 +30,7 @@ impl Batch {
         self.push(bucket, key, Some(value));
     }
 
-    /// Reserves capacity for this many more changes of a bucket, creating it if it is missing.
+    /// Reserves capacity for `changes` more changes to a bucket, and creates the bucket if it is missing.
     pub fn reserve(&mut self, bucket: &str, changes: usize) {
         self.changes_of(bucket).reserve(changes);
     }
@@ -72,7 +72,7 @@ impl Batch {
     pub(crate) fn into_sorted(self) -> impl Iterator<Item = (String, Vec<(Bytes, Option<Bytes>)>)> {
         self.buckets.into_iter().map(|(name, mut changes)| {
             if !changes.is_sorted_by(|a, b| a.0 < b.0) {
-                // The sort is stable, so the last of equal keys is the latest. Keep that one.
+                // The sort is stable, so among changes of the same key the newest comes last. Keep only the newest.
                 changes.sort_by(|a, b| a.0.cmp(&b.0));
                 changes.reverse();
                 changes.dedup_by(|a, b| a.0 == b.0);

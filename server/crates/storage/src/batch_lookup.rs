@@ -23,12 +23,12 @@ pub struct ValueRef<'b> {
 }
 
 impl<'b> ValueRef<'b> {
-    /// Its bytes.
+    /// The bytes of the value.
     pub fn bytes(&self) -> &'b [u8] {
         self.bytes
     }
 
-    /// The same bytes as a [`Bytes`] that keeps the state of the file alive.
+    /// Returns the value as a [`Bytes`] that keeps this state of the file alive.
     pub fn to_shared(&self) -> Bytes {
         let extent = self.state.extent_of(self.bytes);
         self.state.share(extent).expect("it is in the file")
@@ -36,7 +36,8 @@ impl<'b> ValueRef<'b> {
 }
 
 impl Bucket {
-    /// Calls `on_value` with the value of each key, in order, until it or the file fails.
+    /// Calls `on_value` with the value of each key, in order. Stops at the first error from `on_value` or from reading
+    /// the file.
     ///
     /// Fastest for ascending keys with numeric prefixes: the next key is usually close to the last.
     pub fn get_each<'b, F: From<StorageError>>(
@@ -85,10 +86,11 @@ impl Bucket {
     }
 }
 
-/// The path from the root to the leaf of the last key. The next key usually shares all but the last steps.
+/// The path from the root to the leaf of the key that was looked up last. The path to the next key usually differs only
+/// in its last steps.
 ///
-/// Requires keys with distinct 8-byte prefixes. For other trees and for damaged pages it finds nothing, and the slow
-/// path, [`Bucket::value`], finds the value or reports the damage.
+/// The search requires keys with distinct 8-byte prefixes. In other trees and in damaged pages it finds nothing. The
+/// slow path, [`Bucket::value`], then finds the value or reports the damage.
 struct SearchPath<'b> {
     bucket: &'b Bucket,
     /// Number of branch levels above the leaves; 0 if the file is damaged.

@@ -39,8 +39,8 @@ pub fn check(committed: &Committed) -> Result<CheckSummary, StorageError> {
     Ok(summary)
 }
 
-/// Checks the other meta page and the free list. Opening a file does not read them, and the next two commits overwrite
-/// them.
+/// Checks the meta page that is not in use, and the free list. Opening a file relies on neither, and the next two
+/// commits overwrite both.
 pub fn check_meta_and_free_list(committed: &Committed) -> Result<(), StorageError> {
     check_meta_pages(committed)?;
     let mut reachable = ReachablePages::new(committed.state.meta.high_water);
@@ -70,8 +70,8 @@ fn check_meta_pages(committed: &Committed) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Checks the free list, if the file has one. It must be sorted, must list no page that is in use, and must, together
-/// with its own pages, cover every page that is not reachable.
+/// Checks the free list, if the file has one. The list must be sorted and must not contain a page that is in use. Every
+/// unreachable page must either be in the list or be one of the pages that store the list.
 fn check_free_list(state: &FileState, gaps: &[(PageNumber, u64)]) -> Result<(), StorageError> {
     let list = state.meta.free_list;
     if list == NOT_PERSISTED {

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The disk failed or holds invalid bytes. The caller must stop: a failed sync is never retried, and damaged data is
-/// never guessed at.
+/// The disk failed or holds invalid bytes. The caller must stop: a failed sync is never retried, and no attempt is made
+/// to reconstruct damaged data.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A system call failed.
@@ -44,7 +44,7 @@ impl StorageError {
         }
     }
 
-    /// Damage in the file at `path`.
+    /// Creates the error for damage in the file at `path`.
     pub fn damaged(path: &Path, what: impl Into<String>) -> StorageError {
         StorageError::Damaged {
             path: path.to_owned(),

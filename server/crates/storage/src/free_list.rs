@@ -19,9 +19,11 @@ pub(crate) struct FreeList {
     by_length: BTreeSet<(u64, u64)>,
     /// Released pages that a meta page may still refer to, oldest first.
     pending: VecDeque<FreedPages>,
-    /// Released pages that readers still see, keyed by the newest reader-held state that contains the pages.
+    /// Released pages that readers can still see. The map key is the newest state that contains the pages and is held
+    /// by a reader.
     held_by_readers: BTreeMap<u64, Vec<FreedPages>>,
-    /// The transaction that allocated each node, by first page. Kept only while a reader holds an older state.
+    /// The transaction that allocated each node, keyed by the node's first page. An entry is kept only while a reader
+    /// holds a state older than that transaction.
     allocations: BTreeMap<u64, u64>,
     oldest_reader: u64,
     free: u64,
@@ -33,7 +35,7 @@ pub(crate) struct FreeList {
 struct FreedPages {
     first: u64,
     count: u64,
-    /// The transaction that allocated the node, or 0 if unknown. The next field is the transaction that released it.
+    /// The transaction that allocated the node, or 0 if unknown. `freed_by` is the transaction that released the node.
     allocated_by: u64,
     freed_by: u64,
 }
@@ -76,8 +78,8 @@ impl FreeList {
         self.waiting += count;
     }
 
-    /// Frees the pages that `transaction`, about to begin, may reuse. `readers` lists the states held by readers,
-    /// ascending.
+    /// Frees the released pages that `transaction`, which is about to begin, may reuse. `readers` lists the states held
+    /// by readers, in ascending order.
     pub(crate) fn release_pending(&mut self, transaction: u64, readers: &[u64]) {
         let is_closed = |reader: &u64| readers.binary_search(reader).is_err();
         let closed_readers: Vec<u64> = self
@@ -122,7 +124,7 @@ impl FreeList {
     pub(crate) fn allocate_below(&mut self, count: u64, limit: u64) -> Option<PageNumber> {
         let mut at_least = count;
         let (length, first) = loop {
-            // The lowest run of the next length. There are few different lengths.
+            // Find the lowest run of the next sufficient length. There are few distinct lengths, so the loop is short.
             let (length, first) = *self.by_length.range((at_least, 0)..).next()?;
             if first + count <= limit {
                 break (length, first);
@@ -137,8 +139,8 @@ impl FreeList {
         Some(PageNumber(first))
     }
 
-    /// Drops the free pages at the end of a file of `high_water` pages, down to page `at_least`. Returns the number of
-    /// pages left.
+    /// Drops the free pages at the end of a file that has `high_water` pages, but keeps at least `at_least` pages.
+    /// Returns the number of pages left in the file.
     pub(crate) fn truncate_tail(&mut self, high_water: u64, at_least: u64) -> u64 {
         match self
             .runs

@@ -3,9 +3,9 @@
 //! Keys and values are in the database file. A raft snapshot records the last entry that the database contains, and the
 //! members at that entry. Its remaining data (etcd's v2 member store, as JSON) is opaque here.
 //!
-//! A file is `snappb.Snapshot {1 crc, 2 data}`: the CRC-32C of the data, and the data, which are
-//! `raftpb.Snapshot {1 data, 2 metadata {1 conf_state, 2 index, 3 term}}`. Zero values are included, as in etcd up to
-//! 3.6.
+//! A file contains a `snappb.Snapshot {1 crc, 2 data}`, where `crc` is the CRC-32C of `data`, and `data` is an encoded
+//! `raftpb.Snapshot {1 data, 2 metadata {1 conf_state, 2 index, 3 term}}`. Fields with zero values are written too, as
+//! in etcd up to 3.6.
 
 use std::path::{Path, PathBuf};
 
@@ -17,18 +17,18 @@ use crate::wal::{
     ConfState, Fields, Index, Malformed, SnapshotMark, Term, parse_hex, put_bytes, put_number,
 };
 
-/// Maximum size of a raft snapshot file. etcd accepts no larger message from a peer, and the member store takes a few
-/// kilobytes. Without a limit the file's size would determine how much memory is allocated.
+/// Maximum size of a raft snapshot file. etcd accepts no larger message from a peer, and the member store takes only a
+/// few kilobytes. Without a limit, an oversized file would cause an equally large allocation.
 const FILE_BYTES_MAX: u64 = 512 << 20;
 
 /// A raft snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RaftSnapshot {
-    /// Index of the last entry that it contains.
+    /// Index of the last entry that the snapshot covers.
     pub index: Index,
-    /// That entry's term.
+    /// Term of the last entry that the snapshot covers.
     pub term: Term,
-    /// The configuration at that entry; raft restarts from it.
+    /// The raft configuration as of the last covered entry. Raft restarts with this configuration.
     pub conf_state: ConfState,
     /// etcd's v2 member store.
     pub data: Bytes,
@@ -39,7 +39,7 @@ pub struct RaftSnapshot {
 pub enum SaveStep {
     /// The snapshot is encoded.
     Encoded,
-    /// It is written to the file.
+    /// The snapshot is written to the file.
     Written,
     /// The file is synced.
     Synced,
@@ -59,7 +59,7 @@ pub struct RaftSnapshotName {
 pub struct LoadedSnapshot {
     /// The newest readable snapshot.
     pub snapshot: Option<RaftSnapshot>,
-    /// Newer snapshots that cannot be read, and why. [`mark_broken`] renames one.
+    /// Newer snapshot files that cannot be read, each with the reason. [`mark_broken`] renames such a file.
     pub unreadable: Vec<(PathBuf, String)>,
 }
 
@@ -74,8 +74,8 @@ impl RaftSnapshot {
         }
     }
 
-    /// Builds a snapshot from the log's newest mark, for directories without snapshot files: etcd writes none from 3.8
-    /// on.
+    /// Builds a snapshot from the newest snapshot mark in the log. This is for directories without snapshot files,
+    /// which etcd no longer writes from 3.8 on.
     pub fn from_marks(marks: &[SnapshotMark]) -> Option<RaftSnapshot> {
         let newest = marks.iter().rev().find(|mark| mark.index.0 > 0)?;
         Some(RaftSnapshot {
@@ -97,7 +97,7 @@ impl RaftSnapshot {
     /// Writes the file to the directory `dir`, durably and atomically: after a crash the file is complete or absent.
     ///
     /// # Errors
-    /// If the disk fails. The file does not exist then.
+    /// If the disk fails. In that case the file does not exist.
     pub fn save(&self, disk: &dyn Disk, dir: &Path) -> Result<PathBuf, StorageError> {
         self.save_with_progress(disk, dir, |_| {})
     }
@@ -115,7 +115,7 @@ impl RaftSnapshot {
         let encoded = self.encode();
         on_step(SaveStep::Encoded);
         let path = dir.join(self.name().file_name());
-        // etcd also removes files with this prefix when it starts.
+        // Use the prefix `tmp-`, because etcd too removes leftover files with this prefix when it starts.
         let temp_path = dir.join(format!("tmp-{}", self.name().file_name()));
         if disk
             .exists(&temp_path)
@@ -134,7 +134,7 @@ impl RaftSnapshot {
         if let Err(error) =
             written.and_then(|()| file.sync().map_err(StorageError::io("sync", &temp_path)))
         {
-            // Report the first error. A leftover file is removed at the next start.
+            // Report the write or sync error and ignore a failed removal. A leftover file is removed at the next start.
             let _ = disk.remove(&temp_path);
             return Err(error);
         }
@@ -226,7 +226,7 @@ impl RaftSnapshotName {
     }
 }
 
-/// The snapshot files in the directory `dir`, oldest first; none if it does not exist.
+/// Lists the snapshot files in the directory `dir`, oldest first. The list is empty if the directory does not exist.
 pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<RaftSnapshotName>, StorageError> {
     if !disk
         .exists(dir)
@@ -281,7 +281,8 @@ pub fn load(
 /// there is no snapshot file, the snapshot is built from the newest mark. Changes nothing.
 ///
 /// # Errors
-/// If the disk fails. A damaged file is not an error: it is listed, and the next older one is tried.
+/// If the disk fails. A damaged file is not an error: the result lists it as unreadable, and the next older file is
+/// tried.
 pub fn load_newest(
     disk: &dyn Disk,
     dir: &Path,
@@ -310,7 +311,8 @@ pub fn load_newest(
     Ok(loaded)
 }
 
-/// Renames an unreadable file to `<name>.broken`. Only a server that will write to the directory does this.
+/// Renames an unreadable file to `<name>.broken`. Only a server that is going to write to the directory should call
+/// this function.
 pub fn mark_broken(disk: &dyn Disk, path: &Path) -> Result<PathBuf, StorageError> {
     let mut broken = path.as_os_str().to_owned();
     broken.push(".broken");

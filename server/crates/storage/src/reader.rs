@@ -12,13 +12,13 @@ use crate::page::{
     SearchKey, u64_at,
 };
 
-/// Maximum depth of a tree: a branch has at least two children, and no file system holds 2^48 pages of 4 KiB. A deeper
-/// tree is a cycle in a damaged file.
+/// Maximum depth of a tree. A branch has at least two children, and no file system holds 2^48 pages of 4 KiB, so a
+/// greater depth means that the file is damaged and its pages form a cycle.
 pub(crate) const DEPTH_MAX: usize = 48;
 
 /// A durable state of the file: immutable, cheap to clone, readable from any thread.
 ///
-/// The writer does not reuse its pages while a clone, or any bytes read through one, is alive.
+/// The writer does not reuse the pages of this state while any clone of it, or any bytes read from it, are alive.
 #[derive(Clone)]
 pub struct Committed {
     pub(crate) state: Arc<FileState>,
@@ -29,7 +29,7 @@ pub(crate) struct FileState {
     pub(crate) path: Arc<Path>,
     pub(crate) map: Arc<Map>,
     pub(crate) meta: Meta,
-    /// Free pages, including those that will become free.
+    /// Number of free pages, including released pages that cannot be reused yet.
     pub(crate) free_pages: u64,
     /// Unused bytes in single-page leaves.
     pub(crate) slack: u64,
@@ -46,7 +46,7 @@ impl Committed {
         self.state.meta.transaction
     }
 
-    /// Size of all pages ever allocated, in bytes. A backup of this state has the same size.
+    /// Size in bytes of all pages up to the high-water mark. A backup of this state has the same size.
     pub fn size(&self) -> u64 {
         self.state.meta.high_water.0 * u64::from(self.state.meta.page_size)
     }
@@ -56,7 +56,7 @@ impl Committed {
         self.size() - self.state.free_pages * u64::from(self.state.meta.page_size)
     }
 
-    /// Unused bytes inside pages in use, in leaves that could be packed more densely.
+    /// Number of unused bytes in leaves that could be packed more densely.
     pub fn slack(&self) -> u64 {
         self.state.slack
     }
@@ -137,7 +137,7 @@ impl FileState {
         }))
     }
 
-    /// The page `number`, without its overflow pages and unchecked.
+    /// Returns page `number` without its overflow pages. The page header is not checked.
     pub(crate) fn page(&self, number: PageNumber) -> Result<&[u8], StorageError> {
         self.page_at(number).ok_or_else(|| {
             let high_water = self.meta.high_water.0;
@@ -191,7 +191,7 @@ impl FileState {
         self.damaged("a tree is too deep to be valid".to_owned())
     }
 
-    /// Damage in the page at `extent`.
+    /// Creates the error for damage in the page at `extent`.
     pub(crate) fn damaged_at(&self, extent: Extent, reason: &str) -> StorageError {
         let number = PageNumber(extent.offset / u64::from(self.meta.page_size));
         self.damaged(format!("{number}: {reason}"))
@@ -257,7 +257,7 @@ impl Bucket {
         }
     }
 
-    /// The page that contains `key`, or would contain it. For error messages.
+    /// The page that contains `key`, or would contain it. Error messages use this to name the page.
     pub fn page_of(&self, key: &[u8]) -> Result<PageNumber, StorageError> {
         let state = &self.committed.state;
         let mut extent = self.root;
@@ -275,7 +275,7 @@ impl Bucket {
         Ok(PageNumber(extent.offset / page_size))
     }
 
-    /// All pairs with a key `>= from`, ascending. Ends after the first error.
+    /// Iterates over all pairs with a key `>= from`, in ascending order. The iterator ends after the first error.
     pub fn range(&self, from: &[u8]) -> Result<BucketRange, StorageError> {
         let cursor = Cursor::new(&self.committed.state, self.root, from)?;
         Ok(BucketRange {
@@ -284,8 +284,8 @@ impl Bucket {
         })
     }
 
-    /// Calls `visit` for each pair, ascending, until `visit` or the file fails. Suited to full scans that keep little:
-    /// nothing is copied or shared.
+    /// Calls `visit` for each pair in ascending order. Stops at the first error from `visit` or from reading the file.
+    /// Nothing is copied or reference-counted, which suits full scans that keep few of the pairs.
     pub fn visit<F: From<StorageError>>(
         &self,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), F>,
@@ -333,7 +333,8 @@ impl Bucket {
                 return Ok(found.map(|element| Item::from_element(state, element)));
             }
             let child = node.child_for(&search_key).map_err(damaged)?;
-            // Key prefixes are usually consecutive, which gives a guess for the element.
+            // Key prefixes are usually consecutive numbers, so the distance from the child's first prefix is a good
+            // guess for the key's index in the child.
             let first = node.prefix_at(child);
             guess = first.map(|first| search_key.prefix.wrapping_sub(first) as usize);
             extent = state.page_extent(node.child(child))?;
@@ -396,7 +397,7 @@ impl Item {
         }
     }
 
-    /// The extent of the value, unless it is a bucket.
+    /// The extent of the value; `None` if the element is a bucket.
     pub(crate) fn plain_value(self) -> Option<Extent> {
         (self.flags & BUCKET_FLAG == 0).then_some(self.value)
     }

@@ -1,4 +1,4 @@
-//! Finds the pages that a tree reaches. Opening a file derives the free pages from them.
+//! Finds the pages that are reachable in a tree. When a file is opened, all other pages are considered free.
 
 use crate::StorageError;
 use crate::page::{BUCKET_FLAG, NodeKind, PageNumber};
@@ -14,7 +14,7 @@ pub(crate) struct ReachablePages {
 }
 
 impl ReachablePages {
-    /// Only the two meta pages, of a file with `high_water` pages.
+    /// Creates a set for a file with `high_water` pages. Initially the set contains only the two meta pages.
     pub(crate) fn new(high_water: PageNumber) -> ReachablePages {
         let words =
             usize::try_from(high_water.0.div_ceil(64)).expect("a map of the file fits memory");
@@ -28,7 +28,7 @@ impl ReachablePages {
         reachable
     }
 
-    /// Adds a page; false if it was in the set.
+    /// Adds a page. Returns false if the page was already in the set.
     fn insert(&mut self, page: u64) -> bool {
         let word = &mut self.words[usize::try_from(page / 64).expect("below the high-water mark")];
         let before = *word;

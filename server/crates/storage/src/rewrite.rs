@@ -1,4 +1,4 @@
-//! Merges a batch of changes into a tree: copy on write, all changes in one pass.
+//! Merges a batch of changes into a tree in a single pass, using copy-on-write.
 //!
 //! Only nodes on the path to a change are read into memory ("dirty"). All other subtrees stay in place and are only
 //! referenced. A dirty node that is too small is merged with a neighbour; one that is too large is split when it is
@@ -16,23 +16,24 @@ use crate::reader::{DEPTH_MAX, Extent, FileState};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FillPercent(pub(crate) usize);
 
-/// For keys that are only appended: leave little room, because nothing is inserted between them.
+/// The fill level for keys that are only appended. It leaves little room, because no key is ever inserted between them.
 pub(crate) const FILL_APPENDED: FillPercent = FillPercent(95);
-/// For keys in random order: leave room for insertions.
+/// The fill level for keys that arrive in random order. It leaves room for later insertions.
 pub(crate) const FILL_RANDOM: FillPercent = FillPercent(60);
 
-/// A leaf of this many pages is complete even with a single item: a second one would save at most one page in sixteen.
+/// A leaf of this many pages may hold just a single item, because adding a second item would save at most one page in
+/// sixteen.
 const LARGE_LEAF_PAGES: usize = 16;
 
 /// The new state of a key in a leaf.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LeafChange<'a> {
     pub(crate) key: &'a [u8],
-    /// Flags and value; `None` deletes.
+    /// The new flags and value; `None` deletes the key.
     pub(crate) value: Option<(u32, &'a [u8])>,
 }
 
-/// Allocates and receives the pages of changed nodes.
+/// Allocates pages for changed nodes and receives their new content.
 pub(crate) trait PageAllocator {
     /// Allocates `count` adjacent pages.
     fn allocate(&mut self, count: u64) -> PageNumber;
@@ -74,7 +75,7 @@ impl DirtyNode<'_> {
 /// The root of a tree after a merge.
 pub(crate) enum MergedRoot<'a> {
     Dirty(DirtyNode<'a>),
-    /// The root is already in its page.
+    /// The root is already stored in this page and needs no packing.
     Packed(PageNumber),
 }
 
@@ -87,7 +88,7 @@ pub(crate) struct Rewriter<'a, 'p, P> {
 
 /// A child of a branch that is being rewritten.
 enum ChildSlot<'a> {
-    /// Unchanged and in place.
+    /// The child is unchanged and stays in its current page.
     Clean(BranchItem<'a>),
     Dirty(DirtyNode<'a>),
 }
@@ -103,7 +104,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
     ) -> Result<MergedRoot<'a>, StorageError> {
         let dirty = self.merge_node(root, own_pages, changes, 0)?;
         Ok(match &dirty {
-            // A root with a single child is a superfluous level.
+            // A root with a single child is a superfluous level, so the child becomes the root.
             DirtyNode::Branch(items) if items.len() == 1 => MergedRoot::Packed(items[0].child),
             DirtyNode::Branch(items) if items.is_empty() => {
                 MergedRoot::Dirty(DirtyNode::Leaf(Vec::new()))
@@ -117,7 +118,8 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         MergedRoot::Dirty(DirtyNode::Leaf(merge_leaf(&[], changes)))
     }
 
-    /// Packs a root into pages and adds levels until it fits one node. Returns its page.
+    /// Packs a root into pages, adding branch levels until the top level fits into one node. Returns the page of that
+    /// node.
     pub(crate) fn pack_root(&mut self, root: MergedRoot<'a>) -> PageNumber {
         let mut items = match root {
             MergedRoot::Dirty(dirty) => self.pack(dirty),
@@ -185,7 +187,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         Ok(DirtyNode::Branch(packed))
     }
 
-    /// Merges dirty nodes smaller than a quarter of a page with a neighbour if both fit in one page.
+    /// Merges each dirty node that is smaller than a quarter of a page with a neighbour, if the two fit into one page.
     fn merge_small_nodes(
         &mut self,
         slots: Vec<ChildSlot<'a>>,
@@ -277,7 +279,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         }
     }
 
-    /// Writes a node's contents to as many nodes as needed, at least one.
+    /// Writes the contents of a dirty node to pages, split into as many nodes as needed. At least one node is written.
     pub(crate) fn pack(&mut self, dirty: DirtyNode<'a>) -> Vec<BranchItem<'a>> {
         match dirty {
             DirtyNode::Leaf(items) => {
@@ -331,8 +333,9 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         )
     }
 
-    /// Where to split a node: the end index of each group of items that shares a page. Each group has `at_least` items
-    /// if there are enough. In a leaf the minimum is two, unless a single item is large.
+    /// Splits the items of a node into groups that each form a new node, and returns the end index of each group. Each
+    /// group has at least `at_least` items if there are enough. A group in a leaf has at least two items, unless one of
+    /// the items is large.
     pub(crate) fn split_points<T>(
         &self,
         items: &[T],
@@ -359,7 +362,8 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
             used += next;
         }
         if items.len() - start < at_least {
-            // The last group would be too short. Merge it into the previous one, which may overflow.
+            // The last group would have too few items, so merge it into the previous group, which may then need
+            // overflow pages.
             ends.pop();
         }
         ends.push(items.len());

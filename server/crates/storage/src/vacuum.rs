@@ -1,10 +1,10 @@
 //! Online vacuum: moves nodes from the end of the file into free pages near its start, then truncates the file.
 //!
-//! A vacuum pass walks all trees once in key order, a bounded number of pages per transaction. Branch pages hold the
-//! positions of their leaves, so leaves that stay in place are not read. A node that moves is copied to a lower page
-//! and its parents are rewritten, as after any other change. So each step is an ordinary commit: safe in a crash and
-//! invisible to readers. The last steps change nothing: after two of them neither meta page refers to the old pages,
-//! and the end of the file is free.
+//! A vacuum pass walks all trees once in key order, and handles a bounded number of pages per transaction. Branch pages
+//! hold the positions of their leaves, so leaves that stay in place are not read. A node that moves is copied to a
+//! lower page and its parents are rewritten, as after any other change. So each step is an ordinary commit, which is
+//! crash-safe and invisible to readers. The last steps of a pass are empty commits. After two empty commits neither
+//! meta page refers to the old pages, so the end of the file is free.
 
 use crate::StorageError;
 use crate::page::{
@@ -14,25 +14,27 @@ use crate::page::{
 use crate::reader::{Committed, DEPTH_MAX, Extent};
 use crate::rewrite::{DirtyNode, FILL_APPENDED, FILL_RANDOM, LeafChange, PageAllocator, Rewriter};
 
-/// Maximum number of branch pages that a step reads, whether it moves anything or not. Each has about 100 leaves.
+/// Maximum number of branch pages that a step reads, whether or not the step moves any node. Each branch page refers to
+/// about 100 leaves.
 const BRANCHES_READ_MAX: u64 = 2_000;
 /// Maximum number of branch pages per step of a dense pass, which also reads all their leaves.
 const BRANCHES_READ_MAX_DENSE: u64 = 32;
-/// Empty commits at the start of a vacuum pass. They free the pages that the newest commit released.
+/// Number of empty commits at the start of a vacuum pass. These commits free the pages that the last ordinary commit
+/// released.
 const LEADING_COMMITS: u32 = 1;
-/// Empty commits at the end of a vacuum pass: two until both meta pages refer to the new pages, one to truncate the
-/// file.
+/// Number of empty commits at the end of a vacuum pass. Two commits make both meta pages refer to the new pages, and
+/// the third truncates the file.
 const TRAILING_COMMITS: u32 = 3;
 /// A vacuum pass ends after more than this many steps without progress, which happens when readers hold the released
 /// pages.
 const IDLE_STEPS_MAX: u32 = 8;
-/// A run of leaves is repacked if that saves at least one page in this many.
+/// A run of leaves is repacked only if that saves at least `1 / DENSE_GAIN` of its pages.
 const DENSE_GAIN: usize = 8;
 
 /// The progress of a vacuum pass.
 #[derive(Debug, Clone)]
 pub struct Vacuum {
-    /// Nodes at or above this page are moved below it.
+    /// Nodes at or above this page number are moved to pages below it.
     target: u64,
     dense: bool,
     phase: VacuumPhase,
@@ -50,14 +52,14 @@ enum VacuumPhase {
         bucket: Vec<u8>,
         key: Vec<u8>,
     },
-    /// All nodes were visited. Number of empty commits left.
+    /// All nodes have been visited. The value is the number of empty commits left.
     Finishing(u32),
     Done,
 }
 
 impl Vacuum {
-    /// A vacuum pass that shrinks the file to about the pages now in use. A `dense` pass also merges half-empty leaves,
-    /// for which it reads the whole file.
+    /// Creates a vacuum pass that shrinks the file to about the size of the pages now in use. A `dense` pass also
+    /// merges half-empty leaves, which requires reading the whole file.
     pub fn new(committed: &Committed, dense: bool) -> Vacuum {
         Vacuum {
             target: compact_end_page(committed),
@@ -85,7 +87,7 @@ impl Vacuum {
         self.slack_kept
     }
 
-    /// Adds a step, because the file can be truncated further.
+    /// Extends a finished pass by one empty commit. Called when the file can be truncated further.
     pub(crate) fn add_trailing_commit(&mut self) {
         if self.is_done() {
             self.phase = VacuumPhase::Finishing(1);
@@ -226,7 +228,7 @@ struct VacuumStep {
     dense: bool,
     /// The key to start at.
     from: Vec<u8>,
-    /// The key to continue at, once the step has reached a limit.
+    /// The key at which the next step continues. It is set when this step reaches one of its limits.
     next: Option<Vec<u8>>,
     pages_left: u64,
     branches_left: u64,
@@ -249,7 +251,7 @@ impl VacuumStep {
 }
 
 impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
-    /// Moves the nodes of a tree that are at or above the target. Returns the new root if it changed.
+    /// Moves the nodes of a tree that are at or above the target page. Returns the new root page if the root changed.
     fn relocate(
         &mut self,
         root: PageNumber,
@@ -320,7 +322,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
                 step_state.next = Some(item.key.to_vec());
                 break;
             }
-            // A leaf that was just packed is not in a committed page yet.
+            // A leaf that this step has just packed is not in a committed page yet, so skip it.
             if self.pages.is_new(item.child) {
                 continue;
             }
@@ -393,7 +395,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         Ok(Some(destination))
     }
 
-    /// Packs runs of adjacent single-page leaves into fewer pages where that saves enough.
+    /// Packs runs of adjacent single-page leaves into fewer pages, if the saving reaches the threshold `DENSE_GAIN`.
     fn pack_leaves(
         &mut self,
         items: Vec<BranchItem<'a>>,
@@ -439,7 +441,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
             self.pages.adjust_slack(-self.slack(leaf));
         }
         let mut new = self.pack(DirtyNode::Leaf(all));
-        // The key in the parent may be lower than the first key of the leaf.
+        // The key in the parent may be lower than the first key of the leaf, so keep the parent's existing key.
         new[0].key = run[0].0.key;
         let saved = (run.len() - new.len()) as u64 * u64::from(self.state.meta.page_size);
         step_state.slack_kept += slack.unsigned_abs().saturating_sub(saved);

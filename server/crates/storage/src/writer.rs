@@ -22,11 +22,11 @@ use crate::rewrite::{
 };
 use crate::vacuum::{Vacuum, compact_end_page};
 
-/// Page size of new files: that of the operating systems we support.
+/// Page size of new files. It equals the memory page size of the supported operating systems.
 pub const PAGE_SIZE: u32 = 4096;
 /// Pages of an empty file: two meta pages, a free list, a root.
 const PAGES_MIN: u64 = 4;
-/// Minimum size of a mapping. Unused address space costs nothing, and the file can grow without a new mapping.
+/// Minimum size of a mapping. Unused address space costs nothing, and it lets the file grow without being remapped.
 const MAP_SIZE_MIN: u64 = 16 << 30;
 /// Maximum size of one write of adjacent pages, in bytes. Once it is reached, the next page starts a new write.
 const WRITE_SIZE_MAX: usize = 4 << 20;
@@ -36,11 +36,11 @@ const APPENDED_BUCKETS: [&str; 1] = ["key"];
 /// The steps in which the file grows and shrinks, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SizeSteps {
-    /// The file grows by this much at a time, so that not every commit changes its size. It is truncated when twice as
-    /// much is free at its end.
+    /// The file grows by this much at a time, so that not every commit changes its size. The file is truncated when
+    /// twice this amount is free at its end.
     pub growth: u64,
-    /// Maximum number of bytes that one commit truncates. Clients wait for the truncation, which takes 4 ms for 16 MiB
-    /// in the page cache.
+    /// Maximum number of bytes that one commit truncates. The limit exists because clients wait for the truncation,
+    /// which takes 4 ms for 16 MiB in the page cache.
     pub truncate_max: u64,
 }
 
@@ -71,8 +71,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Whether there is a file at `path` that has been initialised. bbolt creates its file in place, so a power loss
-    /// during etcd's first start can leave it empty, or with zeros instead of its first pages.
+    /// Whether `path` is a database file that has been initialised. bbolt creates its file in place, so a power loss
+    /// during etcd's first start can leave the file empty, or with zeros instead of its first pages.
     pub fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
         if !disk
             .exists(path)
@@ -95,11 +95,11 @@ impl Store {
         Ok(bytes.iter().any(|byte| *byte != 0))
     }
 
-    /// Creates an empty file (mode 0600). The file and its name are durable on return. After a crash the file is
-    /// complete or as before.
+    /// Creates an empty database file (mode 0600). The file and its name are durable on return. After a crash, either
+    /// the new file is complete or `path` is unchanged.
     ///
     /// # Errors
-    /// If [`Store::exists`], or if the disk fails.
+    /// If [`Store::exists`] is true for `path`, or if the disk fails.
     pub fn create(disk: Arc<dyn Disk>, path: &Path) -> Result<Store, StorageError> {
         let exists = |path: &Path| {
             disk.exists(path)
@@ -167,11 +167,13 @@ impl Store {
     }
 
     /// Makes the state found in the file durable before it is used. The previous process may have ended before its
-    /// sync, or the sync may have failed: reads then return data from the page cache that never reaches the disk.
+    /// sync, or its sync may have failed. In that case reads could return data from the page cache that would never
+    /// reach the disk.
     fn sync_recovered(&self) -> Result<(), StorageError> {
         let meta = self.committed.state.meta;
         match self.write_meta(&meta, META_SIZE) {
-            // The disk is full, but the data can still be read. The next commit writes a meta page or fails.
+            // The disk is full, but the data can still be read, so ignore the error. The next commit either writes a
+            // meta page or fails.
             Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {
             }
             written => written?,
@@ -228,8 +230,8 @@ impl Store {
         &self.committed
     }
 
-    /// Stores the free pages in the newest state, so that a [`BackupReader`](crate::BackupReader) of it can start
-    /// without walking all trees.
+    /// Records the list of free pages in the newest state, so that a [`BackupReader`](crate::BackupReader) of that
+    /// state can start without walking all trees.
     pub fn record_free_pages(&self) {
         assert!(!self.failed, "a commit failed half-way");
         let gaps = &self.committed.state.gaps;
@@ -247,7 +249,7 @@ impl Store {
     }
 
     /// Like [`Store::commit`], but calls `prepared` when the changed pages are ready to be written, so that the caller
-    /// can measure both phases.
+    /// can time preparing and writing separately.
     pub fn commit_with_progress(
         &mut self,
         batch: Batch,
@@ -273,8 +275,9 @@ impl Store {
         Ok(committed)
     }
 
-    /// Runs a transaction: prepare copies of the nodes that change; write them; sync; write the meta page that refers
-    /// to them; sync. Then truncate the file after the last page that either meta page needs.
+    /// Runs a transaction: prepares copies of the nodes that change, writes and syncs the copies, and then writes and
+    /// syncs the meta page that refers to them. Finally truncates the file after the last page that either meta page
+    /// needs.
     fn transact(
         &mut self,
         prepare: impl FnOnce(&Committed, &mut NewPages<'_>) -> Result<PageNumber, StorageError>,
@@ -420,8 +423,9 @@ impl Store {
         Ok(())
     }
 
-    /// Truncates the file by a bounded amount if enough is free after its first `pages` pages, which a meta page may
-    /// still refer to. Readers of older states are not affected: pages they see are not free.
+    /// Truncates the file by a bounded amount if enough space is free after its first `pages` pages. Those pages are
+    /// kept because a meta page may still refer to them. Readers of older states are not affected, because the pages
+    /// that they can see never count as free.
     fn truncate(&mut self, pages: u64) -> Result<(), StorageError> {
         if self.is_truncation_due(pages) {
             let needed = (pages + 1) * u64::from(self.committed.state.meta.page_size);
@@ -590,8 +594,8 @@ fn map(
 
 /// Finds the free pages of a file that was just opened: all pages that the newest tree does not reach.
 ///
-/// The first commit must not write to them, because the other meta page may still refer to them. A free list in the
-/// file is ignored, and its own pages become free like the rest.
+/// The first commit must not write to these pages, because the other meta page may still refer to them. A free list
+/// stored in the file is ignored, and the pages that store it become free too.
 fn find_free_pages(committed: &Committed) -> Result<(Committed, FreeList), StorageError> {
     let state = &committed.state;
     let mut reachable = ReachablePages::new(state.meta.high_water);
@@ -645,7 +649,7 @@ struct NewPages<'s> {
     free: &'s mut FreeList,
     transaction: u64,
     high_water: u64,
-    /// New pages are allocated below this one if possible, so that the end of the file becomes free.
+    /// New pages are allocated below this page number if possible, so that the end of the file becomes free.
     compact_end_page: u64,
     page_size: u64,
     written: BTreeMap<PageNumber, Vec<u8>>,
@@ -726,7 +730,7 @@ fn rewrite_buckets(
     Ok(rewriter.pack_root(merged))
 }
 
-/// Merges changes into a bucket. Returns the value of its element in the root bucket.
+/// Merges changes into a bucket. Returns the new value of the bucket's element in the root bucket.
 fn rewrite_bucket<'a>(
     previous: &'a Committed,
     root: &Bucket,

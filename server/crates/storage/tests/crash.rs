@@ -23,7 +23,7 @@ const LARGE_DELETE_AT: usize = 10;
 /// Approximate number of crash points, except in a soak test.
 const CRASHES: u32 = 50_000;
 
-/// Small enough that the file grows and is truncated several times in a workload.
+/// Size steps that are small enough for the file to grow and be truncated several times in a workload.
 const SIZE_STEPS: SizeSteps = SizeSteps {
     growth: 8 << 10,
     truncate_max: 24 << 10,
@@ -53,18 +53,19 @@ fn random_batch(rng: &mut Rng, model: &mut Model) -> Batch {
     batch
 }
 
-/// The result of a run: the state after each commit, and how many were acknowledged.
+/// The result of a run: the state after each commit, and how many commits were acknowledged.
 struct RunResult {
     states: Vec<Model>,
     acknowledged: usize,
-    /// How often the file grew and shrank, except by a rewrite.
+    /// How often the file grew and how often it was truncated, not counting rewrites.
     grown: usize,
     truncated: usize,
     /// The error that ended the run early.
     error: Option<String>,
 }
 
-/// Commits until the end or the first error. Rewrites the file half-way and vacuums it now and then.
+/// Commits random batches until the workload is complete or an error occurs. Rewrites the file half-way through, and
+/// vacuums it now and then.
 fn run(disk: &SimulatedDisk, seed: u64) -> RunResult {
     let mut run = RunResult {
         states: vec![Model::new()],
@@ -179,7 +180,7 @@ fn recover(found: &SimulatedDisk, run: &RunResult, context: &str) {
     }
 }
 
-/// `SOAK_SECONDS` sets how long to continue with further seeds, `SOAK_SEED` the first one.
+/// `SOAK_SECONDS` sets how long the test continues with further seeds, and `SOAK_SEED` sets the first seed.
 #[test]
 #[expect(
     clippy::disallowed_methods,
@@ -261,8 +262,8 @@ fn failed_sync_is_reported_and_stops_acknowledgements() {
     }
 }
 
-/// [D19] A full disk is reported at any write. All acknowledged commits can still be read, and the store works again
-/// once there is space.
+/// [D19] Whichever write finds the disk full, the error is reported. All acknowledged commits can still be read, and
+/// the store works again once there is space.
 #[test]
 fn full_disk_at_any_write_is_reported_without_loss() {
     const SEEDS: [u64; 8] = [1, 2, 3, 4, 5, 6, 7, 8];

@@ -137,7 +137,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn name(key: u16) -> Bytes {
-    // Long and short keys, in a different order than the numbers.
+    // Derive keys of different lengths that sort in a different order than their numbers.
     let text = format!("{:x}", key.reverse_bits());
     Bytes::from(text.repeat(1 + usize::from(key % 7) * 5))
 }
@@ -190,7 +190,7 @@ proptest! {
                     let slack = store.take().map(|store| store.committed().slack());
                     batch = Batch::new();
                     model.clone_from(&durable);
-                    // A reopened store does not know earlier readers.
+                    // A reopened store does not know about earlier readers and may reuse their pages, so drop them.
                     readers.clear();
                     let reopened = fixture.open().unwrap();
                     compare_open(reopened.committed(), &durable);
@@ -345,7 +345,8 @@ fn damaged_file_is_refused_and_not_modified() {
     assert!(fixture.open().is_err());
 }
 
-/// Writes keys and values of many sizes in several rounds and keeps only every `keep`th, as compactions do.
+/// Writes keys and values of many sizes in several rounds, and keeps only one key in `keep`, which leaves holes as
+/// compactions do.
 fn file_with_holes(store: &mut Store, sizes: &[usize], keep: u32) -> Model {
     let mut pairs = BTreeMap::new();
     let keys = if sizes.iter().max() > Some(&10_000) {
@@ -378,7 +379,7 @@ fn file_with_holes(store: &mut Store, sizes: &[usize], keep: u32) -> Model {
     Model::from([("key", pairs)])
 }
 
-/// Runs one vacuum pass and checks that each step stays near its limit.
+/// Runs one vacuum pass and checks that no step writes many more pages than its limit.
 fn vacuum(store: &mut Store, dense: bool, model: &Model) {
     let mut vacuum = Vacuum::new(store.committed(), dense);
     let mut steps = 0;
@@ -462,7 +463,8 @@ fn vacuum_preserves_pages_visible_to_readers() {
     assert!(store.committed().size() < store.committed().size_in_use() * 11 / 10);
 }
 
-/// An example of such a reader is a backup that takes hours while the same keys are overwritten repeatedly.
+/// A long-lived reader keeps only the pages of its own state from being reused. An example is a backup that takes hours
+/// while the same keys are overwritten repeatedly.
 #[test]
 fn reader_pins_only_its_own_pages() {
     let fixture = Fixture::new();
@@ -553,7 +555,7 @@ fn copy_of_committed_state_is_a_valid_file() {
     compare(&copied, &model);
 }
 
-/// Reads a whole copy.
+/// Reads the complete backup copy of a state.
 fn read_copy(committed: &Committed) -> Vec<u8> {
     let mut reading = BackupReader::new(committed).expect("the copy starts");
     let mut copy = Vec::new();
@@ -565,7 +567,8 @@ fn read_copy(committed: &Committed) -> Vec<u8> {
     }
 }
 
-/// Walking all pages first would delay the first bytes of a large file too long for the client.
+/// A backup must start without walking all pages. For a large file, the walk would make the client wait too long for
+/// the first bytes.
 #[test]
 fn backup_from_recorded_free_pages_skips_tree_walk_and_is_identical() {
     let fixture = Fixture::new();
@@ -643,7 +646,8 @@ proptest! {
 }
 
 proptest! {
-    /// Damage may go undetected. If the file is still valid, a batch lookup matches single lookups.
+    /// The test does not require that damage is detected. If the damaged file is still valid, a batch lookup must match
+    /// single lookups.
     #[test]
     fn batch_lookup_tolerates_a_damaged_file(
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
@@ -690,7 +694,7 @@ proptest! {
 #[test]
 fn database_can_have_a_bare_file_name() {
     let fixture = Fixture::new();
-    // All other tests use absolute paths.
+    // Changing the working directory is safe, because all other tests use absolute paths.
     let before = std::env::current_dir().expect("a working directory");
     std::env::set_current_dir(fixture.dir.path()).expect("a directory");
     let created = Store::create(fixture.disk.clone(), "db".as_ref()).map(drop);

@@ -1,4 +1,4 @@
-//! A sparse database file of 50 GiB. etcd recommends at most 8 GiB.
+//! Tests a sparse database file of 50 GiB, far above the maximum of 8 GiB that etcd recommends.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,5 +1,6 @@
-//! Runs a workload under Valgrind's memcheck: readers hold bytes of a file while it grows, shrinks, is replaced and
-//! unmapped. This checks memory accesses, leaks, and what the compiler cannot: the safety rules of `disk/map.rs`.
+//! Runs a workload under Valgrind's memcheck: readers hold bytes of a file while the file grows, shrinks, is replaced
+//! and is unmapped. The test checks for invalid memory accesses, for leaks, and for violations of the safety rules of
+//! `disk/map.rs`, which the compiler cannot check.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Write};
@@ -14,7 +15,7 @@ use storage::{Batch, Committed, Store, Vacuum, check};
 
 /// The test of this file that runs under memcheck.
 const WORKLOAD: &str = "reader_slices_stay_valid_across_file_changes";
-/// Exit code of memcheck when it finds an error. Failed tests have another code.
+/// Exit code of memcheck when it finds an error. A failed test exits with a different code.
 const MEMCHECK_ERROR_CODE: i32 = 99;
 
 #[test]
@@ -29,8 +30,8 @@ fn reader_workload_passes_memcheck() {
     assert!(passed, "{}: {stdout}\n{stderr}", checked.status);
 }
 
-/// Runs a test of this file under memcheck. Without valgrind it prints a notice and returns `None`; in CI that is a
-/// failure.
+/// Runs a test of this file under memcheck. If valgrind is not installed, prints a notice and returns `None`. In CI, a
+/// missing valgrind fails the test.
 fn under_memcheck(test: &str) -> Option<Output> {
     let this = env::current_exe().expect("a test is a program");
     let output = Command::new("valgrind")
@@ -48,7 +49,7 @@ fn under_memcheck(test: &str) -> Option<Output> {
             let message =
                 "SKIPPED memcheck of disk/map.rs: valgrind is missing; `make deps` installs it\n";
             assert!(env::var_os("CI").is_none(), "{message}");
-            // Bypass the test harness, which captures the output.
+            // Write to stderr directly, because the test harness captures the output of the print macros.
             let _ = std::io::stderr().write_all(message.as_bytes());
             None
         }
@@ -61,7 +62,7 @@ const ROUNDS: u32 = 14;
 const KEYS: u32 = 16;
 /// Value sizes: some fit in a leaf, some need overflow pages.
 const SIZES: [usize; 4] = [20, 600, 5_000, 1 << 20];
-/// Number of states that a reader holds at a time. Few enough that a vacuum pass can finish.
+/// Number of states that a reader holds at a time. The number is small enough that a vacuum pass can finish.
 const HELD: usize = 2;
 const REWRITES: u32 = 3;
 /// Maximum number of vacuum passes until the file is as small as possible.
@@ -73,7 +74,7 @@ fn reader_slices_stay_valid_across_file_changes() {
     let path = dir.path().join("db");
     let size = || fs::metadata(&path).expect("exists").len();
     let mut store = Store::create(Arc::new(RealDisk), &path).expect("made");
-    // Unbuffered, because a slow reader would keep the file from shrinking.
+    // The channel is unbuffered, because states queued for a slow reader would keep the file from shrinking.
     let (states, received) = sync_channel(0);
     let reader = thread::spawn(|| read_all(received));
     let send_to_reader =
@@ -92,7 +93,7 @@ fn reader_slices_stay_valid_across_file_changes() {
     }
     let shrunk = size();
     assert!(shrunk + (16 << 20) < grown, "{grown} became {shrunk} bytes");
-    // A rewrite must free its memory. It once leaked the names of all buckets.
+    // A rewrite must free its memory. An earlier version leaked the names of all buckets.
     for _ in 0..REWRITES {
         send_to_reader(store.rewrite().expect("rewritten"));
     }
@@ -105,8 +106,8 @@ fn reader_slices_stay_valid_across_file_changes() {
     held.iter().for_each(compare);
 }
 
-/// Reads each state, holds it for a while, and returns pairs of the last ones. Only these pairs then keep the file
-/// mapped.
+/// Reads each received state and holds it for a while. Returns key-value pairs from the last states. After the return,
+/// only these pairs keep the file mapped.
 fn read_all(states: Receiver<Committed>) -> Vec<(Bytes, Bytes)> {
     let mut held: VecDeque<(Committed, Vec<(Bytes, Bytes)>)> = VecDeque::new();
     for committed in states {
@@ -146,7 +147,7 @@ fn fill_batch(round: u32) -> Batch {
     batch
 }
 
-/// Keeps only the newest keys, which are at the end of the file.
+/// Returns a batch that deletes all keys except the newest, which are stored at the end of the file.
 fn delete_batch() -> Batch {
     let mut batch = Batch::new();
     for number in 0..(ROUNDS - 1) * KEYS {

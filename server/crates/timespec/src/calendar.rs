@@ -1,5 +1,5 @@
-//! Dates and times of day. Each word is recognised by its form, so one parser reads the formats of `date`, journalctl,
-//! klog and RFC 3339, whatever their order.
+//! Parses dates and times of day. Each word is recognised by its form rather than its position, so one parser reads the
+//! formats of `date`, journalctl, klog and RFC 3339.
 
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
@@ -58,7 +58,7 @@ impl CalendarTime {
         if let Some(weekday) = number_of(word, WEEKDAYS) {
             return set_once(&mut self.weekday, weekday);
         }
-        // klog writes the severity, the month and the day: E1222.
+        // klog writes the severity, the month and the day as one word, such as E1222.
         if let Some(date) = word.strip_prefix(['i', 'w', 'e', 'f'])
             && date.len() == 4
             && is_number(date)
@@ -69,7 +69,7 @@ impl CalendarTime {
             "" | "at" => Some(()),
             "today" | "yesterday" => set_once(&mut self.is_yesterday, word == "yesterday"),
             "am" | "pm" => set_once(&mut self.is_pm, word == "pm"),
-            // Go writes "+0000 UTC".
+            // Go writes "+0000 UTC", so accept these words after a zero offset.
             "z" | "utc" | "gmt" => {
                 (*self.offset.get_or_insert(Offset::UTC) == Offset::UTC).then_some(())
             }
@@ -88,7 +88,8 @@ impl CalendarTime {
         }
     }
 
-    /// Adds a day, a year, a date, a time of day, or a date and a time that are joined by T.
+    /// Parses a word that consists of a day, a year, a date, a time of day, or a date and a time joined by T, and sets
+    /// the corresponding fields.
     fn add_digits(&mut self, word: &str) -> Option<()> {
         let (date, time) = word.split_once('t').unwrap_or((word, ""));
         let digits = date.replace(['-', '/'], "");
@@ -141,7 +142,7 @@ impl CalendarTime {
         let (time, offset) = match (self.offset, named.transpose()?, &self.abbreviation) {
             (Some(offset), zone, _) => {
                 let time = self.date_time(now, &TimeZone::fixed(offset))?;
-                // In RFC 9557, Z with a zone means a time in UTC.
+                // In RFC 9557, Z followed by a zone name means a time in UTC, so a UTC offset need not match the zone.
                 if let Some(zone) = zone.filter(|_| offset != Offset::UTC)
                     && zone.to_offset(timestamp(time, offset)?) != offset
                 {
@@ -211,7 +212,7 @@ pub(crate) fn named_zone(name: &str) -> Option<TimeZone> {
     TimeZone::tzif(name, data).ok()
 }
 
-/// The offset of a time in `zone`, unless a clock change skips or repeats that time.
+/// The UTC offset of `time` in `zone`. Returns an error if a clock change skips or repeats that time.
 fn unambiguous_offset(time: DateTime, zone: &TimeZone) -> Result<Offset, String> {
     let (problem, before, after) = match zone.to_ambiguous_timestamp(time).offset() {
         AmbiguousOffset::Unambiguous { offset } => return Ok(offset),
@@ -225,8 +226,8 @@ fn unambiguous_offset(time: DateTime, zone: &TimeZone) -> Result<Offset, String>
     ))
 }
 
-/// The UTC offset of `zone` at that time, if the zone's abbreviation then is `abbreviation`. Abbreviations are not
-/// unique: CST is used in Chicago, Havana and Shanghai.
+/// The UTC offset of `zone` at `time`, provided that the zone uses `abbreviation` at that time. The zone is needed
+/// because abbreviations are not unique: CST is used in Chicago, Havana and Shanghai.
 fn abbreviated_offset(
     time: DateTime,
     zone: &TimeZone,
@@ -273,7 +274,7 @@ fn number_of(word: &str, names: &str) -> Option<i8> {
     found.map(|(_, number)| number)
 }
 
-/// Sets a field; `None` if it was already set.
+/// Sets a field. Returns `None` if the field was already set.
 fn set_once<T>(field: &mut Option<T>, value: T) -> Option<()> {
     field.replace(value).is_none().then_some(())
 }

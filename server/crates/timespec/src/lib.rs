@@ -47,7 +47,7 @@ fn resolve(
     now: Timestamp,
     local: impl Fn() -> Option<TimeZone>,
 ) -> Result<Timestamp, String> {
-    // `Timestamp` would ignore a zone in brackets.
+    // `Timestamp` would ignore a zone in brackets, so its result is not used for such input.
     if let Ok(time) = text.parse()
         && !text.contains('[')
     {
@@ -168,7 +168,7 @@ mod tests {
                 "Mon 2025-12-22 11:00:00 UTC",
                 "11:00Z",
                 "today at 11:00 utc",
-                // It is already the 23rd there.
+                // In this zone the current date is already the 23rd.
                 "1:00 Pacific/Kiritimati",
                 "yesterday 23:00 -12:00",
             ];

@@ -13,8 +13,8 @@
 //! ```
 //!
 //! A time maps to a log position if exactly one period contains it. A time during an election or a restart maps to the
-//! position between the two periods, unless another period overlaps that gap, which means that one of the clocks was
-//! wrong. A time that a clock skipped or repeated has no position.
+//! position between the two adjacent periods. If another period overlaps that gap, one of the clocks was wrong, and the
+//! time has no position. A time that a clock skipped or repeated has no position either.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -67,9 +67,9 @@ pub enum LocateError {
     Before,
     /// The time is after the last reading, and later entries may be missing from the log.
     After,
-    /// The entries from that time are missing or have no timestamp.
+    /// The entries from the requested time are missing or have no timestamp.
     Gap,
-    /// The clock skipped or repeated that time.
+    /// The clock skipped or repeated the requested time.
     ClockStep,
 }
 
@@ -79,7 +79,8 @@ struct ClockPeriod {
     last: ClockReading,
     /// The indexes of this period's readings.
     readings: Range<usize>,
-    /// Why times between the previous period and this one have no log position; `None` after an election or a restart.
+    /// Why times between the previous period and this period have no log position. `None` if the periods are separated
+    /// by an election or a restart, because such times do have a position.
     separation: Option<LocateError>,
 }
 

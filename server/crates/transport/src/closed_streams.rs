@@ -9,9 +9,9 @@ const CAPACITY: usize = 128;
 /// How a stream was closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CloseReason {
-    /// Both sides ended the stream, or the client reset it: the client must not send more.
+    /// Both sides ended the stream, or the client reset it. The client must not send further frames on the stream.
     Finished,
-    /// This side has reset it; the client may not know yet.
+    /// The server reset the stream. The client may not know that yet, so its frames may still arrive.
     LocalReset,
 }
 
@@ -36,7 +36,8 @@ impl ClosedStreams {
         self.next = (self.next + 1) % CAPACITY;
     }
 
-    /// Records the client's reset of a closed stream: it must not send more.
+    /// Records that the client has reset an already closed stream. From then on the client must not send further frames
+    /// on the stream.
     pub(crate) fn finish(&mut self, stream: StreamId) {
         let found = self.ended.iter_mut().find(|(ended, _)| *ended == stream);
         if let Some((_, reason)) = found {

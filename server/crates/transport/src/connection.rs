@@ -19,15 +19,16 @@ use crate::stream::{QueuedItem, Stream};
 
 /// The initial flow control window of a connection or stream.
 const DEFAULT_WINDOW_BYTES: u32 = 65_535;
-/// Maximum output buffered for the socket, about one write's worth. Further data waits in the queue of its stream.
+/// Maximum number of bytes buffered for the socket, about the amount of one write. Further data waits in the queue of
+/// its stream.
 pub const OUTPUT_BYTES_MAX: usize = 512 << 10;
-/// A header block of up to this many times [`Limits::head_bytes`] is decoded, and only its stream is rejected. A larger
-/// block is a connection error.
+/// An oversized header block of up to this many times [`Limits::head_bytes`] is still decoded, and only its stream is
+/// rejected. An even larger block is a connection error.
 const HEAD_EXCESS_MAX: usize = 16;
 /// Maximum number of frames per header block.
 const HEAD_FRAMES_MAX: u32 = 128;
-/// The ping after the first GOAWAY of a graceful shutdown: once it is acknowledged, all requests in flight have
-/// arrived.
+/// Payload of the ping that follows the first GOAWAY of a graceful shutdown. Once the client acknowledges this ping,
+/// all requests that were in flight have arrived.
 const SHUTDOWN_PING: [u8; 8] = *b"the end.";
 
 const HEADER_TABLE_SIZE: u16 = 1;
@@ -57,7 +58,7 @@ pub enum Event {
     Request {
         /// The stream of the request and its response.
         stream: StreamId,
-        /// The request head. Consecutive identical requests share it.
+        /// The request head. Consecutive requests with identical heads share one allocation.
         head: Arc<RequestHead>,
         /// Whether there is no body.
         end_stream: bool,
@@ -70,7 +71,8 @@ pub enum Event {
         /// Whether this is the last chunk.
         end_stream: bool,
     },
-    /// The stream was reset before its response: the client canceled it or caused a stream error.
+    /// The stream was reset before its response was complete, because the client canceled the request or caused a
+    /// stream error.
     Reset(StreamId),
     /// The client acknowledged a ping.
     Pong,
@@ -152,7 +154,7 @@ pub struct Connection {
     send_window: i64,
     /// The send window of a new stream.
     initial_send_window: i64,
-    /// Streams that have something to send and a window for it.
+    /// Streams that have something to send and enough stream window to send it.
     ready: VecDeque<StreamId>,
     /// The last stream ID in the GOAWAY that this side sent; later streams are ignored.
     last_served: Option<StreamId>,
@@ -334,7 +336,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Data for a stream that has ended.
+    /// Handles a DATA frame for a stream that is not open.
     fn on_data_for_closed_stream(&mut self, id: StreamId) -> Result<(), ConnectionError> {
         if id > self.highest_stream || id.is_multiple_of(2) {
             return fail(ErrorCode::Protocol, "data for a stream that does not exist");
@@ -533,7 +535,7 @@ impl Connection {
         });
     }
 
-    /// Sends `RST_STREAM` and records the stream as closed, without an event.
+    /// Sends `RST_STREAM` and records the stream as closed. No event is emitted.
     fn send_reset(&mut self, id: StreamId, code: ErrorCode) {
         put_u32_frame(self.out.tail(), RST_STREAM, id, code as u32);
         self.closed.add(id, CloseReason::LocalReset);
@@ -569,7 +571,8 @@ impl Connection {
                     return fail(ErrorCode::Protocol, "SETTINGS_ENABLE_PUSH must be 0 or 1");
                 }
                 INITIAL_WINDOW_SIZE => self.set_initial_window(value)?,
-                // The value is only validated: frames of the minimum size are large enough.
+                // The value is validated but not stored, because this server never sends frames larger than the
+                // minimum.
                 MAX_FRAME_SIZE if !(16_384..1 << 24).contains(&value) => {
                     return fail(
                         ErrorCode::Protocol,
@@ -720,13 +723,14 @@ impl Connection {
         Ok(())
     }
 
-    /// Resets a stream because of a client error, and emits the event.
+    /// Resets a stream because of a client error, and emits `Event::Reset`.
     fn stream_error(&mut self, id: StreamId, code: ErrorCode, events: &mut Vec<Event>) {
         self.reset(id, code);
         events.push(Event::Reset(id));
     }
 
-    /// Returns flow control window for this many consumed bytes of a request.
+    /// Reports that `bytes` bytes of a request body have been consumed, so that the client gets that much flow control
+    /// window back.
     pub fn release(&mut self, id: StreamId, bytes: usize) {
         let bytes = u32::try_from(bytes).expect("no more than the window");
         self.pending_window_update += bytes;
@@ -766,8 +770,8 @@ impl Connection {
         self.streams.contains_key(&id)
     }
 
-    /// Sends the status and headers of a response; `end_stream` means that it has no body. Like all other output, it is
-    /// dropped if the stream is closed.
+    /// Sends the status and headers of a response. `end_stream` means that the response has no body. Like all other
+    /// output, the headers are dropped if the stream is closed.
     pub fn send_headers<'f>(
         &mut self,
         id: StreamId,
@@ -789,8 +793,8 @@ impl Connection {
         }
     }
 
-    /// Sends the complete response to a successful gRPC call. Its message, including the five-byte prefix, is `first`
-    /// followed by `rest`.
+    /// Sends the complete response to a successful gRPC call. The response message, including its five-byte prefix, is
+    /// `first` followed by `rest`.
     pub fn send_unary_response(&mut self, id: StreamId, first: Bytes, rest: Option<&Bytes>) {
         let rest = rest.map_or(&[][..], std::slice::from_ref);
         let rest_size = rest.iter().map(Bytes::len).sum::<usize>();
@@ -799,7 +803,7 @@ impl Connection {
         if !is_small || !self.take_window(id, size) {
             self.send_headers(id, 200, GRPC_RESPONSE_HEADERS.into_iter().skip(1), false);
             match rest {
-                // This may exceed the output limit: the owner then stops reading requests.
+                // This data may push the output above its limit. The connection's owner then stops reading requests.
                 [] if self.take_window(id, size) => self.out.put_data(id, first, false),
                 [] => self.send_data(id, first, false),
                 _ => _ = self.send_data_parts(id, &first, rest),
@@ -876,7 +880,8 @@ impl Connection {
         self.ready.is_empty() && stream.is_some_and(|stream| stream.fits(size, self.send_window))
     }
 
-    /// Consumes this many bytes of both send windows, if [`Connection::has_window`].
+    /// Takes `size` bytes from the send windows of the stream and of the connection, if [`Connection::has_window`] is
+    /// true. Returns whether the bytes were taken.
     fn take_window(&mut self, id: StreamId, size: usize) -> bool {
         let Some(stream) = self.streams.get_mut(&id) else {
             return false;
@@ -897,8 +902,8 @@ impl Connection {
             .map_or(0, |stream| stream.queued_bytes)
     }
 
-    /// Ends a gRPC call at once, with the status in these fields. If a part of its response is still queued, the stream is
-    /// reset instead.
+    /// Ends a gRPC call at once by sending the given header fields, which carry its status. If part of the response is
+    /// still queued, the status is not sent and the stream is reset.
     pub fn abort<'f>(
         &mut self,
         id: StreamId,
@@ -912,7 +917,7 @@ impl Connection {
         }
     }
 
-    /// Ends a response with these fields.
+    /// Ends a response by sending the given fields as trailers.
     pub fn send_trailers<'f>(
         &mut self,
         id: StreamId,
@@ -998,13 +1003,13 @@ impl Connection {
         if stream.is_remote_closed {
             self.closed.add(id, CloseReason::Finished);
         } else {
-            // The rest of the request is not needed.
+            // The response is complete, so tell the client to stop sending the rest of the request.
             self.send_reset(id, ErrorCode::NoError);
         }
     }
 
-    /// Moves queued response data to the output until it has `output_max` bytes. Streams are served round-robin, one
-    /// frame's worth of bytes each, however small their messages are.
+    /// Moves queued response data to the output until the output holds `output_max` bytes. Streams are served
+    /// round-robin. In each turn a stream may send as many bytes as fit into one frame, however small its messages are.
     pub fn fill(&mut self, output_max: usize) {
         let (mut without_window, mut in_turn) = (0, 0);
         while self.out.remaining() < output_max && without_window < self.ready.len() {
@@ -1031,7 +1036,7 @@ impl Connection {
                     let window = stream.send_window.min(self.send_window).max(0);
                     let size = bytes.len().min(PAYLOAD_BYTES_MAX).min(window as usize);
                     if size == 0 && !bytes.is_empty() {
-                        // The window of the whole connection is used up.
+                        // The connection's send window is used up, so the stream goes back into the ready queue.
                         stream.is_ready = true;
                         self.ready.push_back(id);
                         without_window += 1;
@@ -1067,7 +1072,7 @@ impl Connection {
         }
     }
 
-    /// The bytes to send. The owner advances it by the number written.
+    /// The bytes to write to the socket. The caller must advance the buffer by the number of bytes written.
     pub fn output(&mut self) -> &mut OutputBuffer {
         &mut self.out
     }
@@ -1106,7 +1111,7 @@ impl Connection {
     }
 }
 
-/// The content of a padded frame.
+/// Returns the payload of a padded frame without its padding.
 fn unpadded(payload: &[u8]) -> Result<&[u8], ConnectionError> {
     let content = payload.split_first().and_then(|(padding, rest)| {
         let length = rest.len().checked_sub(usize::from(*padding))?;

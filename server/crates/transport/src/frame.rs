@@ -33,13 +33,13 @@ pub(crate) const HAS_PRIORITY: u8 = 0x20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum ErrorCode {
-    /// Without an error.
+    /// The stream or connection ends without an error.
     NoError = 0,
     /// A frame that the protocol does not allow.
     Protocol = 1,
-    /// This side failed.
+    /// The server had an internal error.
     Internal = 2,
-    /// More data than the window allowed.
+    /// The peer sent more data than the flow control window allowed.
     FlowControl = 3,
     /// A frame for a stream that has ended.
     StreamClosed = 5,

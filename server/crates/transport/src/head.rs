@@ -28,8 +28,8 @@ pub(crate) enum HeadError {
     TooLarge,
 }
 
-/// Collects the fields of a request. All must be decoded even if the request is rejected, to keep the HPACK table in
-/// sync.
+/// Collects the header fields of a request. All fields must be decoded even if the request is rejected, to keep the
+/// HPACK table in sync with the client's.
 pub(crate) struct HeadBuilder {
     head: RequestHead,
     /// The value of `content-length`.
@@ -64,7 +64,8 @@ impl HeadBuilder {
         }
     }
 
-    /// Pseudo-headers must precede all other fields and appear only once.
+    /// Adds a pseudo-header and returns whether it is valid. Pseudo-headers must precede all other fields, and each may
+    /// appear only once.
     fn add_pseudo_header(&mut self, field: &HeaderField) -> bool {
         let value = field.value.clone();
         let slot = match &field.name[..] {

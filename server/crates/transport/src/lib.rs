@@ -7,8 +7,8 @@
 //! 2. responds with [`Connection::send_headers`], [`Connection::send_data`] and [`Connection::send_trailers`];
 //! 3. calls [`Connection::fill`], and writes [`Connection::output`] to the socket in one write.
 //!
-//! The owner must stop reading while much output is pending: this backpressure is the only bound on the cost of frame
-//! floods.
+//! The owner must stop reading from the socket while much output is pending. This backpressure is the only limit on the
+//! resources that a client can consume by flooding the connection with frames.
 
 mod closed_streams;
 mod connection;

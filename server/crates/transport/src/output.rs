@@ -10,7 +10,7 @@ use crate::frame::{
     DATA, END_STREAM, FRAME_HEADER_BYTES, PAYLOAD_BYTES_MAX, StreamId, put_frame_header,
 };
 
-/// A payload of this size or more is not copied: an additional iovec costs less.
+/// A payload of at least this size is not copied, because an additional iovec costs less than the copy.
 pub(crate) const ZERO_COPY_BYTES_MIN: usize = 4 << 10;
 /// The minimum and maximum buffer size. The minimum holds a few responses with their headers; the maximum holds the
 /// responses to a typical socket read.
@@ -30,11 +30,11 @@ pub struct OutputBuffer {
     /// Bytes in `parts`.
     parts_bytes: usize,
     tail: BytesMut,
-    /// The last DATA frame. It is extended with more data of the same stream while nothing follows it and none of it
-    /// has been sent: a frame costs the client more than the bytes in it.
+    /// The last DATA frame. More data of the same stream is appended to this frame as long as no other frame follows it
+    /// and no part of it has been sent. This reduces the client's per-frame overhead.
     open_frame: Option<OpenDataFrame>,
-    /// Bytes sent since the buffer was last freed. `expected` is the same count for the previous period, and predicts
-    /// the next buffer size.
+    /// Bytes sent since the buffer was last freed. `expected` is the number of bytes sent between the two frees before
+    /// that, and is used to size the next buffer.
     sent: usize,
     expected: usize,
 }
@@ -42,7 +42,7 @@ pub struct OutputBuffer {
 #[derive(Debug)]
 struct OpenDataFrame {
     stream: StreamId,
-    /// Its start and end offsets in `tail`.
+    /// The start and end offsets of the frame in `tail`.
     start: usize,
     end: usize,
 }
@@ -71,8 +71,8 @@ impl OutputBuffer {
         }
     }
 
-    /// Starts or extends a DATA frame for `size` bytes, which must be appended next. `copied` of them need space in
-    /// `tail`.
+    /// Starts or extends a DATA frame for `size` bytes, which the caller must append next. `copied` is how many of
+    /// those bytes will be copied into `tail` and need space there.
     fn start_data_frame(
         &mut self,
         stream: StreamId,
@@ -113,7 +113,8 @@ impl OutputBuffer {
         &mut self.tail
     }
 
-    /// Reserves capacity for this many bytes. A large full buffer is sealed instead, because growing would copy it.
+    /// Reserves capacity for `bytes` more bytes. If `tail` is large and full, it is sealed and replaced by a new
+    /// buffer, because growing it would copy its content.
     fn reserve(&mut self, bytes: usize) {
         if self.tail.capacity() - self.tail.len() >= bytes {
             return;
@@ -210,7 +211,7 @@ mod tests {
     use super::*;
     use crate::frame::FrameHeader;
 
-    /// The client receives the same bytes however many the socket accepts per write.
+    /// The client receives the same bytes no matter how many bytes the socket accepts per write.
     #[test]
     fn partial_writes_preserve_byte_order() {
         for taken in [1, 9, 4096, 5000, 20_000] {
@@ -245,7 +246,7 @@ mod tests {
         }
     }
 
-    /// The frames in an output: streams, flags and payloads.
+    /// Parses output into frames, and returns the stream, flags and payload of each.
     fn frames(mut bytes: &[u8]) -> Vec<(StreamId, u8, Vec<u8>)> {
         let mut frames = Vec::new();
         while let Some(head) = FrameHeader::read(bytes) {
@@ -273,7 +274,7 @@ mod tests {
         assert_eq!(frames(output.chunk()), expected);
     }
 
-    /// Frames must stay intact however much was sent before more data is added.
+    /// Frames must stay intact no matter how much of the output has been sent when more data is added.
     #[test]
     fn partly_sent_or_full_frame_is_not_extended() {
         let mut output = OutputBuffer::default();

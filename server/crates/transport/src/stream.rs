@@ -1,4 +1,4 @@
-//! One stream: its flow control windows, and the response data queued for the send window.
+//! The state of one stream: its flow control windows, and the response data that is waiting for send window.
 
 use std::collections::VecDeque;
 
@@ -13,15 +13,15 @@ pub(crate) struct Stream {
     pub(crate) receive_window: i64,
     /// Consumed bytes that have not been returned to the client in a `WINDOW_UPDATE` yet.
     pub(crate) pending_window_update: u32,
-    /// The send window; negative after the client has reduced its initial window size.
+    /// The send window. It can become negative when the client reduces its initial window size.
     pub(crate) send_window: i64,
     /// Bytes of the announced `content-length` that have not arrived.
     pub(crate) content_remaining: Option<u64>,
     /// The client has sent the whole request.
     pub(crate) is_remote_closed: bool,
-    /// The head of the response is in the output.
+    /// Whether the response headers have been written to the output buffer.
     pub(crate) has_head: bool,
-    /// The rest of the response.
+    /// The parts of the response that are not in the output buffer yet.
     pub(crate) queue: VecDeque<QueuedItem>,
     /// Bytes of data in `queue`.
     pub(crate) queued_bytes: usize,
@@ -54,13 +54,14 @@ impl Stream {
         }
     }
 
-    /// Whether a frame of this size may be the next one, given the window of the connection.
+    /// Whether a frame of `size` bytes can be sent next on this stream, given the connection's send window
+    /// `connection_window`.
     pub(crate) fn fits(&self, size: usize, connection_window: i64) -> bool {
         let window = self.send_window.min(connection_window);
         self.queue.is_empty() && size <= PAYLOAD_BYTES_MAX && size as i64 <= window
     }
 
-    /// Whether the next queued item needs no window, or window is available.
+    /// Whether the next queued item can be sent: either it needs no send window, or the stream has window left.
     pub(crate) fn can_send(&self) -> bool {
         match self.queue.front() {
             None => false,

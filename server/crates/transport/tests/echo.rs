@@ -176,7 +176,7 @@ proptest! {
         seeds in prop::collection::vec(any::<bool>(), 60),
     ) {
         let mut input = frame(4, 0, 0, &[]);
-        // POST, http and /, which turns about half of the HEADERS frames into valid requests.
+        // Use the header block for POST, http and / to turn about half of the HEADERS frames into valid requests.
         for ((kind, flags, stream, mut payload), is_head) in frames.into_iter().zip(seeds) {
             let is_good = kind == 1 && is_head;
             if is_good {
@@ -213,7 +213,8 @@ fn feed_in_chunks(input: &[u8], chunk: usize) -> (Vec<Event>, Vec<u8>, bool) {
     (events, drain_output(connection.output()).into(), has_failed)
 }
 
-/// A response may precede the end of the request. The client may not have seen it yet, but must follow the protocol.
+/// The server may respond before the request has ended. The client may then still send frames because it has not seen
+/// the response, but those frames must follow the protocol.
 #[test]
 fn frames_after_early_response_are_validated() {
     const POST: [u8; 3] = [0x83, 0x86, 0x84];
@@ -248,8 +249,8 @@ fn frames_after_early_response_are_validated() {
     assert_eq!(send(DATA, 0, b"more"), reset(5));
 }
 
-/// The two ways to respond are equivalent even while the client resizes its HPACK table, and when its windows are
-/// smaller than a response.
+/// Sending a unary response is equivalent to sending headers, data and trailers separately, even while the client
+/// resizes its HPACK table and when its windows are smaller than a response.
 #[test]
 fn unary_response_equals_headers_data_and_trailers() {
     const CALL: (&[u8], &[u8]) = (b"content-type", b"application/grpc");

@@ -1,7 +1,7 @@
 //! Catches up unsynced watchers by reading their missed events from history.
 //!
-//! A step has two passes: [`CatchUp::plan`] measures the events, and [`CatchUpPlan::read`] encodes them. In between,
-//! the caller acquires the memory.
+//! A catch-up step has two passes: [`CatchUp::plan`] computes the size of the events, and [`CatchUpPlan::read`] encodes
+//! them. Between the passes, the caller reserves that much memory.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::limits::Limits;
 pub(crate) struct UnsyncedWatcher {
     pub(crate) id: i64,
     pub(crate) interest: Arc<WatchFilter>,
-    /// The first revision that it has not received.
+    /// The first revision that the watcher has not received.
     pub(crate) next: Revision,
 }
 
@@ -29,7 +29,7 @@ pub struct CatchUp {
     pub(crate) limits: Limits,
 }
 
-/// A step whose size is known, and whose events are not in memory yet.
+/// A planned catch-up step. The size of its events is known, but the events are not in memory yet.
 pub struct CatchUpPlan<'a> {
     view: &'a View,
     /// The step, without its `deliveries`.
@@ -46,9 +46,9 @@ pub struct CatchUpStep {
     pub(crate) compacted: VecDeque<UnsyncedWatcher>,
     /// The oldest revision that has not been compacted.
     pub(crate) compact_revision: Revision,
-    /// The other watchers, each with its events.
+    /// The watchers that are not in `compacted`, each with its events.
     pub(crate) deliveries: VecDeque<(UnsyncedWatcher, EncodedEvents)>,
-    /// The revision up to which those events are complete.
+    /// The revision up to which the events in `deliveries` are complete.
     pub(crate) up_to: Revision,
     /// The newest revision when the step began.
     pub(crate) revision: Revision,
@@ -64,9 +64,9 @@ impl CatchUpStep {
 }
 
 impl CatchUp {
-    /// Plans the next step: chooses the next revisions for the watchers that are furthest behind, and includes all
-    /// other watchers that need these revisions. The events take at most `bytes_max` bytes, unless they belong to a
-    /// single revision. Reads from disk, so it must run on a thread that may block.
+    /// Plans the next catch-up step. The step covers the next revisions of the watchers that are furthest behind, and
+    /// includes all other watchers that need those revisions. The events take at most `bytes_max` bytes, unless they
+    /// belong to a single revision. This method reads from disk, so it must run on a thread that may block.
     pub fn plan<'a>(&self, view: &'a View, bytes_max: usize) -> Result<CatchUpPlan<'a>, MvccError> {
         let revision = view.revision();
         let compact_revision = view.compact_revision().unwrap_or(Revision(0));
@@ -97,7 +97,7 @@ impl CatchUp {
 }
 
 impl CatchUpPlan<'_> {
-    /// Ends the step before the revision that would exceed `bytes_max`.
+    /// Computes the size of the step, and ends the step before the first revision that would take it above `bytes_max`.
     fn measure(&mut self, from: Revision, bytes_max: usize) -> Result<(), MvccError> {
         // Watchers share events. `sent` counts an event once per watcher; `encoded` counts it once per encoding (with
         // and without `prev_kv`).
@@ -143,8 +143,8 @@ impl CatchUpPlan<'_> {
         self.bytes
     }
 
-    /// Reads and encodes the events. Every buffer passes through `attach_permit`, which can attach a memory permit to
-    /// it.
+    /// Reads and encodes the events. Every buffer is passed to `attach_permit`, so that the caller can attach a memory
+    /// permit to the buffer.
     pub fn read(self, attach_permit: impl Fn(Bytes) -> Bytes) -> Result<CatchUpStep, MvccError> {
         let (mut encoder, mut recipients) = (Encoder::default(), Vec::new());
         let mut step = self.step;
@@ -166,7 +166,7 @@ impl CatchUpPlan<'_> {
     }
 }
 
-/// The events from revision `first`, which is not compacted, up to `last`.
+/// Reads the events from revision `first` up to `last`. Revision `first` must not have been compacted.
 fn history(
     view: &View,
     first: Revision,

@@ -5,10 +5,11 @@
 //!             1a length previous record, if requested and present }
 //! ```
 //!
-//! A record is stored as the encoded `mvccpb.KeyValue`, so no part of it is encoded again.
+//! The store keeps each record as an encoded `mvccpb.KeyValue`, so the record is copied into the event without being
+//! encoded again.
 //!
 //! Events are encoded once, back to back, into blocks. A response consists of a few slices of those blocks, so the
-//! thread that sends and frees it does no work per event.
+//! thread that sends and frees the response does no work per event.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,15 +28,16 @@ const PREVIOUS: u8 = 3 << 3 | 2;
 /// Field 3 of `KeyValue`.
 const MOD_REVISION: u8 = 3 << 3;
 
-/// The size of a block, unless one event is larger. A slice keeps its whole block in memory.
+/// The size of a block. A block is larger only if a single event needs more. A slice keeps its whole block in memory.
 const BLOCK_BYTES: usize = 64 << 10;
-/// A shorter part of a block is copied instead of sliced.
+/// A part of a block that is shorter than this is copied instead of sliced, so that it does not keep the block in
+/// memory.
 const MIN_SLICE_BYTES: usize = 4 << 10;
 
 /// The events of one response in order.
 #[derive(Debug, Clone, Default)]
 pub struct EncodedEvents {
-    /// The events as fields of the response. No event spans two chunks.
+    /// The events, encoded as fields of `WatchResponse`. No event spans two chunks.
     pub chunks: Arc<[Bytes]>,
     /// The number of events.
     pub events: usize,
@@ -89,7 +91,8 @@ pub(crate) struct EventField<'a> {
 }
 
 impl<'a> EventField<'a> {
-    /// Reads the previous key-value pair from `view`, if it is requested and exists.
+    /// Prepares an event for encoding. Reads the previous key-value pair from `view` if that pair is requested and
+    /// exists.
     pub(crate) fn read(
         event: &'a Event,
         previous: bool,
@@ -107,7 +110,7 @@ impl<'a> EventField<'a> {
         field_len(self.body_len())
     }
 
-    /// The revision of a deletion, which its record lacks.
+    /// If the event is a deletion, returns its revision, which the stored record of a deletion does not contain.
     fn deleted_at(&self) -> Option<u64> {
         let revision = self.event.position.revision.0.cast_unsigned();
         (self.event.kind == EventKind::Delete).then_some(revision)
@@ -149,17 +152,18 @@ impl<'a> EventField<'a> {
 /// Watchers that receive the same events.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Recipient {
-    /// Identifies the group to the caller.
+    /// The ID by which the caller identifies this group of watchers.
     pub(crate) group_id: usize,
     /// Whether the watchers requested previous key-value pairs.
     pub(crate) prev_kv: bool,
 }
 
-/// Encodes events for many recipients, each event at most once with and once without its previous pair.
+/// Encodes events for many recipients. Each event is encoded at most twice: once with its previous pair and once
+/// without.
 #[derive(Default)]
 pub(crate) struct Encoder {
     blocks: Vec<Vec<u8>>,
-    /// The blocks being filled, without and with previous pairs.
+    /// The two blocks being filled: one for events without previous pairs, and one for events with them.
     open: [Option<usize>; 2],
     bytes: usize,
     selections: BTreeMap<usize, RecipientEvents>,
@@ -233,7 +237,8 @@ impl Encoder {
         self.bytes
     }
 
-    /// The events of each recipient that has any, by group ID. Every buffer passes through `keep`.
+    /// Returns the group ID and the events of each recipient that has events. Every buffer is passed through `keep`, so
+    /// that the caller can track its memory.
     pub(crate) fn finish(
         self,
         keep: impl Fn(Bytes) -> Bytes,

@@ -5,7 +5,7 @@ use mvcc::{Event, EventKind, KeyRange};
 /// Selects the events that a watcher receives.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct WatchFilter {
-    /// The keys to watch, at least one.
+    /// The keys to watch. The range must not be empty.
     pub keys: KeyRange,
     /// Whether to send puts.
     pub puts: bool,

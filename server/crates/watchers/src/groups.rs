@@ -19,7 +19,7 @@ use crate::watchers::DeliveryStats;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct StreamId(pub(crate) u64);
 
-/// A request of a stream, which the delivering thread executes between two revisions.
+/// A request from a stream to the delivering thread, which executes the request between two revisions.
 pub(crate) enum Command {
     Open(Arc<DeliveryQueue>),
     Close,
@@ -52,15 +52,15 @@ struct StreamWatchers {
 
 struct StreamEntry {
     queue: Arc<DeliveryQueue>,
-    /// Where each watcher is listed: its group, and its revision in [`Group::members`].
+    /// For each watcher ID, the watcher's group and the revision under which it is listed in [`Group::members`].
     joined: HashMap<i64, (GroupId, Revision)>,
-    /// Marks that wait until everything up to a revision is delivered.
+    /// Progress marks, each of which is queued once all events up to its revision have been delivered.
     marks: Vec<(Revision, ProgressMark)>,
 }
 
 type GroupId = usize;
 
-/// All groups, by their keys.
+/// All watcher groups, indexed by their key ranges.
 pub(crate) struct Groups {
     /// The revision up to which all events have been delivered.
     revision: Revision,
@@ -73,8 +73,8 @@ pub(crate) struct Groups {
     limits: Limits,
     /// Bytes of encoded events that queues or connections still hold.
     unsent: Arc<AtomicUsize>,
-    /// Wakers of the queues that were filled. They are woken together, so that a connection with many streams runs
-    /// once.
+    /// Wakers of the streams whose queues received deliveries. They are woken together, so that the task of a
+    /// connection with many streams runs only once.
     readers: Vec<Waker>,
 }
 
@@ -94,8 +94,9 @@ impl Groups {
         }
     }
 
-    /// Executes commands that were sent when `revision` was the last one taken. Any revisions between the last
-    /// delivered one and `revision` were published while no stream was open.
+    /// Executes commands that were sent while `revision` was the last revision taken for delivery. Any revisions
+    /// between the last delivered revision and `revision` were published while no stream was open, so they need no
+    /// delivery.
     pub(crate) fn execute(&mut self, revision: Revision, commands: Vec<(StreamId, Command)>) {
         self.revision = revision;
         for (stream, command) in commands {
@@ -194,7 +195,8 @@ impl Groups {
             Ok(Some(encoder)) => stats.events += self.push(changed.revision, encoder),
             Ok(None) => self.defer_to_history(changed),
             Err(fault) => {
-                // The streams will hit the same error when they read history, and will fail with it.
+                // Leave the revision to be read from history. The streams will hit the same error there and fail with
+                // it.
                 stats.fault = Some(fault);
                 self.defer_to_history(changed);
             }
@@ -203,7 +205,8 @@ impl Groups {
         self.deliver_marks();
     }
 
-    /// Encodes a revision for the groups that want it; `None` if it is too large.
+    /// Encodes the events of a revision for the groups that match them. Returns `None` if the encoded events exceed the
+    /// limit `pending_bytes`.
     fn encode(&self, view: &View, changed: &RevisionEvents) -> Result<Option<Encoder>, MvccError> {
         let (mut encoder, mut recipients) = (Encoder::default(), Vec::new());
         for event in &changed.events {
@@ -217,7 +220,7 @@ impl Groups {
         Ok(Some(encoder))
     }
 
-    /// Queues an encoded revision; returns its events, counted once per watcher.
+    /// Queues an encoded revision. Returns the number of events, counted once per watcher.
     fn push(&mut self, revision: Revision, encoder: Encoder) -> usize {
         let mut events = 0;
         let unsent = self.unsent.load(Ordering::Relaxed);
@@ -246,7 +249,8 @@ impl Groups {
         events
     }
 
-    /// Makes the streams that want a revision read it from history.
+    /// Makes every stream that watches a key changed in this revision read the revision from history instead of from
+    /// its queue.
     fn defer_to_history(&mut self, changed: &RevisionEvents) {
         let mut groups = BTreeSet::new();
         for event in &changed.events {
@@ -267,7 +271,7 @@ impl Groups {
         self.readers.drain(..).for_each(Waker::wake);
     }
 
-    /// The changes from revision `from` to `to` were dropped: all streams read them from history.
+    /// Records that the changes from revision `from` to `to` were dropped, so that all streams read them from history.
     pub(crate) fn mark_lost(&mut self, from: Revision, to: Revision) {
         self.revision = to;
         let queues = self.streams.values().map(|stream| &stream.queue);

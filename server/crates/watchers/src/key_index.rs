@@ -93,7 +93,8 @@ fn prefix(keys: &KeyRange) -> Option<&Bytes> {
     let KeyRange::Range { from, to } = keys else {
         return None;
     };
-    // The range end is the first byte string without the prefix: `a/` ends at `a0`, and `a` followed by 255 at `b`.
+    // The end of a prefix range is the first byte string that sorts after all keys with the prefix. For example, `a/`
+    // ends at `a0`, and `a` followed by byte 255 ends at `b`.
     let (last, before) = to.split_last()?;
     let rest = from.strip_prefix(before)?;
     let (first, rest) = rest.split_first()?;
@@ -108,7 +109,7 @@ fn to_interval(keys: &KeyRange) -> Interval<RangeBound> {
             Interval::new(RangeBound::before(from), RangeBound::before(to))
         }
         KeyRange::From(from) => Interval::new(RangeBound::before(from), RangeBound::Infinity),
-        // Clients cannot put the empty key.
+        // Clients cannot put the empty key, so the interval can start just after it.
         KeyRange::All => Interval::new(RangeBound::At(Bytes::new(), true), RangeBound::Infinity),
     }
 }

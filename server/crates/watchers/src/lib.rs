@@ -6,10 +6,10 @@
 //!                                    history ──CatchUp::plan──────────┘
 //! ```
 //!
-//! [`Watchers`] finds the watchers of each event, encodes it once for all of them, and puts it into the queues of their
-//! streams. No stage blocks on a slower one: a full queue drops further deliveries and records the first missing
-//! revision. Its [`WatcherStream`] then reads them from history ([`CatchUp`]) and rejoins. So the cost of a slow client
-//! is bounded, and no event is lost or sent twice.
+//! [`Watchers`] finds the watchers of each event, encodes the event once for all of them, and puts it into the queues
+//! of their streams. No stage blocks on a slower stage: a full queue drops further deliveries and records the first
+//! missing revision. The queue's [`WatcherStream`] then reads the missed events from history ([`CatchUp`]) and
+//! subscribes to deliveries again. So the cost of a slow client is bounded, and no event is lost or sent twice.
 //!
 //! The server runs this code in a thread and in the tasks of its connections; the simulation runs it step by step.
 

@@ -15,20 +15,21 @@ const LOW_MEMORY_QUEUE_BYTES: usize = 16 << 10;
 /// An item in a stream's queue.
 #[derive(Debug)]
 pub enum Delivery {
-    /// Events of one revision for some of its watchers.
+    /// The events of one revision for some of the stream's watchers.
     Events {
         /// The revision of the events.
         revision: Revision,
         /// The encoded events, which are the same for all watchers in `ids`.
         encoded: EncodedEvents,
-        /// The watchers.
+        /// IDs of the watchers that receive the events.
         ids: Arc<[i64]>,
         /// Whether a response that is too large may be split.
         fragment: bool,
     },
-    /// A progress mark: all events up to this revision precede it in the queue.
+    /// A progress mark. All events up to the mark's revision precede the mark in the queue.
     Mark(Revision, ProgressMark),
-    /// Deliveries from this revision on are missing; there are no more until the stream joins again.
+    /// Deliveries from this revision on were dropped. The queue receives no further deliveries until the stream
+    /// subscribes again.
     Lost(Revision),
     /// The member is stopping.
     Stop,
@@ -37,7 +38,7 @@ pub enum Delivery {
 /// The reason for a mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProgressMark {
-    /// The client has requested its progress.
+    /// The client has sent a progress request.
     Requested,
     /// Idle watchers are due for a progress notification.
     Periodic,
@@ -58,7 +59,8 @@ struct QueueState {
     /// The revision of the most recently queued events. Further events of this revision are always accepted: dropping
     /// must start at a revision boundary, or some watchers would receive the revision twice.
     current_revision: Revision,
-    /// A delivery was dropped. All further ones are dropped too, until [`DeliveryQueue::resume`].
+    /// Whether a delivery was dropped. If so, all further deliveries are dropped too, until [`DeliveryQueue::resume`]
+    /// is called.
     is_suspended: bool,
     /// The revision of the first dropped delivery. Cleared once the stream has been notified.
     lost: Option<Revision>,
@@ -93,7 +95,8 @@ impl DeliveryQueue {
         }
     }
 
-    /// The next delivery. A loss is reported once, after everything queued before it.
+    /// Polls for the next delivery. Dropped deliveries are reported once, after all deliveries that were queued before
+    /// them.
     pub(crate) fn poll_next(&self, context: &Context<'_>) -> Poll<Delivery> {
         let mut state = self.lock();
         if let Some(delivery) = state.next() {
@@ -117,7 +120,8 @@ impl DeliveryQueue {
         self.lock().is_suspended = false;
     }
 
-    /// Adds a delivery, unless the queue is full or has lost one before. Returns the reader to wake.
+    /// Adds a delivery, unless the queue is full or is suspended because it dropped an earlier delivery. Returns the
+    /// waker of the reader, which the caller must wake.
     #[must_use]
     pub(crate) fn push(&self, revision: Revision, delivery: Delivery) -> Option<Waker> {
         let mut state = self.lock();
@@ -144,13 +148,14 @@ impl DeliveryQueue {
         state.reader.take()
     }
 
-    /// Whether events of this size fit the low-memory limit, or belong to a partly queued revision.
+    /// Whether events of size `bytes` may be queued while memory is low: either they fit the low-memory limit, or part
+    /// of their revision is already queued.
     pub(crate) fn fits_low_memory_limit(&self, revision: Revision, bytes: usize) -> bool {
         let state = self.lock();
         state.current_revision == revision || state.bytes + bytes <= LOW_MEMORY_QUEUE_BYTES
     }
 
-    /// Drops everything from `revision` on. Returns the reader to wake.
+    /// Drops all deliveries from `revision` on. Returns the waker of the reader, which the caller must wake.
     #[must_use]
     pub(crate) fn mark_lost(&self, revision: Revision) -> Option<Waker> {
         let mut state = self.lock();
@@ -158,7 +163,7 @@ impl DeliveryQueue {
         state.reader.take()
     }
 
-    /// Adds [`Delivery::Stop`], which is never dropped. Returns the reader to wake.
+    /// Adds [`Delivery::Stop`], which is never dropped. Returns the waker of the reader, which the caller must wake.
     #[must_use]
     pub(crate) fn stop(&self) -> Option<Waker> {
         let mut state = self.lock();
@@ -167,7 +172,7 @@ impl DeliveryQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueState> {
-        // The queue is consistent between any two calls.
+        // The queue is consistent between any two calls, so a poisoned lock is safe to use.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -15,17 +15,19 @@ use crate::watchers::Watchers;
 
 /// Receives the responses that a stream sends to its client.
 pub trait WatchSink {
-    /// Sends the same events to each of these watchers. Always sends to the first, and takes further IDs only while the
-    /// sink is not full.
+    /// Sends the same events to the watchers in `ids`. The first watcher is always served. Further IDs are taken from
+    /// the iterator only while the sink is not full.
     fn send_events(&mut self, events: OutgoingEvents<'_>, ids: impl Iterator<Item = i64>);
 
     /// Whether further responses should wait (backpressure).
     fn is_full(&self) -> bool;
 
-    /// A watcher has received everything up to this revision; without an id, all of them have.
+    /// Tells the client that watcher `id` has received all events up to `revision`. If `id` is `None`, the notification
+    /// applies to all watchers of the stream.
     fn send_progress(&mut self, id: Option<i64>, revision: Revision);
 
-    /// Events that a watcher needs were compacted, so it gets no more. `oldest` is the oldest remaining revision.
+    /// Tells the client that events needed by watcher `id` were compacted, so the watcher gets no more events. `oldest`
+    /// is the oldest remaining revision.
     fn send_compacted(&mut self, id: i64, oldest: Revision);
 }
 
@@ -36,7 +38,7 @@ pub struct OutgoingEvents<'a> {
     pub revision: Revision,
     /// The events.
     pub encoded: &'a EncodedEvents,
-    /// Whether they may be split into several responses.
+    /// Whether the events may be split into several responses.
     pub fragment: bool,
 }
 
@@ -44,7 +46,7 @@ pub struct OutgoingEvents<'a> {
 pub struct NewWatcher {
     /// Selects the events to send.
     pub interest: WatchFilter,
-    /// Its first revision; 0 for the next one.
+    /// The first revision to watch; 0 means the revision after the current one.
     pub start: Revision,
     /// Whether to send progress notifications while the watcher is idle.
     pub progress_notify: bool,
@@ -65,11 +67,11 @@ pub struct WatcherStream {
     queue: Arc<DeliveryQueue>,
     watchers: BTreeMap<i64, Watcher>,
     next_id: i64,
-    /// Number of watchers fed from history.
+    /// Number of watchers that are catching up from history.
     unsynced_count: usize,
     /// Number of watchers that want progress notifications.
     progress_notify_count: usize,
-    /// Deliveries up to this revision may be for watchers that have left.
+    /// Deliveries up to this revision may still be addressed to watchers that have been cancelled.
     left_at: Revision,
     unsent: Option<PendingSend>,
 }
@@ -81,7 +83,7 @@ enum PendingSend {
         encoded: EncodedEvents,
         ids: Arc<[i64]>,
         fragment: bool,
-        /// How many of `ids` are done.
+        /// Number of watchers in `ids` that have already been handled.
         sent: usize,
     },
     Step(CatchUpStep),
@@ -89,26 +91,26 @@ enum PendingSend {
 
 struct Watcher {
     interest: Arc<WatchFilter>,
-    /// Its first revision.
+    /// The first revision that the watcher asked for.
     start: Revision,
     phase: SyncState,
     progress_notify: bool,
-    /// Whether it has received nothing since the last tick.
+    /// Whether the watcher has received no events since the last tick of the progress timer.
     is_idle: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SyncState {
-    /// It receives deliveries from this revision on.
+    /// The watcher receives deliveries from this revision on.
     Synced(Revision),
-    /// It is fed from history, from this revision on.
+    /// The watcher is catching up from history, starting at this revision.
     Unsynced(Revision),
-    /// Its next revision has been compacted, and the client has not cancelled it yet.
+    /// The watcher's next revision has been compacted, and the client has not cancelled the watcher yet.
     Compacted,
 }
 
 impl SyncState {
-    /// Whether deliveries of this revision are for it.
+    /// Whether a watcher in this state accepts deliveries of `revision`.
     fn is_synced_at(self, revision: Revision) -> bool {
         matches!(self, SyncState::Synced(first) if first <= revision)
     }
@@ -138,7 +140,7 @@ impl WatcherStream {
         self.watchers.len()
     }
 
-    /// The number of watchers that miss events which are only in history.
+    /// The number of watchers that are behind and must read their missed events from history.
     #[must_use]
     pub fn unsynced_count(&self) -> usize {
         self.unsynced_count
@@ -150,7 +152,7 @@ impl WatcherStream {
         self.progress_notify_count > 0
     }
 
-    /// The member's limit on watchers, if it has been reached.
+    /// Returns the member's maximum number of watchers if that maximum has been reached, and `None` otherwise.
     #[must_use]
     pub fn limit_reached(&self) -> Option<usize> {
         self.registry
@@ -158,7 +160,8 @@ impl WatcherStream {
             .then_some(self.registry.limits().watchers)
     }
 
-    /// An id for a new watcher: the one that the client wants, or any if that is 0. `None` if it is taken.
+    /// Chooses the ID for a new watcher: `requested`, or any unused ID if `requested` is 0. Returns `None` if the
+    /// requested ID is already in use.
     pub fn allocate_id(&mut self, requested: i64) -> Option<i64> {
         if requested != 0 {
             return (!self.watchers.contains_key(&requested)).then_some(requested);
@@ -192,7 +195,7 @@ impl WatcherStream {
         }
     }
 
-    /// Removes a watcher; returns whether there was one.
+    /// Removes a watcher. Returns whether the watcher existed.
     pub fn cancel(&mut self, id: i64) -> bool {
         let Some(watcher) = self.watchers.remove(&id) else {
             return false;
@@ -270,7 +273,7 @@ impl WatcherStream {
         self.unsent.is_some()
     }
 
-    /// Continues with the last delivery or step, until it is done or the client is full.
+    /// Continues to send the responses of the last delivery or catch-up step, until all are sent or the sink is full.
     pub fn send_unsent(&mut self, sink: &mut impl WatchSink) {
         let Some(mut unsent) = self.unsent.take() else {
             return;
@@ -319,8 +322,8 @@ impl WatcherStream {
         }
     }
 
-    /// Responds to a progress request as etcd does: one response for all watchers, if all have reached the
-    /// revision.
+    /// Responds to a progress request as etcd does: sends one response for all watchers if all of them have reached
+    /// `revision`, and no response otherwise.
     fn respond_to_progress_request(&self, revision: Revision, sink: &mut impl WatchSink) {
         let all_synced = self
             .watchers
@@ -369,7 +372,7 @@ impl WatcherStream {
         }
     }
 
-    /// Sends the events read from history, and joins the watchers that have caught up.
+    /// Sends the events read from history, and subscribes the watchers that have caught up to live deliveries.
     ///
     /// # Panics
     /// If there are unsent responses.
@@ -414,7 +417,8 @@ impl WatcherStream {
         step.compacted.is_empty() && step.deliveries.is_empty()
     }
 
-    /// The watcher that a step was read for, unless it has left; a new one may have its id by now.
+    /// Returns the watcher for which a catch-up step was read, or `None` if that watcher has been cancelled. A new
+    /// watcher may have reused its ID in the meantime.
     fn unsynced_watcher(&mut self, target: &UnsyncedWatcher) -> Option<&mut Watcher> {
         let watcher = self.watchers.get_mut(&target.id)?;
         let same = Arc::ptr_eq(&watcher.interest, &target.interest);

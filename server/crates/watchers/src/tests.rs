@@ -14,7 +14,7 @@ use crate::{
     WatchFilter, WatchSink, WatcherStream, Watchers,
 };
 
-/// A client that is full after `capacity` responses.
+/// A sink that records responses and reports that it is full after `capacity` of them.
 #[derive(Default)]
 struct Recorder {
     capacity: usize,
@@ -111,7 +111,7 @@ impl Fixture {
         self.pending.is_some()
     }
 
-    /// One action of the stream's task; returns whether it had work.
+    /// Runs one action of the stream's task. Returns whether there was work to do.
     fn send(&mut self, capacity: usize) -> bool {
         self.client.capacity = capacity;
         if self.stream.has_unsent() {
@@ -157,7 +157,7 @@ impl Fixture {
     }
 }
 
-/// With a shared lock, this test would deadlock.
+/// If streams shared a lock with the delivering thread, this test would deadlock.
 #[test]
 fn stream_operations_do_not_block_on_delivery() {
     let mut fixture = Fixture::new(Limits::default());
@@ -210,7 +210,7 @@ fn revision_larger_than_pending_bytes_limit_is_read_from_history() {
     assert_eq!(fixture.client.responses[0].1.events, 3);
 }
 
-/// [X4] The client keeps its responses, like a connection whose socket is full.
+/// [X4] The client holds on to its responses, as a connection does when its socket buffer is full.
 #[test]
 fn large_events_are_read_from_history_once_unsent_bytes_limit_is_reached() {
     let mut fixture = Fixture::new(Limits {
@@ -269,7 +269,7 @@ fn watcher_limit_applies_across_all_streams() {
     assert_eq!(other.limit_reached(), None);
 }
 
-/// With work that is quadratic in the watchers, this test would take minutes.
+/// If the work were quadratic in the number of watchers, this test would take minutes.
 #[test]
 fn adding_and_cancelling_many_watchers_of_one_key_is_not_quadratic() {
     const WATCHERS: i64 = 200_000;
@@ -287,7 +287,8 @@ fn adding_and_cancelling_many_watchers_of_one_key_is_not_quadratic() {
 
 #[derive(Debug, Clone)]
 enum Action {
-    /// Cancels the watcher with this id, or creates it with a start relative to the current revision.
+    /// Cancels the watcher with this ID if it exists. Otherwise creates the watcher, with a start revision relative to
+    /// the current revision.
     Toggle(i64, WatchFilter, i64),
     Put(Vec<u16>, usize),
     Deliver,

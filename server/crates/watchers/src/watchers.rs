@@ -12,18 +12,18 @@ use crate::groups::{Command, Groups, StreamId};
 use crate::limits::Limits;
 use crate::queue::{DeliveryQueue, ProgressMark};
 
-/// The size of an event in addition to its record.
+/// The number of bytes counted for each event in addition to the size of its record.
 const EVENT_BYTES: usize = 64;
-/// Readers are woken after this many events. A wakeup costs more than delivering a few events, and events that arrive
-/// together are sent in one batch.
+/// Readers are woken only after this many events, because a wakeup costs more than delivering a few events, and because
+/// events that arrive together are sent in one batch.
 const WAKE_AFTER_EVENTS: usize = 256;
 
-/// The watchers of a member. One thread publishes changes, one delivers them, and any number of streams receive them.
-/// They share only the inbox and the queues, whose locks are held for constant time.
+/// The watchers of a member. One thread publishes changes, another thread delivers them, and any number of streams
+/// receive them. The threads and streams share only the inbox and the queues, whose locks are held for constant time.
 pub struct Watchers {
     inbox: Mutex<Inbox>,
-    /// The watcher groups. The lock is held for a whole delivery, so only the delivering thread may take it. Streams
-    /// send that thread a [`Command`] instead.
+    /// The watcher groups. The lock is held for a whole delivery, so only the delivering thread may take it. A stream
+    /// that needs to change the groups sends a [`Command`] to that thread.
     groups: Mutex<Groups>,
     /// The number of watchers on all streams.
     count: AtomicUsize,
@@ -32,10 +32,11 @@ pub struct Watchers {
 
 #[derive(Default)]
 struct Inbox {
-    /// The last revision that was taken for delivery, or that needed none. Commands take effect right after it.
+    /// The last revision that was taken for delivery or that needed no delivery. Queued commands take effect right
+    /// after this revision.
     revision: Revision,
-    /// The commands that streams have sent during one delivery. Executing a command costs less than receiving the
-    /// client's request did.
+    /// The commands that streams have sent since the inbox was last drained. The list needs no limit, because executing
+    /// a command costs less than receiving the client request that caused it.
     commands: Vec<(StreamId, Command)>,
     batches: VecDeque<Batch>,
     bytes: usize,
@@ -44,7 +45,7 @@ struct Inbox {
     /// The number of open streams.
     streams: usize,
     next_stream: u64,
-    /// Wakes the delivering thread, which has found nothing to take.
+    /// The waker of the delivering thread, set when that thread finds the inbox empty.
     idle_waker: Option<Waker>,
 }
 
@@ -68,12 +69,12 @@ struct Batch {
 pub struct DeliveryStats {
     /// The events, counted once per watcher.
     pub events: usize,
-    /// The error from reading an event's previous key-value pair. Its watchers read the event from history.
+    /// An error from reading an event's previous key-value pair. The event's watchers then read the event from history.
     pub fault: Option<MvccError>,
 }
 
 impl Watchers {
-    /// Starts after `revision`.
+    /// Creates a registry without watchers. Delivery starts with the revision after `revision`.
     #[must_use]
     pub fn new(revision: Revision, limits: Limits) -> Watchers {
         Watchers {
@@ -87,7 +88,7 @@ impl Watchers {
         }
     }
 
-    /// Queues the changes that were applied.
+    /// Queues applied changes for delivery.
     pub fn publish(&self, view: View, changes: Vec<RevisionEvents>) {
         let (Some(first), Some(last)) = (changes.first(), changes.last()) else {
             return;
@@ -111,7 +112,8 @@ impl Watchers {
         unlock_and_wake(inbox);
     }
 
-    /// Skips delivery if no stream is open: the next stream starts after `last`.
+    /// If no stream is open, skips the delivery of all revisions up to `last`, so that the next stream starts after
+    /// `last`. Returns whether delivery was skipped.
     fn skip_if_no_streams(&self, last: Revision) -> bool {
         let mut inbox = self.lock_inbox();
         let is_unwatched = inbox.streams == 0 && inbox.batches.is_empty() && inbox.lost.is_none();
@@ -147,7 +149,7 @@ impl Watchers {
             after,
             commands: std::mem::take(&mut inbox.commands),
             batches: std::mem::take(&mut inbox.batches),
-            // Nothing is queued before the dropped revisions are handled.
+            // No changes are queued while `lost` is set, so the dropped revisions come after all of `batches`.
             lost: inbox.lost.take(),
         })
     }
@@ -235,7 +237,8 @@ impl Watchers {
         is_in_time
     }
 
-    /// Removes watcher `id` of a stream; returns the revision up to which it may still receive deliveries.
+    /// Removes watcher `id` of a stream. Returns the revision up to which the stream may still receive deliveries for
+    /// that watcher.
     pub(crate) fn leave(&self, stream: StreamId, id: i64) -> Revision {
         let inbox = self.lock_inbox();
         let last = inbox.revision;
@@ -248,13 +251,13 @@ impl Watchers {
         send(self.lock_inbox(), stream, Command::Resume);
     }
 
-    /// Puts a mark into a stream's queue, after everything up to `revision`.
+    /// Puts a progress mark into a stream's queue, after all events up to `revision`.
     pub(crate) fn mark(&self, stream: StreamId, revision: Revision, mark: ProgressMark) {
         send(self.lock_inbox(), stream, Command::Mark(revision, mark));
     }
 
     pub(crate) fn groups(&self) -> MutexGuard<'_, Groups> {
-        // A panic of the delivering thread stops the member.
+        // A panic of the delivering thread stops the member, so poisoning can be ignored.
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -22,7 +22,7 @@ use watchers::EncodedEvents;
 use crate::http::ResponseSink;
 
 const HEADER: u8 = 1 << 3 | 2;
-/// Fields 3 and 4 of the header.
+/// The protobuf tags of fields 3 and 4 of the response header.
 const REVISION: u8 = 3 << 3;
 const TERM: u8 = 4 << 3;
 const WATCH_ID: u8 = 2 << 3;
@@ -32,9 +32,9 @@ pub(super) const PREFIX_BYTES: usize = 5;
 /// Maximum size of the part before the events: the gRPC prefix, the header with its four varints, the watch id and the
 /// fragment flag.
 const HEAD_BYTES_MAX: usize = PREFIX_BYTES + 2 + 4 * 11 + 11 + 2;
-/// The buffer is emitted as a chunk at this size: two HTTP/2 frames.
+/// The buffer is emitted as a chunk when it reaches this size, which equals two HTTP/2 frames.
 pub(super) const CHUNK_BYTES: usize = 32 << 10;
-/// Events of this size or more are passed on without a copy; copying less is cheaper.
+/// Events of this size or more are passed on without a copy. For smaller events, copying is cheaper.
 const ZERO_COPY_BYTES_MIN: usize = 16 << 10;
 /// The range of message sizes that are compressed for a client that sends gzip. Smaller messages gain too little, and
 /// larger ones would occupy a runtime thread for too long. gRPC allows this choice per message.
@@ -54,7 +54,8 @@ fn put_prefix(length: usize, into: &mut impl BufMut) {
     into.put_u32(u32::try_from(length).expect("a response is shorter than 4 GiB"));
 }
 
-/// The header of all responses of a member. Most of it never changes, and is encoded once.
+/// The response header of a member's watch responses. The cluster and member ids never change, so they are encoded only
+/// once.
 pub(super) struct WatchHeader<'a> {
     /// The encoded cluster and member id fields.
     pub(super) ids: &'a [u8],
@@ -97,13 +98,14 @@ pub(super) fn encode_ids(cluster_id: u64, member_id: u64) -> Vec<u8> {
     header.encode_to_vec()
 }
 
-/// The events of one revision, or of several from history, on their way to the watchers of a stream.
+/// A batch of events to send to the watchers of a stream. It holds one revision, or several revisions if it was read
+/// from history.
 pub(super) struct EventBatch<'a> {
     /// The header of the responses.
     pub(super) header: WatchHeader<'a>,
     /// The events.
     pub(super) encoded: &'a EncodedEvents,
-    /// A response of this size or more is fragmented between events.
+    /// A response of this size or more is split into fragments at event boundaries.
     pub(super) fragment_bytes_max: Option<usize>,
 }
 
@@ -111,7 +113,7 @@ impl EventBatch<'_> {
     /// Sends the events to the watcher `id`.
     pub(super) fn send(&self, id: i64, sink: &mut dyn ResponseSink) {
         let encoded = self.encoded;
-        // The fragment flag takes two bytes, the id at most eleven.
+        // The 13 bytes are for the fragment flag (two bytes) and the watch id (at most eleven).
         let head_bytes = 2 + self.header.encoded_len() + 13;
         let is_exceeded = |max: &usize| head_bytes + encoded.bytes >= *max;
         let Some(bytes_max) = self.fragment_bytes_max.filter(is_exceeded) else {
@@ -144,7 +146,7 @@ impl EventBatch<'_> {
         let mut rest = &mut head[..];
         put_prefix(length, &mut rest);
         rest.put_u8(HEADER);
-        // The header's four varints take less than 128 bytes.
+        // The header's four varints take less than 128 bytes, so the header's length is encoded in one byte.
         encode_varint(header_bytes as u64, &mut rest);
         self.header.encode(&mut rest);
         if id != 0 {
@@ -213,7 +215,7 @@ fn gzip(first: &[u8], rest: &[Bytes]) -> std::io::Result<Vec<u8>> {
 }
 
 impl FrameBuffer {
-    /// A buffer that compresses its messages if `is_gzip`.
+    /// Creates a buffer, which compresses its messages if `is_gzip` is set.
     pub(super) fn new(is_gzip: bool) -> FrameBuffer {
         FrameBuffer {
             is_gzip,
@@ -306,8 +308,8 @@ mod tests {
         prop_oneof![4 => 0..140usize, 1 => 4050..4100usize, 1 => 16_330..16_400usize]
     }
 
-    /// Applies one revision for each operation: a put with a value of this size and a lease, or else a deletion. Returns
-    /// the events as the server encodes them, and as generated messages.
+    /// Applies one revision for each operation. An operation with a value size and a lease is a put, and one without is
+    /// a deletion. Returns the events both as the server encodes them and as generated protobuf messages.
     fn history(
         operations: &[(u8, Option<(usize, u64)>)],
         previous: bool,
@@ -403,7 +405,8 @@ mod tests {
             let sent = frames.chunks.concat().into_iter().chain(frames.buffer.to_vec());
             let sent: Vec<u8> = sent.collect();
 
-            // Only the number of events in each fragment is taken from the result.
+            // The expected fragments are built independently. Only the number of events in each fragment is taken from
+            // the actual output.
             let (mut expected, mut rest) = (Vec::new(), &events[..]);
             for fragment in read(&mut frames) {
                 let part = rest.split_off(..fragment.events.len()).expect("no more events");

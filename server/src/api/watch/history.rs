@@ -1,7 +1,8 @@
 //! Reads the next batch of history for unsynced watchers, within the limit on response memory.
 //!
-//! Each batch (a step) is as large as the free memory allows. Without free memory, a step stays below the accounting
-//! threshold, so watchers keep catching up. They wait for memory only if a single revision exceeds the threshold.
+//! Each batch (a step) is as large as the free memory allows. If no memory is free, a step stays below the size at
+//! which responses count against the limit, so watchers keep catching up. Watchers wait for memory only if a single
+//! revision exceeds that size.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::rpc::response_memory::{MemoryPermit, UNCOUNTED_BYTES_MAX};
 /// A batch of history, and the memory permit for its events.
 pub(super) type HistoryStep = (CatchUpStep, MemoryPermit);
 
-/// Reads the next step. `late` is notified if the client then holds the memory for too long while others wait.
+/// Reads the next step. `late` is notified if the client holds the step's memory for too long while other requests wait
+/// for memory.
 pub(super) async fn read_step(
     member: Arc<LocalMember>,
     missed: CatchUp,
@@ -66,7 +68,8 @@ fn try_read(
         } else if let Some(permit) = memory.try_acquire(bytes).map_err(from_memory_error)? {
             permit
         } else if bytes <= bytes_max {
-            // Other responses have taken the spare memory meanwhile.
+            // Other responses have taken the spare memory meanwhile, so retry with a step that is too small to need a
+            // permit.
             bytes_max = UNCOUNTED_BYTES_MAX;
             continue;
         } else {

@@ -1,4 +1,4 @@
-//! A watcher for this member's own services: a client's stream without the connection.
+//! A watcher for this member's own services. It works like a client's watch stream, but has no connection.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::session::WatchSession;
 use super::{CHUNK_QUEUE_MAX, ResponseChunk, run};
 use crate::handle::local_member::LocalMember;
 
-/// One watcher, which ends when this is dropped.
+/// A single watcher. Dropping this value ends the watch.
 pub(in crate::api) struct InProcessWatch {
     chunks: mpsc::Receiver<ResponseChunk>,
     buffer: BytesMut,
@@ -45,7 +45,7 @@ impl InProcessWatch {
     /// The next response; `None` when the stream has ended.
     ///
     /// # Errors
-    /// The status that ended the stream.
+    /// Returns the status that ended the stream.
     pub(in crate::api) async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
             if let Some(message) = self.take_message() {

@@ -39,12 +39,12 @@ use frames::{CHUNK_BYTES, FrameBuffer};
 pub(super) use in_process::InProcessWatch;
 use session::WatchSession;
 
-/// Response chunks queued for the connection; each has tens of kilobytes.
+/// Maximum number of response chunks queued for the connection. Each chunk holds tens of kilobytes.
 const CHUNK_QUEUE_MAX: usize = 8;
 /// Maximum queued requests per stream.
 const REQUEST_QUEUE_MAX: usize = 64;
 
-/// A stream that the task of its connection runs.
+/// A watch stream that runs in its connection's task.
 pub(super) struct InlineWatch {
     session: WatchSession,
     requests: VecDeque<Result<WatchRequest, Status>>,
@@ -72,7 +72,7 @@ impl StreamHandler for InlineWatch {
         }));
     }
 
-    /// A client that has closed its request stream still receives events.
+    /// Does nothing, because a client that has closed its request stream still receives events.
     fn end_of_input(&mut self) {}
 
     fn poll(&mut self, context: &mut Context<'_>, sink: &mut dyn ResponseSink) -> Poll<Status> {
@@ -142,11 +142,12 @@ async fn run(
         }
     };
     drop(session);
-    // The client may have disconnected.
+    // Sending fails if the client has disconnected, and then nobody needs the status.
     let _ = client.send(ResponseChunk::End(status)).await;
 }
 
-/// Sends small copies, so that only this task holds response memory, and can release it if the client stalls.
+/// Sends the chunks as small copies. Only this task then holds response memory, so it can release the memory if the
+/// client stalls.
 async fn send_copies(chunks: Vec<Bytes>, client: &mpsc::Sender<ResponseChunk>) {
     for item in chunks {
         for chunk in item.chunks(CHUNK_BYTES) {
@@ -173,7 +174,8 @@ pub(super) fn serve(member: Arc<LocalMember>, request: Request<CallBody>) -> Res
     let requests = Streaming::new_request(decoder, body, encoding, Some(received_max));
     let (sender, receiver) = mpsc::channel(CHUNK_QUEUE_MAX);
     let session = WatchSession::new(member, caller);
-    // The task starts on the runtime that reads the body: this may be the thread of a connection.
+    // Spawn the task lazily, so that it starts on the runtime that reads the response body. That runtime may be the
+    // thread of a connection.
     let chunks = async move {
         tokio::spawn(run(session, requests, FrameBuffer::new(is_gzip), sender));
         ReceiverStream::new(receiver)

@@ -17,7 +17,7 @@ pub(super) struct ResponseWriter<'a> {
     /// The encoded cluster and member ids for the headers.
     ids: &'a [u8],
     sink: &'a mut dyn ResponseSink,
-    /// The events sent, counted once per watcher.
+    /// The number of events sent. An event counts once for each watcher that receives it.
     pub(super) events: usize,
 }
 

@@ -42,10 +42,10 @@ pub(super) struct WatchSession {
     slow: usize,
     /// The task that reads history for unsynced watchers.
     step: Option<AbortOnDropHandle<Result<history::HistoryStep, Status>>>,
-    /// The memory permit of the last history read; held until all its responses are sent and the stream is no longer
-    /// full.
+    /// The memory permit of the last history read. The permit is held until all responses from that read are sent and
+    /// the stream is no longer full.
     permit: MemoryPermit,
-    /// When idle watchers are due for a progress notification.
+    /// Ticks whenever idle watchers are due for a progress notification.
     ticks: Interval,
 }
 
@@ -67,7 +67,8 @@ impl WatchSession {
         }
     }
 
-    /// Sends pending responses until there are none left or `sink` is full. Ready with the error that ends the stream.
+    /// Sends pending responses until there are none left or `sink` is full. Returns `Ready` only when an error ends the
+    /// stream.
     pub(super) fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -142,7 +143,7 @@ impl WatchSession {
         Ok(true)
     }
 
-    /// Sends the events of a finished history read; returns whether one had finished.
+    /// Sends the events of a finished history read. Returns false if no read has finished.
     fn catch_up(
         &mut self,
         context: &mut Context<'_>,
@@ -170,7 +171,7 @@ impl WatchSession {
         Ok(true)
     }
 
-    /// Requests progress notifications if the interval has elapsed; returns whether it had.
+    /// Requests progress notifications if the interval has elapsed. Returns whether the interval had elapsed.
     fn tick(&mut self, context: &mut Context<'_>) -> bool {
         let is_due =
             self.stream.wants_progress_notify() && self.ticks.poll_tick(context).is_ready();
@@ -237,7 +238,8 @@ impl WatchSession {
         }
     }
 
-    /// The id and interest of a new watcher, or the reason why it is rejected.
+    /// Checks a request to create a watcher. Returns the watcher's id and interest, or the reason for rejecting the
+    /// request.
     fn check(
         &mut self,
         request: &WatchCreateRequest,

@@ -14,7 +14,7 @@ use storage::{Bucket, CheckSummary, Committed};
 
 use crate::commands::CommandError;
 
-/// Maximum bytes of a key in a message.
+/// Maximum number of bytes of a key that an error message shows.
 const DISPLAY_BYTES_MAX: usize = 64;
 /// Number of records checked per pass; their keys take up to 400 MiB of memory. A file with more records is read in
 /// several passes.
@@ -119,7 +119,7 @@ pub(super) fn check_contents(
     })
 }
 
-/// The location of a record, for messages.
+/// The file and bucket of a record, for error messages.
 struct BucketLocation<'a> {
     path: &'a Path,
     name: &'static str,
@@ -170,10 +170,10 @@ struct RecordCounts {
     records: u64,
     /// Keys that exist.
     live_keys: u64,
-    /// Existing keys with a lease.
+    /// Number of existing keys that have a lease.
     leased_keys: u64,
-    /// Whether this is a restored backup whose revision was bumped. The bump record has no key; the index counts it as
-    /// one more key, like etcd's.
+    /// Whether the file is a restored backup whose revision was bumped. The bump record has no key, but the key index
+    /// counts it as one more key, as etcd's index does.
     was_bumped: bool,
 }
 
@@ -296,7 +296,7 @@ impl HistoryChecker {
         location: &BucketLocation<'_>,
         leases: &HashSet<LeaseId>,
     ) -> Result<(), CommandError> {
-        // Report the first one in the file, so that the result is deterministic.
+        // Report the orphan that comes first in the file, so that the result is deterministic.
         let orphan = self
             .keys
             .iter()

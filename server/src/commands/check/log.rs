@@ -50,7 +50,8 @@ impl fmt::Display for LogSummary {
     }
 }
 
-/// Checks every record of the log and every raft snapshot, then that they match the applied index of the database.
+/// Checks every log record and every raft snapshot. Then checks that the log and the snapshots match the applied index
+/// of the database.
 pub(super) fn check_log(
     disk: &dyn Disk,
     paths: &DataDirPaths,
@@ -190,7 +191,8 @@ fn check_log_matches_database(
     }
     let own = MemberId(recovered.metadata.node_id.0);
     let name = own.to_string();
-    // Accept a member that is only in the raft snapshot: a database restored by etcd 3.4 has the old cluster's members.
+    // Accept a member that is listed only in the raft snapshot, because a database restored by etcd 3.4 still lists the
+    // old cluster's members.
     let is_in_snapshot = snapshot.is_some_and(|snapshot| {
         let members = &snapshot.conf_state;
         let mut ids = members.voters.iter().chain(&members.learners);

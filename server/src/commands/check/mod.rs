@@ -59,7 +59,7 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<String, Com
             ))
         });
     }
-    // Hold the lock to the end, so that no server can start meanwhile.
+    // Hold the database lock until the check ends, so that no server can start meanwhile.
     let (committed, _lock) = open_read_only(disk, &paths.db)?;
     storage::check_meta_and_free_list(&committed).map_err(advise_if_damaged)?;
     let contents =

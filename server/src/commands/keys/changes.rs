@@ -23,7 +23,8 @@ pub(super) struct KeyHistory {
     pub(super) newest: i64,
 }
 
-/// All changes from a revision on that can still be read; `None` if the server lacks this API, like etcd.
+/// Fetches all changes since a revision that have not been compacted. Returns `None` if the server lacks this API, as
+/// etcd does.
 pub(super) async fn find(
     connection: &Connection,
     keys: &KeySelector,
@@ -80,7 +81,7 @@ pub(in crate::commands) async fn last_changes_in(
     Ok(last.collect())
 }
 
-/// Whether the history has any of these keys; false if the request fails.
+/// Whether the history contains any of `keys`. Returns false if the request fails.
 pub(super) async fn any_exist(connection: &Connection, keys: &KeySelector) -> bool {
     let request = PastChangesRequest {
         key: keys.key.clone().into(),

@@ -52,7 +52,7 @@ struct Diff {
     last: HashMap<Bytes, PastChange>,
 }
 
-/// A key before and after.
+/// The old and the new version of a key.
 struct KeyDiff {
     key: Bytes,
     then: Option<KeyValue>,
@@ -156,7 +156,7 @@ fn format_text(diff: &Diff) -> String {
     text + "\n"
 }
 
-/// Keys and values are in Base64, as in etcd's JSON.
+/// Formats the diff as JSON. Keys and values are in Base64, as in etcd's JSON.
 fn format_json(diff: &Diff) -> String {
     let version = |pair: &KeyValue| {
         let value = BASE64_STANDARD.encode(&pair.value);

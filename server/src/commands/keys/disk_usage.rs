@@ -44,7 +44,7 @@ struct Arguments {
 struct UsageReport {
     /// The usage per prefix, largest first.
     rows: Vec<(Vec<u8>, KeyUsage)>,
-    /// Number of further rows.
+    /// Number of prefixes that are not included in `rows`.
     more: u64,
     all: KeyUsage,
     /// Writes per user in the last minute, where known.
@@ -120,7 +120,7 @@ async fn query_space_service(
     }))
 }
 
-/// Reads all keys.
+/// Computes the usage by reading all keys, for members that run etcd.
 async fn scan_keys(
     connection: &Connection,
     arguments: &Arguments,

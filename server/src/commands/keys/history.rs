@@ -60,7 +60,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, ToolExi
     })
 }
 
-/// Fetches the changes. Also returns the revision after which they start, or 0 for the whole history.
+/// Fetches the changes. Also returns the revision after which the changes start, or 0 if they cover the whole history.
 async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> {
     let since = match (arguments.since.as_deref(), arguments.since_revision) {
         (None, None) => 0,
@@ -105,7 +105,7 @@ async fn is_prefix(connection: &Connection, key: &str) -> bool {
         || changes::any_exist(connection, &longer).await
 }
 
-/// The last line: why the list ends here.
+/// Formats the last line of the output, which explains why no older changes are listed.
 fn footer(found: &KeyHistory, since: i64, left_out: usize) -> String {
     let compacted = found.compacted;
     if left_out > 0 {

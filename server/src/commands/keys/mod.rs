@@ -106,7 +106,7 @@ pub(super) async fn read(
     Ok((pairs, revision))
 }
 
-/// Visits each pair at a revision, 0 for the newest, in key order. Returns that revision.
+/// Visits each key-value pair at a revision (0 for the newest), in key order. Returns the revision that was read.
 async fn for_each(
     connection: &Connection,
     keys: &KeySelector,
@@ -136,7 +136,7 @@ async fn for_each(
             response.kvs.into_iter().for_each(&mut visit);
             return Ok(revision);
         };
-        // The next possible key.
+        // Continue at the smallest possible key after the last key that was read.
         key = [&last.key[..], &[0]].concat();
         let bytes: usize = response.kvs.iter().map(|pair| pair.value.len()).sum();
         let fitting = PAGE_BYTES * response.kvs.len() / bytes.max(1);
@@ -145,7 +145,8 @@ async fn for_each(
     }
 }
 
-/// The error for a revision that cannot be read; `advice` is the next step if it was compacted.
+/// Builds the error for a revision that cannot be read. `advice` tells the user what to do if the revision was
+/// compacted.
 pub(super) fn past_read_error(
     connection: &Connection,
     revision: i64,

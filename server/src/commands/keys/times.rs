@@ -1,4 +1,4 @@
-//! Maps a time to a revision, which only Holdfast supports.
+//! Maps a time to a revision. Only Holdfast servers support this lookup.
 
 use proto::holdfastpb::past_client::PastClient;
 use proto::holdfastpb::{PastRevisionRequest, PastRevisionResponse, PastUnknown};
@@ -8,11 +8,11 @@ use crate::commands::client::{ClientArguments, Connection};
 use crate::commands::{CommandError, time_format};
 use crate::sys::clock;
 
-/// Seconds by which the clocks of this host and of the cluster may differ.
+/// Maximum tolerated difference, in seconds, between this host's clock and the cluster's clock.
 const CLOCK_DIFFERENCE_MAX: i64 = 2;
 
-/// Requests the store's revision at a point in time. If the member has no record of that time, it queries the other
-/// members.
+/// Requests the store's revision at a point in time. If one member has no record of that time, the other endpoints are
+/// tried in turn.
 pub(super) async fn revision_at(
     client: &ClientArguments,
     second: i64,
@@ -36,7 +36,7 @@ async fn request(connection: &Connection, second: i64) -> Result<i64, CommandErr
         let sent = own_clock();
         let response = past.revision(connection.request(PastRevisionRequest { second }));
         match response.await.map(tonic::Response::into_inner) {
-            // Clock skew: this host's clock has reached the requested time, but the cluster's clock has not.
+            // This host's clock has reached the requested time, but the cluster's clock has not, so wait and ask again.
             Ok(response) if (1..=CLOCK_DIFFERENCE_MAX).contains(&(second - response.now)) => {
                 tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             }

@@ -18,11 +18,12 @@ use crate::commands::CommandError;
 use crate::commands::client::Connection;
 use crate::sys::clock;
 
-/// Interval between progress requests. They must be repeated because only a synced watcher reports its progress.
+/// Interval between progress requests. The request must be repeated, because a watcher reports its progress only once
+/// it is synced.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// After this time without a response, the server is assumed not to report progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest time without any response.
+/// The longest time to wait for any response from the server.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How a watch ended.
@@ -89,7 +90,7 @@ async fn events(
     from: i64,
     to: i64,
 ) -> Result<WatchOutcome, CommandError> {
-    // Revision 1 is the empty store.
+    // Revision 1 is the empty store, so there are no events up to that revision.
     if to <= 1 {
         return Ok(WatchOutcome::Complete(Vec::new()));
     }
@@ -99,7 +100,8 @@ async fn events(
         WatchOutcome::TimedOut => {}
         watched => return Ok(watched),
     }
-    // etcd's gRPC proxy ignores progress requests. A watch of all keys needs none: it has an event in every revision.
+    // etcd's gRPC proxy ignores progress requests, so fall back to watching all keys. Such a watch needs no progress
+    // reports, because it has an event in every revision.
     let all = KeySelector::new("", true);
     match watch(&all, RESPONSE_TIMEOUT).await {
         // The user may lack permission to read all keys. Retry the original watch, in case the server was only slow.
@@ -119,7 +121,7 @@ async fn watch(
     let (requests, receiver) = mpsc::unbounded_channel();
     let send = |request| {
         let request_union = Some(request);
-        // The server ends the stream only with an error, which is read below.
+        // Sending only fails if the server has ended the stream with an error. That error is read below.
         let _ = requests.send(WatchRequest { request_union });
     };
     send(RequestUnion::CreateRequest(WatchCreateRequest {

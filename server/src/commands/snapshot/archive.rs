@@ -95,8 +95,8 @@ impl LogArchive {
         self.backup.index + self.checksums.len() as u64
     }
 
-    /// Makes `time` the first reading of the timeline, which dates the backup. Does nothing if there already is a
-    /// reading.
+    /// Makes `time` the first clock reading of the timeline; that reading is the time of the backup. Does nothing if
+    /// the timeline already has a reading.
     fn set_backup_time(&mut self, time: ClockReading) {
         if self.readings.is_empty() {
             self.push(time, self.backup.index);
@@ -141,7 +141,8 @@ impl LogArchive {
             return Ok(());
         }
         self.complete_until = 0;
-        // Ignore a backup time that is later than this entry: copying a backup file advances its modification time.
+        // Ignore a backup time that is later than this entry. Such a time is wrong, and arises because copying a backup
+        // file advances its modification time.
         if time.is_none_or(|time| backup_reading.second <= time.second) {
             self.set_backup_time(backup_reading);
         }

@@ -31,7 +31,7 @@ const READ_BYTES: u64 = 1 << 20;
 /// Only the owner may read a backup: it contains all keys.
 const MODE: u32 = 0o600;
 
-/// The next step for an unusable backup.
+/// The advice that is appended to errors about an unusable backup.
 pub(super) const ADVICE: &str =
     "nothing was changed; save a new backup with `holdfast snapshot save`, or use an older one";
 
@@ -59,7 +59,7 @@ impl SnapshotFile {
         self.size % SECTOR_BYTES == HASH_BYTES as u64
     }
 
-    /// The size without the hash.
+    /// The size of the file in bytes, excluding the hash.
     pub(super) fn database_bytes(&self) -> u64 {
         if self.has_hash() {
             self.size - HASH_BYTES as u64
@@ -126,7 +126,7 @@ pub(super) struct SnapshotWriter {
     /// The temporary name until the file is complete; `None` for pipes and devices.
     part: Option<PathBuf>,
     hash: Sha256,
-    /// The last bytes received, which are the hash if no more follow.
+    /// The last bytes received. If no more bytes follow, these bytes are the hash.
     tail: Vec<u8>,
     size: u64,
 }
@@ -212,7 +212,7 @@ impl SnapshotWriter {
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if let Some(part) = &self.part {
-            // If this fails, the next attempt overwrites the file.
+            // A failure is ignored, because the next attempt overwrites the file.
             let _ = fs::remove_file(part);
         }
     }
@@ -223,15 +223,15 @@ fn is_same(a: &fs::Metadata, b: &fs::Metadata) -> bool {
     (a.dev(), a.ino()) == (b.dev(), b.ino())
 }
 
-/// Whether `path` is the standard output, as `/dev/stdout` is: then nothing else may be printed.
+/// Whether `path` refers to standard output, as `/dev/stdout` does. If so, the tool must print nothing but the backup.
 pub(super) fn is_standard_output(path: &Path) -> bool {
     let printed = fs::metadata(STANDARD_OUTPUT);
     let target = fs::metadata(path);
     target.is_ok_and(|target| printed.is_ok_and(|printed| is_same(&target, &printed)))
 }
 
-/// Opens a target that must be written directly, without a temporary name: a pipe, a device, an open file of this
-/// process.
+/// Opens the target if it must be written directly, without a temporary name. Such targets are pipes, devices and files
+/// that this process has open. Returns `None` for other targets.
 fn open_stream(path: &Path) -> Result<Option<fs::File>, CommandError> {
     if is_standard_output(path) {
         // Do not reopen standard output by name: if it is a file, writing would restart at offset 0.
@@ -273,7 +273,8 @@ fn open_part(path: &Path) -> io::Result<Option<fs::File>> {
             Err(fs::TryLockError::WouldBlock) => return Ok(None),
             Err(fs::TryLockError::Error(error)) => return Err(error),
         }
-        // The previous lock holder may have renamed the file to its final name meanwhile.
+        // The previous lock holder may have renamed the file to its final name meanwhile, so check that `path` still
+        // refers to the locked file.
         let found = fs::metadata(path);
         if found.is_ok_and(|found| file.metadata().is_ok_and(|own| is_same(&own, &found))) {
             file.set_len(0)?;

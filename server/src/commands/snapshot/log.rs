@@ -40,8 +40,8 @@ pub(super) struct ReplaySources {
 }
 
 impl ReplaySources {
-    /// The canonical path of the archive directory. A scratch file named after it lies next to that directory, never
-    /// inside it.
+    /// Returns the canonical path of the archive directory. Scratch files are named after this path, so they lie next
+    /// to the directory and never inside it.
     pub(super) fn beside_log(&self) -> Result<PathBuf, CommandError> {
         Ok(fs::canonicalize(&self.log).map_err(StorageError::io("list", &self.log))?)
     }
@@ -83,7 +83,7 @@ impl ScratchDatabase {
 
 impl Drop for ScratchDatabase {
     fn drop(&mut self) {
-        // If this fails, the next run removes it.
+        // A failure is ignored, because the next run removes the file.
         let _ = fs::remove_file(&self.0);
     }
 }

@@ -7,8 +7,8 @@
 //! DATA.restoring/member/wal/                       the log: one entry for each member
 //! ```
 //!
-//! A separate log directory is renamed last: a server rejects a database without its log, but would start empty with
-//! only a log.
+//! A separate log directory is renamed last. A server refuses to start from a database without its log, but with only a
+//! log it would start with an empty store.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::config::identity::NodeIdentity;
 use crate::startup::bootstrap::bootstrap_entries;
 use crate::startup::data_dir::DataDirPaths;
 
-/// Suffix of the directory until it is complete.
+/// Suffix that the directory's name has until the restore is complete.
 const SUFFIX: &str = ".restoring";
 /// Name of the temporary directory inside an existing target.
 const INNER_STAGING_NAME: &str = "restoring";
@@ -54,7 +54,7 @@ pub enum HashCheck {
     Skipped,
 }
 
-/// Raises the revision and marks the history below as compacted.
+/// A request to raise the revision and to mark all earlier revisions as compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RevisionBump {
     /// The number to add to the revision.
@@ -65,7 +65,7 @@ pub(super) struct RevisionBump {
 ///
 /// # Errors
 /// After an error, no directory has its final name, and the temporary files are removed. If the cleanup fails or the
-/// machine crashes, the next attempt removes them.
+/// machine crashes, the next attempt removes the temporary files.
 pub(super) fn rebuild(disk: &Arc<dyn Disk>, plan: &RestorePlan) -> Result<Revision, CommandError> {
     // 1. Validate everything before the first write.
     let targets = TargetDirs::new(&**disk, plan)?;
@@ -81,14 +81,14 @@ pub(super) fn rebuild(disk: &Arc<dyn Disk>, plan: &RestorePlan) -> Result<Revisi
     let store = match made {
         Ok(store) => store,
         Err(failure) => {
-            // Report the original error; the next attempt removes what is left.
+            // Ignore a cleanup error and report the original error. The next attempt removes any remaining files.
             let _ = targets.clear(&**disk);
             return Err(failure);
         }
     };
 
-    // 3. Rename. The data directory comes first: no server starts with it while the log is missing, but one would start
-    //    empty with only the log.
+    // 3. Rename the directories. The data directory comes first, because a server refuses to start
+    //    while the log is missing, but would start with an empty store if only the log existed.
     if let Err(fault) = targets.data.rename_into_place(&**disk) {
         let _ = targets.clear(&**disk);
         return Err(fault.into());
@@ -110,8 +110,8 @@ struct TargetDir {
     dir: PathBuf,
     /// The temporary directory for the content.
     staging: PathBuf,
-    /// Whether the target already exists as an empty directory. It may then be a mount point, which a rename cannot
-    /// replace, so the content is created inside it.
+    /// Whether the target already exists as an empty directory. An existing directory may be a mount point, which a
+    /// rename cannot replace, so the content is created inside the directory.
     exists: bool,
 }
 
@@ -192,7 +192,7 @@ impl TargetDirs {
         for target in self.all().filter(|target| target.exists) {
             let path = &target.dir;
             let listed = disk.list(path).map_err(StorageError::io("list", path))?;
-            // Ignore the remains of an earlier attempt and the content of a new file system.
+            // Ignore files left by an earlier attempt, and the `lost+found` directory of a new file system.
             let is_ignored =
                 |name: &str| name.starts_with(INNER_STAGING_NAME) || name == "lost+found";
             if let Some(first) = listed.iter().find(|name| !is_ignored(name)) {
@@ -209,7 +209,7 @@ impl TargetDirs {
     /// Removes the temporary files of this or an earlier attempt.
     fn clear(&self, disk: &dyn Disk) -> Result<(), StorageError> {
         for TargetDir { staging, .. } in self.all() {
-            // The log uses another temporary name while it is created.
+            // The log uses a further temporary name while it is being created, so remove that path too.
             for path in [staging.to_owned(), with_suffix(staging, ".tmp")] {
                 if disk
                     .exists(&path)
@@ -262,7 +262,7 @@ fn check_snapshot(
 /// A verified backup.
 struct Backup {
     committed: Committed,
-    /// Its current revision.
+    /// The backup's current revision.
     revision: Revision,
 }
 
@@ -308,7 +308,7 @@ impl Backup {
 /// Verifies a backup in the same way as a restore; returns its revision.
 ///
 /// # Errors
-/// If no member could start from the backup.
+/// Fails if no member could start from the backup.
 pub fn check_backup(
     disk: &dyn Disk,
     path: &Path,
@@ -518,7 +518,7 @@ mod tests {
         assert!(call > 20);
     }
 
-    /// For example, a mounted volume.
+    /// The existing empty directory could be a mounted volume, for example.
     #[test]
     fn existing_empty_dir_is_filled_in_place() {
         for wal_dir in [None, Some(WAL)] {
@@ -582,7 +582,8 @@ mod tests {
                 match (exists(DATA), exists(WAL)) {
                     (true, true) => check_complete(&found, Some(WAL)),
                     (false, false) => drop(rebuild_on(&found, &plan).unwrap()),
-                    // The log never comes first: a server would start empty with it.
+                    // The log must never appear before the data directory, because a server would then start with an
+                    // empty store.
                     (data, _) => assert!(data && !done, "call {call}, {loss:?}"),
                 }
             }

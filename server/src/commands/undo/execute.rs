@@ -19,13 +19,14 @@ use crate::commands::client::Connection;
 use crate::commands::keys::{self, KeySelector, display};
 use crate::sys::console::print_error;
 
-/// Keys and bytes per transaction, below etcd's default limits. The quota must have capacity for one extra batch.
+/// Maximum keys and bytes per transaction, chosen to stay below etcd's default limits. Batches are also kept small
+/// because an undo needs room for one extra batch in the database quota.
 pub(super) const BATCH_KEYS_MAX: usize = 100;
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Progress is reported after every 5 % of the keys, but at least this many keys apart.
 const PROGRESS_KEYS_MIN: usize = 1_000;
 
-/// Executes the pending steps and records their states, also if it fails half way.
+/// Executes the pending steps and records their states. The states are recorded even if the run fails halfway.
 pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<(), CommandError> {
     let steps = plan.steps.iter_mut();
     let mut steps: Vec<&mut Step> = steps.filter(|step| step.state == State::Pending).collect();
@@ -74,7 +75,7 @@ pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<()
     Ok(())
 }
 
-/// How many of the first steps fit into a batch; at least one.
+/// Returns how many steps from the start of `steps` fit into one batch. The result is at least one.
 fn batch_len(steps: &[&mut Step], keys_max: usize, bytes_max: usize) -> usize {
     let mut bytes = 0;
     let fitting = steps.iter().take(keys_max).take_while(|step| {
@@ -94,7 +95,8 @@ enum Outcome {
     TooManyOperations,
 }
 
-/// The outcome of a request that the server refused without applying it.
+/// Maps the status of a request that the server refused without applying it to an outcome. Any other status is returned
+/// as an error.
 fn outcome_of(status: Status) -> Result<Outcome, Status> {
     let outcomes = [
         ("requested lease not found", Outcome::LeaseNotFound),
@@ -121,7 +123,7 @@ async fn commit(session: &mut Session<'_>, txn: TxnRequest) -> Result<Outcome, S
 }
 
 /// Writes a value that fits into a put, but not into a transaction. A put is unconditional, so the key is read before
-/// and after it. If the put overwrote a concurrent write by another client, that client's value is put back.
+/// and after the put. If the put overwrote a concurrent write by another client, that client's value is restored.
 async fn put_large(session: &mut Session<'_>, step: &Step) -> Result<State, CommandError> {
     let Some(desired) = &step.desired else {
         return Ok(State::TooLarge);

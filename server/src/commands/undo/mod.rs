@@ -99,7 +99,7 @@ async fn undo(arguments: &Arguments) -> Result<(), CommandError> {
             if !is_text || plan.count(State::Pending) == 0 || !confirm()? {
                 return Ok(());
             }
-            // Reading the plan may have taken minutes.
+            // The user may have taken minutes to read the plan, so check the keys and the database quota again.
             recheck(&mut session, arguments, &mut plan).await?;
             quota::check(&mut session, &plan).await?;
         }
@@ -211,7 +211,7 @@ async fn recheck(
     let read = session.read(&keys, 0).await;
     let (current, revision) =
         read.map_err(|status| session.call_failure("read the keys", &status))?;
-    // Only the history shows a key that was created and deleted again.
+    // A key that was created and deleted again is missing from the current keys, so consult the history too.
     let written =
         changes::last_changes_in(&session.connection, &keys, plan.revision + 1..=revision);
     let written: HashSet<_> = written.await?.into_keys().collect();
@@ -219,7 +219,7 @@ async fn recheck(
     Ok(())
 }
 
-/// Asks the user, if there is a terminal.
+/// Asks the user to confirm the plan. Returns false if there is no terminal.
 fn confirm() -> Result<bool, CommandError> {
     if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
         return Ok(false);
@@ -230,7 +230,7 @@ fn confirm() -> Result<bool, CommandError> {
     Ok(is_read && matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
-/// Prints at once: the plan must be visible before it is executed.
+/// Prints `text` immediately, because the plan must be visible before it is executed.
 fn print_now(text: &str) -> Result<(), CommandError> {
     if print(text) == ExitCode::SUCCESS {
         Ok(())

@@ -25,7 +25,7 @@ pub(super) struct Plan {
 /// A key that differs from the target.
 pub(super) struct Step {
     pub(super) key: Bytes,
-    /// Its `mod_revision` at the plan revision; 0 if it did not exist.
+    /// The key's `mod_revision` at the plan revision; 0 if the key did not exist.
     pub(super) observed_revision: i64,
     /// The key-value pair in the target; `None` if the target does not have the key.
     pub(super) desired: Option<KeyValue>,
@@ -39,7 +39,7 @@ pub(super) enum State {
     Done,
     /// Skipped by the plan: the key had or has a lease.
     Leased,
-    /// Skipped by the plan: without its lease the key would never expire.
+    /// Skipped by the plan: the key's lease has ended, and without a lease the key would never expire.
     LeaseEnded,
     /// Not undone: the key was written after the plan revision.
     Conflict,
@@ -63,7 +63,8 @@ impl Step {
         current.map_or(0, |pair| pair.mod_revision) == self.observed_revision
     }
 
-    /// The state of the step if the key was written after the plan revision, perhaps by an earlier attempt.
+    /// Returns the state of this step, given that its key was written after the plan revision. That write may have come
+    /// from an earlier attempt of the same undo.
     pub(super) fn state_after_write(&self, current: Option<&KeyValue>) -> State {
         if is_same(self.desired.as_ref(), current) {
             State::Done
@@ -132,7 +133,7 @@ impl Plan {
         self.steps.iter().filter(|step| step.state == state).count()
     }
 
-    /// The leases that pending steps attach.
+    /// The leases to which the pending steps attach their keys.
     pub(super) fn leases(&self) -> BTreeSet<i64> {
         let leases = self.pending().map(Step::lease);
         leases.filter(|lease| *lease != 0).collect()

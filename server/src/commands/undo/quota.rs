@@ -1,5 +1,6 @@
-//! Checks that a plan fits into the quota of every member. Restored values are new versions and need their space again.
-//! A NOSPACE alarm half way would stop all writes, and its remedy, a compaction, removes the values still to be restored.
+//! Checks that a plan fits into the database quota of every member. Restored values are written as new versions, so
+//! they take additional space. A NOSPACE alarm halfway through the undo would stop all writes, and the compaction
+//! needed to clear the alarm would remove the values that are still to be restored.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -24,11 +25,11 @@ const PAGE_BYTES: usize = 4096;
 const PAGE_FILL_BYTES: usize = PAGE_BYTES * 9 / 10;
 /// Bytes stored per record besides key and value: the revision, the other fields, and the entry in the leaf page.
 const RECORD_OVERHEAD: usize = 72;
-/// What the server adds to each put when it checks a request against the quota.
+/// The bytes that the server adds to each put when it checks a request against the database quota.
 const PUT_OVERHEAD: usize = 256;
 
 pub(super) async fn check(session: &mut Session<'_>, plan: &Plan) -> Result<(), CommandError> {
-    // Like the server, never refuse deletions.
+    // The server never refuses deletions for lack of space, so a plan with only deletions needs no check.
     if plan.pending().all(|step| step.desired.is_none()) {
         return Ok(());
     }
@@ -46,7 +47,8 @@ pub(super) async fn check(session: &mut Session<'_>, plan: &Plan) -> Result<(), 
         let Ok(quota) = u64::try_from(status.db_size_quota) else {
             continue;
         };
-        // Free pages are filled before the file grows, but the quota applies to the file.
+        // The quota applies to the file size, but free pages are reused before the file grows. So the part of the
+        // growth that fits into free pages does not count.
         let [in_use, file] = [status.db_size_in_use, status.db_size].map(i64::cast_unsigned);
         let used = in_use.max(file.saturating_sub(growth));
         if used + needed >= quota {
@@ -62,8 +64,8 @@ pub(super) async fn check(session: &mut Session<'_>, plan: &Plan) -> Result<(), 
     Ok(())
 }
 
-/// Estimates the growth of the database, and the size of the largest batch. That batch needs quota twice, because the
-/// server checks a request again after applying it.
+/// Estimates the growth of the database, and the size of the largest batch. The largest batch counts against the quota
+/// twice, because the server checks a request again after applying it.
 fn needed_bytes(steps: &[&Step]) -> (u64, u64) {
     let stored: usize = steps.iter().map(|step| stored_bytes(step.bytes())).sum();
     let cost = |step: &&Step| step.bytes() + PUT_OVERHEAD;
@@ -78,13 +80,14 @@ fn needed_bytes(steps: &[&Step]) -> (u64, u64) {
 /// The space that a key and its value take in the pages of the database.
 fn stored_bytes(bytes: usize) -> usize {
     let record = bytes + RECORD_OVERHEAD;
-    // A leaf has at least two records, and as many pages as they need. Branch pages add up to 2 %.
+    // A leaf holds at least two records, and spans as many pages as its records need. Branch pages add up to 2 % more.
     let records = (PAGE_FILL_BYTES / record).max(2);
     let leaf = (records * record).next_multiple_of(PAGE_BYTES);
     (leaf + leaf / 50).div_ceil(records)
 }
 
-/// The name of each member, with its status if it responds at one of the endpoints or at its client URLs.
+/// Returns the name of each member, together with its status if the member responds at one of the endpoints or at its
+/// own client URLs.
 async fn statuses(
     session: &mut Session<'_>,
 ) -> Result<Vec<(String, Option<StatusResponse>)>, CommandError> {

@@ -19,7 +19,7 @@ pub(super) struct Report<'a> {
     target: &'a Target,
     /// The command that executes this plan.
     command: String,
-    /// "the key is" or "the keys are".
+    /// The phrase by which messages refer to the selected keys: "this one key is" or "the keys are".
     subject: &'static str,
 }
 
@@ -39,7 +39,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// The target, one line for each key, and the totals.
+    /// Formats the plan: the target, one line for each key, and the totals.
     pub(super) fn plan(&self, plan: &Plan) -> String {
         let time = self.target.second.map(time_format::format_with_age);
         let mut text = format!(
@@ -93,7 +93,7 @@ impl<'a> Report<'a> {
         format!("to continue, run:\n{}", self.command)
     }
 
-    /// The keys that could not be undone, and the totals.
+    /// Formats the result: the keys that could not be undone, and the totals.
     pub(super) fn result(&self, plan: &Plan) -> String {
         if plan.steps.is_empty() {
             return String::new();
@@ -113,7 +113,7 @@ impl<'a> Report<'a> {
         text
     }
 
-    /// Keys and values are in Base64, as in etcd's JSON.
+    /// Formats the report as JSON. Keys and values are in Base64, as in etcd's JSON.
     pub(super) fn json(
         &self,
         plan: &Plan,

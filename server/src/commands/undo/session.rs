@@ -18,7 +18,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct Session<'a> {
     pub(super) client: &'a ClientArguments,
     pub(super) connection: Connection,
-    /// Whether a call has succeeded. Until then, a broken connection means wrong flags, and is not retried.
+    /// Whether any call has succeeded yet. Before the first success, a broken connection probably means wrong flags, so
+    /// the call is not retried.
     is_established: bool,
 }
 
@@ -31,8 +32,8 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Makes a call, and repeats it at the next endpoint after a transient error. A call that failed may have been
-    /// applied, so it must be idempotent.
+    /// Makes a call, and repeats it at the next endpoint after a transient error. The call must be idempotent, because
+    /// a failed attempt may still have been applied.
     pub(super) async fn call<T>(
         &mut self,
         call: impl AsyncFn(&Connection) -> Result<T, Status>,
@@ -73,7 +74,7 @@ impl<'a> Session<'a> {
         codes.contains(&status.code()) || texts.iter().any(|text| status.message().contains(text))
     }
 
-    /// Connects to the next endpoint that can be reached; the current one comes last.
+    /// Connects to the next endpoint that can be reached. The current endpoint is tried last.
     async fn reconnect(&mut self) {
         let mut endpoints: Vec<&str> = self.client.endpoints().collect();
         let current = endpoints

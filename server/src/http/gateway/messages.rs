@@ -11,8 +11,9 @@ use crate::rpc::methods;
 
 /// The gRPC message prefix: a flag and the length.
 const PREFIX_BYTES: usize = 5;
-/// Maximum number of values in a request, including nested ones. A value takes as little as two bytes of JSON, but a
-/// hundred times as much in memory. The largest accepted transaction has less than half of this number.
+/// Maximum number of JSON values in a request, including nested values. A value takes as little as two bytes of JSON,
+/// but a hundred times as much memory once parsed. The largest transaction that the server accepts has fewer than half
+/// this many values.
 const VALUES_MAX: usize = 200_000;
 
 /// The descriptor of an existing method.
@@ -38,7 +39,7 @@ pub(super) fn to_frame(
         None if is_eof => "{}",
         None => return Ok(None),
     };
-    // A number may continue in the next bytes.
+    // A number at the very end of the input may continue in the next chunk, so it counts as incomplete.
     let consumed = values.byte_offset();
     if consumed == json.len() && !is_eof && !value.ends_with(['}', ']', '"']) {
         return Ok(None);
@@ -102,7 +103,8 @@ fn normalize_integers(value: &mut Value, kind: &Kind) {
     }
 }
 
-/// The value of a JSON number if it is an integer. It is exact: lease and member IDs do not fit an `f64`.
+/// Returns the value of a JSON number if it is an integer. The conversion is exact, because lease and member IDs do not
+/// fit into an `f64`.
 fn exact_integer(text: &str) -> Option<i128> {
     text.parse::<serde_json::Number>().ok()?;
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));

@@ -32,11 +32,13 @@ use super::request_body::RequestBody;
 use crate::rpc::methods;
 use messages::FrameDecoder;
 
-/// Maximum size of JSON relative to the limit for its message: base64 adds a third, and field names a little.
+/// How many times larger than the message size limit a JSON request may be. Base64 adds a third to the size, and field
+/// names add a little more.
 const JSON_BYTES_PER_BYTE: usize = 2;
 /// Maximum number of buffered requests of a stream.
 const BUFFERED_REQUESTS_MAX: usize = 16;
-/// Maximum number of buffered responses of a stream; each may be megabytes large and holds no memory permit.
+/// Maximum number of buffered responses of a stream. The limit is low because each response may be megabytes large and
+/// holds no memory permit.
 const BUFFERED_RESPONSES_MAX: usize = 1;
 /// Standard HTTP headers, which are passed to the service with the prefix `grpcgateway-`.
 const STANDARD_HEADERS: [&str; 30] = [
@@ -85,7 +87,7 @@ pub(super) fn is_gateway_path(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
 }
 
-/// Whether a request may wait without a time limit, so that it must end when its client disconnects.
+/// Whether a request may wait without a time limit. Such a request must be ended when its client disconnects.
 pub(super) fn waits_indefinitely(request: &Request<RequestBody>) -> bool {
     const WAITING: [&str; 4] = ["Watch", "Observe", "Lock", "Campaign"];
     let waits = |call: &methods::RpcMethod| WAITING.contains(&call.method.as_str());
@@ -151,7 +153,8 @@ where
     }
 }
 
-/// Discards a body: some clients treat a response before the end of their request as a broken connection.
+/// Reads and discards a request body. Some clients report a broken connection if the response arrives before they have
+/// finished sending the request.
 pub(super) async fn drain(body: RequestBody) {
     let rest = http_body_util::Limited::new(body, DRAINED_BYTES_MAX).collect();
     drop(tokio::time::timeout(DRAIN_TIMEOUT, rest).await);
@@ -163,7 +166,7 @@ pub(super) fn task_failure_response(_: JoinError) -> Response<GatewayBody> {
     error_response(&status, StatusCode::INTERNAL_SERVER_ERROR)
 }
 
-/// Reads the whole body of a request. Rejects it unread if its announced size is too large.
+/// Reads the whole body of a request. If the announced size is too large, the body is rejected without being read.
 async fn read_body(body: RequestBody, bytes_max: usize) -> Result<Bytes, Status> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
@@ -338,7 +341,7 @@ impl GatewayCall {
             Ok(json) if is_stream => {
                 let (sender, lines) = mpsc::channel(BUFFERED_RESPONSES_MAX);
                 tokio::spawn(async move {
-                    // The first send succeeds; later ones fail if the client disconnects.
+                    // The first send always succeeds. Later sends fail if the client disconnects.
                     if !json.is_empty() && sender.send(result_line(&json)).await.is_ok() {
                         send_lines(responses, kind, sender).await;
                     }
@@ -361,7 +364,7 @@ impl GatewayCall {
 struct ResponseReader<B> {
     body: call_metrics::CallResponse<B>,
     frames: FrameDecoder,
-    /// The status in the header if the call was rejected immediately.
+    /// The status from the response headers, if the call was rejected immediately.
     early_status: Option<Status>,
 }
 
@@ -448,8 +451,8 @@ fn error_json(status: &Status) -> Vec<u8> {
     json.to_string().into_bytes()
 }
 
-/// Translates the JSON values of a body as they arrive, until the end of the body. An incomplete or oversized value
-/// ends the stream with an error for the service.
+/// Translates the JSON values of a body as they arrive, until the body ends. If a value is incomplete or too large, the
+/// service receives an error and the stream ends.
 async fn translate_all(
     mut body: RequestBody,
     bytes_max: usize,
@@ -465,7 +468,7 @@ async fn translate_all(
             }
             Ok(None) => true,
             Err(status) => {
-                // The service may have finished already.
+                // Sending fails if the service has already finished, and then nobody needs the error.
                 let _ = frames.send(Err(status)).await;
                 return;
             }
@@ -488,7 +491,7 @@ async fn translate_all(
     }
 }
 
-/// The next bytes of a body. Times out within a value, but not between values.
+/// Reads the next chunk of a body. The read has a timeout in the middle of a JSON value, but none between values.
 async fn next_chunk(body: &mut RequestBody, is_between: bool) -> Result<Option<Bytes>, Status> {
     let next = if is_between {
         body.frame().await

@@ -1,4 +1,5 @@
-//! The gateway over a WebSocket: each incoming text message is a JSON value, each outgoing one a line of the response.
+//! The JSON gateway over a WebSocket. Each incoming text message is a JSON value, and each outgoing message is one line
+//! of the response.
 
 use std::convert::Infallible;
 
@@ -32,7 +33,8 @@ pub(super) fn is_upgrade_request(headers: &HeaderMap) -> bool {
     is(UPGRADE, "websocket") && is(CONNECTION, "upgrade")
 }
 
-/// The token from the WebSocket protocol header or a cookie: browsers cannot set the authorization header.
+/// Reads the token from the WebSocket protocol header or from a cookie, because browsers cannot set the authorization
+/// header on a WebSocket.
 pub(super) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocol = headers.get(SEC_WEBSOCKET_PROTOCOL);
     let in_protocol = protocol
@@ -82,7 +84,8 @@ where
         };
         let stream = TokioIo::new(upgraded);
         let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(limits)).await;
-        // Do not wait for the response: many services send nothing before they receive the first message.
+        // Start relaying messages without waiting for the response, because many services send nothing before they
+        // receive the first message.
         let (sender, lines) = mpsc::channel(BUFFERED_RESPONSES_MAX);
         let output = method.output();
         let responses = async move { super::ResponseReader::new(prepared.send(grpc).await) };
@@ -122,8 +125,8 @@ async fn relay_messages<S>(
                             match messages::to_frame(text.as_bytes(), true, &input) {
                                 Ok(frame) => {
                                     let (frame, _) = frame.expect("the JSON is complete");
-                                    // For a method with a single request, drop the sender: the service waits for the end of the
-                                    // stream.
+                                    // For a method with a single request, drop the sender after that request, because
+                                    // the service waits for the end of the stream.
                                     let sender = if method.is_client_streaming() {
         requests.clone()
         } else {
@@ -147,7 +150,7 @@ async fn relay_messages<S>(
                     },
                 };
         let Some(line) = line else {
-            // The client may have disconnected already.
+            // Closing fails if the client has already disconnected, which is harmless.
             let _ = socket.close(None).await;
             return;
         };

@@ -1,9 +1,9 @@
 //! Limits the memory for unread responses that are too small to have a memory permit of their own.
 //!
 //! Small responses never wait for memory, so that other clients' large responses cannot delay them. Instead, each
-//! connection has a fixed allowance for small responses. Beyond the allowance they count against the member's memory
-//! limit. If that limit is reached too, they are replaced with an error, which only affects the client that does not
-//! read.
+//! connection has a fixed allowance for small responses. Responses beyond the allowance count against the member's
+//! limit on response memory. If that limit is reached too, further responses are replaced with an error, which only
+//! affects the client that does not read.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::rpc::response_memory::UNCOUNTED_BYTES_MAX;
 
 /// The allowance per connection; about the size of a connection's other buffers.
 const ALLOWANCE_BYTES: usize = 1 << 20;
-/// Smaller responses, such as most write responses, are not counted: they take less memory than their stream's state.
+/// Responses below this size, such as most write responses, are not counted, because they take less memory than the
+/// state of their stream.
 pub(super) const COUNTED_BYTES_MIN: usize = 256;
 
 /// The unread small responses of one connection.
@@ -24,7 +25,7 @@ pub(super) const COUNTED_BYTES_MIN: usize = 256;
 pub(super) struct Backlog {
     allowance: Arc<Semaphore>,
     service: Arc<dyn FastPathService>,
-    /// Closes the connection when notified.
+    /// Notifying this handle closes the connection.
     disconnect: Arc<Notify>,
 }
 

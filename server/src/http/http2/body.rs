@@ -18,7 +18,7 @@ pub(crate) struct StreamBody {
     stream: StreamId,
     shared: Arc<Shared>,
     mailbox: Arc<Mailbox>,
-    /// The announced length.
+    /// The length that the client announced in `content-length`.
     length: Option<u64>,
 }
 
@@ -50,7 +50,7 @@ enum BodyEnd {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, BodyState> {
-        // The state is consistent between any two calls.
+        // The state is consistent between any two calls, so a poisoned lock is safe to use.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,10 +6,10 @@ use std::collections::BinaryHeap;
 use tokio::time::Instant;
 use transport::{Connection, StreamId};
 
-/// Fewer entries than this are not pruned.
+/// The heap is not pruned while it has fewer entries than this.
 const PRUNE_THRESHOLD: usize = 256;
 
-/// The deadlines of one connection. Those of finished calls are removed lazily.
+/// The call deadlines of one connection. The deadlines of finished calls are removed lazily.
 #[derive(Default)]
 pub(super) struct Deadlines {
     heap: BinaryHeap<Reverse<(Instant, StreamId)>>,
@@ -38,7 +38,7 @@ impl Deadlines {
         }
     }
 
-    /// Removes a call in progress whose deadline has passed.
+    /// Removes an expired deadline of a call that is still in progress, and returns the call's stream.
     pub(super) fn pop_expired(
         &mut self,
         now: Instant,

@@ -38,7 +38,8 @@ pub(super) fn timeout(head: &RequestHead) -> Result<Option<Duration>, Status> {
 pub(super) fn to_request(head: RequestHead) -> Option<Request<()>> {
     let mut uri = http::uri::Parts::default();
     uri.path_and_query = Some(PathAndQuery::from_maybe_shared(head.path).ok()?);
-    // gRPC's C library sends its whole target, which may be a list of addresses or the path of a socket.
+    // gRPC's C library sends its whole target as the authority. The target may be a list of addresses or the path of a
+    // socket, so an invalid authority is ignored.
     uri.authority = head
         .authority
         .and_then(|it| Authority::from_maybe_shared(it).ok());

@@ -1,6 +1,6 @@
 //! Streaming calls that are handled inline, in the connection task: watches and lease keepalives.
 //!
-//! Each has its own waker, so that a connection with thousands of streams polls only the ready ones.
+//! Each stream has its own waker, so that a connection with thousands of streams polls only the streams that are ready.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -18,18 +18,18 @@ use super::fields;
 use super::mailbox::{Command, Mailbox};
 use crate::http::call_metrics::{MESSAGE_TIMEOUT, PREFIX_BYTES, StreamCall};
 
-/// Queued bytes at which a stream stops producing responses (backpressure). Other streams' queues do not count, so a
-/// large response cannot delay keepalives and events.
+/// A stream stops producing responses when it has this many bytes queued (backpressure). The queues of other streams do
+/// not count, so a large response on one stream cannot delay keepalives and events on another.
 const QUEUED_BYTES_MAX: usize = 64 << 10;
 
 /// The service's side of a stream.
 pub(crate) trait StreamHandler: Send {
-    /// Whether the handler accepts another message now. If not, further messages keep occupying the flow control
-    /// window.
+    /// Whether the handler accepts another message now. If not, further messages stay buffered and keep occupying the
+    /// flow control window.
     fn has_capacity(&self) -> bool;
 
-    /// Receives the next message or an error. The bytes are a slice of the connection's read buffer and keep all of it
-    /// alive.
+    /// Receives the next message or an error. The message is a slice of the connection's read buffer, so keeping the
+    /// message keeps the whole buffer alive.
     fn receive(&mut self, message: Result<Bytes, Status>);
 
     /// Signals that the client has half-closed the stream.
@@ -47,14 +47,16 @@ pub(crate) trait ResponseSink {
     /// Whether further responses should wait. The stream is polled again when there is capacity.
     fn is_full(&self) -> bool;
 
-    /// Disconnects the client when notified: the argument for `MemoryPermit::mark_sending`.
+    /// Returns the handle that disconnects the client when it is notified. Pass the handle to
+    /// `MemoryPermit::mark_sending`.
     fn disconnect(&self) -> &Arc<Notify>;
 }
 
 /// The handler and the limits with which a service serves a stream.
 pub(crate) struct StreamSetup {
     pub handler: Box<dyn StreamHandler>,
-    /// Ends the stream with a status, regardless of the client.
+    /// When this future completes, the server ends the stream with the resulting status, even if the client has not
+    /// closed the stream.
     pub end: Option<Pin<Box<dyn Future<Output = Status> + Send>>>,
     /// The largest message that the client may send.
     pub message_bytes_max: usize,
@@ -79,7 +81,7 @@ pub(super) struct InlineStream {
     stream_waker: Arc<StreamWaker>,
     waker: Waker,
     end_waker: Waker,
-    /// Closes the connection when notified.
+    /// Notifying this handle closes the connection.
     disconnect: Arc<Notify>,
 }
 
@@ -87,9 +89,9 @@ pub(super) struct InlineStream {
 struct StreamWaker {
     stream: StreamId,
     mailbox: Arc<Mailbox>,
-    /// The task has already been notified.
+    /// Whether the connection task has already been notified.
     is_scheduled: AtomicBool,
-    /// The future that ends the stream must be polled.
+    /// Whether the future that ends the stream has been woken and must be polled.
     is_end_due: AtomicBool,
 }
 
@@ -172,7 +174,7 @@ impl InlineStream {
 
     /// Makes as much progress as possible; returns whether the stream has ended.
     pub(super) fn drive(&mut self, connection: &mut Connection) -> bool {
-        // From here on, a wakeup schedules the stream again.
+        // Clear the flag first, so that any wakeup from now on schedules the stream again.
         self.stream_waker
             .is_scheduled
             .store(false, Ordering::Release);
@@ -193,7 +195,7 @@ impl InlineStream {
             if let Poll::Ready(status) = polled {
                 return self.end(connection, &status);
             }
-            // A response may have freed capacity for the next message.
+            // Sending a response may have freed the handler's capacity, so try to deliver the next message.
             if !self.has_undelivered_input() || !self.deliver_messages(connection) {
                 break;
             }
@@ -215,13 +217,13 @@ impl InlineStream {
         false
     }
 
-    /// Whether there is input, or its end, that has not been delivered to the handler.
+    /// Whether any input, or the end of input, has yet to be delivered to the handler.
     fn has_undelivered_input(&self) -> bool {
         self.has_input() || self.is_input_closed && !self.is_end_delivered
     }
 
-    /// Delivers complete messages while there is capacity, and the end of input; returns whether anything was
-    /// delivered.
+    /// Delivers complete messages to the handler while it has capacity, followed by the end of input. Returns whether
+    /// anything was delivered.
     fn deliver_messages(&mut self, connection: &mut Connection) -> bool {
         let mut has_received = false;
         while self.has_input() && self.has_capacity(connection) {
@@ -367,7 +369,7 @@ mod tests {
     use crate::http::call_metrics::CallOrigin;
     use crate::http::tests::FakeMember;
 
-    /// Echoes one message at a time, each only on the second poll.
+    /// A handler that echoes one message at a time, and needs two polls for each message.
     #[derive(Default)]
     struct SlowHandler {
         message: Option<Bytes>,

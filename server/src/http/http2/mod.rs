@@ -2,7 +2,7 @@
 //!
 //! The requests of one read are handled as a batch, and all ready responses are sent with one write. Unary calls are
 //! handled inline ([`unary`]), and so are watches and lease keepalives ([`inline_stream`]). Every other request gets
-//! its own task, which sends commands to this one.
+//! its own task, which sends commands to the connection task.
 
 mod backlog;
 mod body;
@@ -52,25 +52,28 @@ use super::request_body::RequestBody;
 use crate::rpc::methods::RpcMethod;
 use crate::rpc::response_memory::MemoryPermit;
 
-/// Flow control window of a stream: a large value fits without waiting.
+/// Flow control window of a stream. It is large enough that a client can send a large value without waiting for a
+/// window update.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// Flow control window of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// Upper limit for concurrent calls on one connection, whatever is configured: each costs a task and its buffers.
+/// Upper limit for concurrent calls on one connection, even if the operator configures more. Each call costs a task and
+/// its buffers.
 const CONCURRENT_STREAMS_MAX: u32 = 65_536;
 /// Bytes per read. An idle connection has no buffer.
 const READ_BYTES: usize = 16 << 10;
-/// Reading pauses above this much pending output (backpressure). A client's responses thus take at most this much
-/// memory, plus the responses to one read. A single large response stays below the limit, so the server keeps reading
-/// from the client while sending it.
+/// Reading from the client pauses while more than this many bytes of output are pending (backpressure). A client's
+/// responses thus take at most this much memory, plus the responses to one read. A single large response stays below
+/// the limit, so the server keeps reading from the client while it sends such a response.
 const READ_PAUSE_BYTES: usize = OUTPUT_BYTES_MAX + (64 << 10);
-/// Reads before yielding to other tasks.
+/// Maximum number of socket reads before the connection yields to other tasks.
 const READS_MAX: u32 = 16;
-/// Requests that a client may open and reset within one read, with no response in between, before its connection is
-/// closed (rapid reset). Clients cancel in bulk when their timeouts fire together, but not indefinitely.
+/// The number of requests that a client may open and reset within one read, with no response in between, before its
+/// connection is closed as a rapid reset attack. Ordinary clients cancel in bulk when their timeouts fire together, but
+/// do not keep doing so.
 const RAPID_RESETS_MAX: usize = 8_192;
-/// How long a partial message is buffered before its call moves to a task of its own, which enforces the message
-/// timeout.
+/// How long a partial message is buffered in the connection task. After this time the call moves to a task of its own,
+/// which enforces the message timeout.
 const PARTIAL_MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Settings of a connection.
@@ -85,20 +88,20 @@ pub(super) struct Http2Settings {
     pub(super) keepalive_timeout: Duration,
     /// The runtime for gRPC calls that have their own task.
     pub(super) runtime: Handle,
-    /// Runs all other requests, so that health checks do not queue behind calls.
+    /// The runtime for all other requests. It is separate so that health checks do not queue behind gRPC calls.
     pub(super) http_runtime: Handle,
 }
 
 /// The identity of the client.
 #[derive(Clone, Default)]
 pub(super) struct ClientInfo {
-    /// Its address; none for Unix sockets.
+    /// The client's address; `None` for Unix sockets.
     pub(super) remote: Option<SocketAddr>,
-    /// Its certificate, if the common name is used for authentication.
+    /// The client's certificate, if its common name is used for authentication.
     pub(super) certificate: Option<ClientCertificate>,
 }
 
-/// A request extension for streaming calls, which closes the connection when notified. It is passed to
+/// A request extension for streaming calls. Notifying the handle closes the connection. Services pass the handle to
 /// `MemoryPermit::mark_sending`.
 #[derive(Clone)]
 pub(crate) struct Disconnect(pub(crate) Arc<Notify>);
@@ -125,7 +128,7 @@ pub(super) struct Http2Server<S, H> {
     partial_calls: HashMap<StreamId, PartialCall, RandomState>,
     /// The last partial call of a read, whose message usually follows immediately. `None` between reads.
     newest: Option<(StreamId, PartialCall)>,
-    /// Cache of the method of the last request head; the next one is usually the same.
+    /// The last request head and its method, cached because the next head is usually the same.
     last_call: Option<(Arc<RequestHead>, &'static RpcMethod)>,
     unary_handler: Option<Box<dyn UnaryHandler>>,
     /// Calls that wait for their proposal to be applied.
@@ -150,7 +153,7 @@ pub(super) struct Http2Server<S, H> {
     /// Bytes written to the socket since this task was last woken.
     written: usize,
     keepalive: Keepalive,
-    /// The client caused a protocol error; the remaining output reports it.
+    /// Whether the client has caused a protocol error. If so, the remaining output reports the error to the client.
     has_failed: bool,
 }
 
@@ -161,7 +164,7 @@ struct RequestTask {
 }
 
 impl Drop for RequestTask {
-    /// Has no effect if the response is complete.
+    /// Aborts the request's task. Aborting has no effect if the response is already complete.
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -239,20 +242,21 @@ where
         }
     }
 
-    /// Starts a graceful shutdown; [`Http2Server::run`] ends when the requests already sent have their responses.
+    /// Starts a graceful shutdown. [`Http2Server::run`] returns once all requests that the client has already sent are
+    /// answered.
     pub(super) fn begin_shutdown(&mut self) {
         self.connection.begin_shutdown();
     }
 
     /// Serves the client until one side ends the connection.
     pub(super) async fn run(&mut self) -> io::Result<()> {
-        // Each poll yields on its own, after `READS_MAX` reads.
+        // Disable tokio's cooperative budget, because `poll` yields by itself after `READS_MAX` reads.
         tokio::task::unconstrained(poll_fn(|context| self.poll(context))).await
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // An event for many streams wakes many tasks. Yield once, so that those already scheduled add their output to
-        // the same write.
+        // An event for many streams wakes many tasks. Yield once, so that the tasks that are already scheduled can add
+        // their output to the same write.
         self.has_yielded = !self.has_yielded && self.mailbox.has_items();
         if self.has_yielded {
             context.waker().wake_by_ref();
@@ -281,7 +285,8 @@ where
                 }
                 return Pin::new(&mut self.stream).poll_shutdown(context);
             }
-            // If the socket accepted all output after all, only a read registers this task for a wakeup.
+            // If reading was paused but the socket then accepted all output, nothing would wake this task. So loop
+            // again, because a read registers the task for a wakeup.
             let must_read = !may_read && written.is_ready();
             if !has_read && !must_read {
                 self.free_buffers();
@@ -289,7 +294,7 @@ where
             }
         }
         yield_to_others(context);
-        // A connection that always has input must meet its deadlines, too.
+        // Poll the timers here too, so that deadlines also expire on a connection that always has input.
         self.poll_timers(context)
     }
 
@@ -455,7 +460,8 @@ where
         }
     }
 
-    /// Adds a response without a permit to the backlog, if it must wait for the client.
+    /// Counts a response that has no memory permit against the backlog, if the response must wait for the client to
+    /// read.
     fn count_if_unread(
         &self,
         stream: StreamId,
@@ -482,7 +488,7 @@ where
             .send_headers(stream, http_status, fields(response.headers()), true);
     }
 
-    /// Ends a call with an error, in any state.
+    /// Ends a call with an error, whatever state the call is in.
     fn abort(&mut self, stream: StreamId, status: Status) {
         self.cancel(stream);
         let response = status.into_http::<()>();
@@ -512,7 +518,8 @@ where
             return Poll::Pending;
         }
         if self.input.capacity() - self.input.len() < READ_BYTES {
-            // The remainder is part of one frame. Growing the buffer would also copy the frames before it.
+            // Copy the remaining input, which is part of one frame, to a new buffer. Growing the old buffer would also
+            // copy the frames that were already consumed.
             let mut input = BytesMut::with_capacity(self.input.len() + READ_BYTES);
             input.extend_from_slice(&self.input);
             self.input = input;
@@ -551,7 +558,7 @@ where
         }
     }
 
-    /// Moves `newest` to `partial_calls`: its message arrives later.
+    /// Moves the call in `newest` to `partial_calls`, because its message did not follow immediately.
     fn stash_newest(&mut self) {
         if let Some((stream, mut partial)) = self.newest.take() {
             partial.detach_from_read_buffer();
@@ -743,8 +750,8 @@ where
         self.tasks.insert(stream, request_task);
     }
 
-    /// Writes the pending output. Pending if the socket is full, or if this task yields to the other connections of the
-    /// thread.
+    /// Writes the pending output. Returns `Pending` if the socket is full, or if this task yields to the other
+    /// connections on its thread.
     fn write(&mut self, context: &mut Context<'_>) -> io::Result<Poll<()>> {
         loop {
             self.connection.fill(OUTPUT_BYTES_MAX);
@@ -783,7 +790,8 @@ where
                 return Poll::Pending;
             };
             let timer = &mut self.keepalive.timer;
-            // A timer that fires early costs less than resetting it after each read.
+            // Only reset the timer if it has elapsed or would fire too late. Letting it fire early is cheaper than
+            // resetting it after each read.
             if timer.is_elapsed() || timer.deadline() > due {
                 timer.as_mut().reset(due);
             }
@@ -798,7 +806,7 @@ where
             }
             while let Some(stream) = self.deadlines.pop_expired(now, &self.connection) {
                 self.abort(stream, deadline_exceeded());
-                // The next poll sends the status.
+                // Wake this task, so that the next poll sends the status.
                 context.waker().wake_by_ref();
             }
             if let Some(unary_handler) = &mut self.unary_handler
@@ -856,7 +864,8 @@ where
     }
 }
 
-/// Removes requests that the client reset within the same read, so that they cause no work. Returns their number.
+/// Removes requests that the client opened and reset within the same read, so that they cause no work. Returns the
+/// number of removed requests.
 fn drop_reset_requests(events: &mut Vec<Event>) -> usize {
     let gone: Vec<StreamId> = events
         .iter()

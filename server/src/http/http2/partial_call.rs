@@ -9,11 +9,11 @@ use transport::RequestHead;
 use crate::http::call_metrics::PREFIX_BYTES;
 use crate::rpc::methods::RpcMethod;
 
-/// A partial message of up to this size is buffered in the connection task. A larger one is streamed to a task of its
-/// own.
+/// A partial message of up to this size is buffered in the connection task. A call with a larger message gets a task of
+/// its own, to which the message is streamed.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of buffered calls. Their bytes count against the connection's flow control window and must never fill
-/// it.
+/// Maximum number of buffered calls. Buffered bytes count against the connection's flow control window, and must never
+/// fill that window.
 pub(super) const BUFFERED_CALLS_MAX: usize = 64;
 
 /// A call with the part of its message that has arrived.
@@ -45,7 +45,7 @@ impl PartialCall {
         (message.len() + 1..=BUFFERED_BYTES_MAX).contains(&(u32::from_be_bytes(*length) as usize))
     }
 
-    /// Copies the body: a few bytes would otherwise keep the whole read buffer alive.
+    /// Copies the body out of the read buffer, because a few bytes would otherwise keep the whole buffer alive.
     pub(super) fn detach_from_read_buffer(&mut self) {
         if !self.body.is_empty() {
             self.body = Bytes::copy_from_slice(&self.body);

@@ -20,7 +20,7 @@ use crate::sys::clock;
 /// Maximum bytes of a response that are queued for the client to read.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 
-/// Sends a response in chunks. Unless it has a memory permit, its bytes are added to `backlog`.
+/// Sends a response in chunks. If the response has no memory permit, its bytes are counted against `backlog`.
 pub(super) async fn send<B>(
     stream: StreamId,
     mailbox: Arc<Mailbox>,
@@ -31,7 +31,7 @@ pub(super) async fn send<B>(
 {
     let sending = AssertUnwindSafe(forward(stream, &mailbox, backlog, response));
     if sending.catch_unwind().await.is_err() {
-        // The panic hook has logged it; the client must not wait forever.
+        // The panic hook has already logged the panic. Reset the stream, so that the client does not wait forever.
         mailbox.send(Command::Reset(stream, ErrorCode::Internal));
     }
 }

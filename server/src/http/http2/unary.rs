@@ -1,5 +1,5 @@
-//! The fast path for unary calls, which are the majority. They are handled in the connection task, without allocating a
-//! task, body or channel. Calls that arrive together are proposed as one batch and complete together.
+//! The fast path for unary calls, which make up most calls. They are handled in the connection task, without allocating
+//! a task, body or channel. Calls that arrive together are proposed as one batch and complete together.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use crate::rpc::methods::RpcMethod;
 use crate::rpc::response_memory::MemoryPermit;
 use crate::telemetry::trace::{self, Trace};
 
-/// Maximum number of calls that wait inline for something other than the raft log. Further ones get a task of their
+/// Maximum number of calls that wait inline for something other than the raft log. Further calls get a task of their
 /// own, as do calls whose message is slow to arrive.
 pub(super) const WAITING_MAX: usize = 512;
 
@@ -33,7 +33,7 @@ pub(crate) trait FastPathService: Send + Sync {
     /// Creates the handler for a new connection.
     fn unary_handler(&self) -> Box<dyn UnaryHandler>;
 
-    /// Opens a streaming call; `None` falls back to tonic. The request has no message yet.
+    /// Opens a streaming call, before any request message has arrived. If this returns `None`, tonic serves the call.
     fn open_stream(&self, call: &CallHead<'_>) -> Option<StreamSetup>;
 
     /// Calls `work`. Proposals submitted during `work` form one batch.
@@ -45,13 +45,14 @@ pub(crate) trait FastPathService: Send + Sync {
 
 /// Handles the unary calls of one connection.
 pub(crate) trait UnaryHandler: Send {
-    /// Starts a request; `None` falls back to tonic.
+    /// Starts a request. If this returns `None`, tonic serves the call.
     fn start(&mut self, stream: StreamId, request: UnaryRequest<'_>) -> Option<UnaryReply>;
 
     /// Proposes the requests that were started since the last flush.
     fn flush(&mut self);
 
-    /// Adds the replies to completed proposals to the empty list `replies`, and wakes the task when there are more.
+    /// Adds the replies for completed proposals to the empty list `replies`. The task is woken when further proposals
+    /// complete.
     fn poll_replies(
         &mut self,
         replies: &mut Vec<(StreamId, UnaryReply)>,
@@ -105,14 +106,15 @@ pub(crate) type ResponseFuture =
 pub(crate) struct UnaryResponse {
     /// The message, with its five-byte gRPC prefix.
     pub message: Bytes,
-    /// The rest of the message, if it is small enough to need no memory permit.
+    /// The rest of the message, if `message` holds only its beginning. Only responses that are small enough to need no
+    /// memory permit are split in this way.
     pub rest: Option<Bytes>,
     /// The memory permit of the response.
     pub permit: MemoryPermit,
 }
 
 impl UnaryResponse {
-    /// The whole message, with its gRPC prefix. The bytes do not hold the permit.
+    /// Returns the whole message, with its gRPC prefix. The returned bytes do not hold the memory permit.
     pub(crate) fn into_bytes(self) -> Bytes {
         match self.rest {
             None => self.message,
@@ -174,8 +176,8 @@ impl FastPath {
         self.service.accepts(call).then_some(call)
     }
 
-    /// Starts a call whose whole body is `body`, read at `since`. `None` if the body is not one uncompressed message of
-    /// an allowed size, or if the service declines the fast path.
+    /// Starts a call whose complete body is `body`, which was read at the time `since`. Returns `None` if the body is
+    /// not a single uncompressed message of an allowed size, or if the service declines the fast path.
     pub(super) fn start(
         &self,
         (unary_handler, stream): (&mut dyn UnaryHandler, StreamId),
@@ -234,7 +236,7 @@ fn client_version(head: &RequestHead) -> Option<&str> {
 }
 
 impl PendingCall {
-    /// Polls the call; returns it if it is still pending.
+    /// Polls the call's future. Returns the call itself if its response is still pending.
     pub(super) fn poll(
         mut self,
         context: &mut Context<'_>,

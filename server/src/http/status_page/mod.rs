@@ -12,7 +12,8 @@ use super::endpoints::{self, BufferedResponse, StatusProvider};
 
 const PATH: &str = "/status";
 
-/// The browser queries other members directly, so it may connect to any address. It loads no resources from elsewhere.
+/// The content security policy. The page may connect to any address, because it queries other members directly, but it
+/// loads no resources from other origins.
 const CSP: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src *; base-uri 'none'; \
      form-action 'none'; frame-ancestors 'none'",
@@ -32,7 +33,7 @@ pub(super) fn handle(
         ),
         "/page.css" => ("text/css; charset=utf-8", include_str!("page.css").into()),
         "/peers" => {
-            // As in the gateway, ids are strings: JavaScript's numbers have 53 bits.
+            // As in the gateway, ids are sent as strings, because JavaScript numbers have only 53 bits of precision.
             let ids: Vec<String> = member
                 .connected_peers()
                 .iter()

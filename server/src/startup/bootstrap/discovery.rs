@@ -14,7 +14,8 @@ use super::first_members;
 use crate::config::{Config, InitialMember};
 use crate::startup::start_error::StartError;
 
-/// Base of the exponential backoff: the first pause is twice this, and each further one doubles.
+/// Base of the exponential backoff: the first pause is twice this value, and each later pause is twice the previous
+/// pause.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of doublings; etcd's value.
 const PAUSE_DOUBLES_MAX: u32 = 8;
@@ -204,7 +205,7 @@ mod tests {
 
     const PREFIX: &str = "/_etcd/registry/t/members";
 
-    /// A registry in memory. Each wait registers one of the other members.
+    /// An in-memory discovery service. Each call to `wait` registers one of the other members.
     #[derive(Default)]
     struct FakeDiscovery {
         entries: RefCell<Vec<ListedKey>>,
@@ -311,7 +312,7 @@ mod tests {
             "own=http://10.0.0.1:1,own=http://10.0.0.1:2"
         );
 
-        // A member that registers again is the same member; one that registers too late is rejected.
+        // A member that registers twice is counted once, and a member that registers too late is rejected.
         assert_eq!(discover(&fake).unwrap(), ["a", "own", "b"]);
         let fake = FakeDiscovery::new("1", &["a=http://h:1"]);
         fake.register_other();

@@ -10,7 +10,7 @@ const PEER_URL_UNKNOWN: &str = "http://localhost:2380";
 
 /// The state in the member's data directory.
 pub(crate) struct RecoveredLog<'a> {
-    /// The remaining member.
+    /// The id of this member, which becomes the only member of the cluster.
     pub own: NodeId,
     /// The start of the log.
     pub snapshot: &'a SnapshotMark,
@@ -33,8 +33,8 @@ pub(crate) struct ForceNewClusterPlan {
     pub hard_state: HardState,
 }
 
-/// The changes that make a member the only one: it becomes a voter if it is not, then all others are removed, in
-/// ascending order of their ids.
+/// Plans the changes that make this member the only member of its cluster. The member first becomes a voter, if
+/// necessary. Then all other members are removed, in ascending order of their ids.
 ///
 /// # Errors
 /// If the log contains a configuration change that cannot be decoded.

@@ -51,8 +51,8 @@ pub(super) fn own_id(
     })
 }
 
-/// Finds a member of the running cluster in `--initial-cluster` and returns its index. If it is not listed, returns the
-/// last DNS error.
+/// Finds a member of the running cluster in `--initial-cluster` and returns its index. If the member is not listed,
+/// returns the last DNS error.
 fn find_index(
     member: &Member,
     listed: &[InitialMember],
@@ -111,7 +111,7 @@ pub(super) fn same_urls<'a>(
     Ok(true)
 }
 
-/// Checks that this member's limit allows the cluster's learners.
+/// Checks that the number of learners in the cluster is within this member's limit `max`.
 pub(super) fn check_learners(remote: &[Member], max: usize) -> Result<(), String> {
     let learners = remote.iter().filter(|member| member.learner).count();
     if learners <= max {
@@ -143,7 +143,7 @@ pub(super) fn check_versions(
     if are_compatible(&versions, Downgrade::Off) {
         return Ok(());
     }
-    // Query this last: it gets no response without a quorum.
+    // The downgrade status is queried last, because that query gets no response without a quorum.
     let mut urls = remotes.iter().flat_map(|member| &member.peer_urls);
     let is_compatible = are_compatible(&versions, Downgrade::Enabled)
         && urls.any(|url| querier.downgrade_enabled(url).unwrap_or(false));

@@ -211,11 +211,12 @@ fn join(
         return Err(StartError::Cluster(join::no_members_message()));
     }
 
-    // 2. Check that both lists have the same members; the ids are the cluster's.
+    // 2. Check that `--initial-cluster` and the running cluster have the same members. The ids come from the running
+    // cluster.
     let member = join::own_id(listed, own, &members, querier).map_err(StartError::Cluster)?;
     join::check_learners(&members, config.max_learners).map_err(StartError::Cluster)?;
     if has_served_clients(member, &members) {
-        // etcd accepts this, too.
+        // etcd lets such a member join, so Holdfast only warns.
         tracing::warn!(
             member_id = %member,
             "this member was in the cluster before and has lost its data, including its votes; it \
@@ -251,7 +252,8 @@ pub(crate) fn first_members(listed: &[InitialMember], token: &str) -> Vec<Member
     listed.iter().map(member).collect()
 }
 
-/// The first log entries of every initial member: all members, in ascending order of their ids.
+/// The first log entries, which are the same on every initial member. The entries add all members, in ascending order
+/// of their ids.
 pub(crate) fn bootstrap_entries(mut members: Vec<Member>) -> Vec<Entry> {
     members.sort_by_key(|member| member.id);
     let entry = |(number, member): (usize, &Member)| {

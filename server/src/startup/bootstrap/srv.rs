@@ -19,12 +19,12 @@ pub(super) struct SrvTarget {
 /// The local member, to be found in the records.
 pub(super) struct OwnMember<'a> {
     pub(super) name: &'a str,
-    /// Its advertised URLs with their addresses.
+    /// The member's advertised URLs with their resolved addresses.
     pub(super) targets: &'a [SrvTarget],
 }
 
-/// Queries the records. At least one of the services must list the members; if both do, the members get the URLs of
-/// both.
+/// Queries the SRV records. At least one of the two services (https and http) must list the members. If both services
+/// do, the members get the URLs from both.
 pub(super) fn members(
     discovery: &DiscoverySrv,
     name: &str,
@@ -91,8 +91,8 @@ fn target(
     })
 }
 
-/// Names the member of each target: the local member has its own name, the others get numbers, as their names are not
-/// known yet.
+/// Assigns a member name to each target. The local member gets its own name. The other members get numbers, because
+/// their names are not known yet.
 pub(super) fn name_targets(
     targets: &[SrvTarget],
     own: &OwnMember<'_>,
@@ -127,7 +127,8 @@ pub(super) fn name_targets(
     Ok(members)
 }
 
-/// Adds members to the list, or their URLs to existing members of the same name.
+/// Adds the members in `more` to the list. If the list already has a member of the same name, the URLs are added to
+/// that member.
 fn merge_members(members: &mut Vec<InitialMember>, more: Vec<InitialMember>) {
     for new in more {
         match members.iter_mut().find(|member| member.name == new.name) {

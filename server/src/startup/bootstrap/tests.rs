@@ -10,7 +10,7 @@ use super::join::{Downgrade, are_compatible};
 use super::*;
 use crate::config::Invocation;
 
-/// Responds from tables; queries for other hosts and names fail.
+/// A querier that responds from fixed tables. Queries for other hosts and names fail.
 #[derive(Default)]
 pub(crate) struct FakeQuerier {
     members: BTreeMap<&'static str, RemoteMembers>,
@@ -22,7 +22,7 @@ pub(crate) struct FakeQuerier {
 }
 
 impl FakeQuerier {
-    /// No member responds.
+    /// A querier for which no member responds.
     pub(crate) fn unresponsive() -> FakeQuerier {
         FakeQuerier::default()
     }
@@ -123,7 +123,7 @@ const URLS: [&str; 3] = [
     "http://127.0.0.1:31003",
 ];
 
-/// A running cluster of the three members; `first` is the first one.
+/// A running cluster of the three members, with `first` as its first member.
 fn running(first: Member) -> RemoteMembers {
     RemoteMembers {
         cluster: ClusterId(0xabc),
@@ -200,7 +200,7 @@ fn already_bootstrapped_member_is_rejected() {
     );
     assert_eq!(*served.queried.borrow(), [URLS[1], URLS[2]]);
 
-    // It never served clients, or it is unknown: it may start.
+    // The member may start if it has never served clients, or if the running cluster does not know it.
     bootstrap(&config(&[]), &with(member(own, &[URLS[0]], ""))).unwrap();
     bootstrap(&config(&[]), &with(member(9, &[URLS[0]], "http://c"))).unwrap();
 
@@ -622,7 +622,7 @@ fn force_new_cluster_leaves_self_as_only_voter() {
             (RemoveNode, 4, None),
         ],
     );
-    // A single member changes nothing, and applied entries count as committed.
+    // If the member is already the only member, nothing is appended. Applied entries count as committed.
     check(forced((&[5], &[]), &[], 9), 10, &[]);
 }
 

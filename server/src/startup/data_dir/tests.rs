@@ -131,7 +131,8 @@ fn assert_same_start(opened: &OpenedDataDir, expected: &OpenedDataDir) {
     assert_eq!(opened.initial.entries, expected.initial.entries);
 }
 
-/// The running checksum in the last record covers everything before it.
+/// The running checksum in the last record covers all earlier records, so a matching checksum shows that they match
+/// too.
 #[test]
 fn new_member_wal_is_byte_identical_to_etcd() {
     let disk = new_member();
@@ -374,7 +375,8 @@ fn force_new_cluster_keeps_self_and_committed_entries() {
     };
     consensus::Node::new(&options, opened.initial.clone()).unwrap();
 
-    // The state machine applies the removals, and the next startup finds the same state, forced or not.
+    // The state machine applies the removals, and the next startup finds the same state, with or without
+    // `--force-new-cluster`.
     let mut opened = opened;
     apply_to(&mut opened, 10);
     let members: Vec<u64> = opened
@@ -434,7 +436,7 @@ fn removed_member_cannot_force_new_cluster() {
     apply_and_stop(&disk, 4);
     let text = start_error(reopen_on(&disk, &[FORCE]));
     assert!(text.contains("was removed from its cluster"), "{text}");
-    // Without the flag it starts, and learns of its removal from the others.
+    // Without the flag, the member starts, and learns of its removal from the other members.
     reopen_on(&disk, &[]).unwrap();
 }
 
@@ -449,14 +451,15 @@ enum InstallStep {
     Renamed,
 }
 
-/// A member that has applied entry 8 and receives a snapshot at 50, up to this step.
+/// A member that has applied entry 8 and is receiving a snapshot at index 50. The installation has progressed as far as
+/// `step`.
 fn member_receiving_snapshot(step: InstallStep) -> SimulatedDisk {
     let disk = member_with_entries();
     let mut opened = reopen_on(&disk, &[]).unwrap();
     apply_to(&mut opened, 8);
     let snap = paths().snap;
 
-    // 1. The database, as this member's will be at entry 50.
+    // 1. Write the received database, which holds the state at entry 50.
     let received = snap.join(match step {
         InstallStep::Unfinished => "tmp123".to_owned(),
         _ => member::snapshot_db_name(Index(50)),
@@ -481,7 +484,7 @@ fn member_receiving_snapshot(step: InstallStep) -> SimulatedDisk {
     drop(store);
     disk.sync_dir(&snap).unwrap();
 
-    // 2. The raft snapshot, its mark, and the state after it.
+    // 2. Write the raft snapshot, its mark in the log, and the hard state that follows the mark.
     let mut voters = vec![NodeId(OWN), NodeId(OTHERS[0]), NodeId(OTHERS[1])];
     voters.sort();
     let snapshot = RaftSnapshot {
@@ -505,7 +508,7 @@ fn member_receiving_snapshot(step: InstallStep) -> SimulatedDisk {
     }
     drop(opened);
 
-    // 3. The final name.
+    // 3. Rename the received database to its final name.
     if step >= InstallStep::Renamed {
         disk.rename(&received, &paths().db).unwrap();
         disk.sync_dir(&snap).unwrap();
@@ -574,7 +577,7 @@ fn received_snapshot_install_is_crash_safe() {
             assert_eq!(opened.machine.applied().index, 50);
             assert_eq!(opened.initial.snapshot.index.0, 50);
 
-            // Every later start continues from there.
+            // Every later start continues from the installed snapshot.
             let next = put(51, 2);
             opened
                 .log
@@ -645,7 +648,8 @@ fn stale_and_partial_received_databases_are_removed() {
         let found = found.filter(|name| names.contains(&&name[..]));
         found.collect()
     };
-    // While the member runs, other snapshot databases may be in transit.
+    // While the member runs, other snapshot databases may still be arriving, so fewer files are removed than at
+    // startup.
     member::remove_stale_snapshot_dbs(&disk, &paths().snap, Index(7)).unwrap();
     assert_eq!(left(), names[1..]);
     drop(reopen_on(&disk, &[]).unwrap());

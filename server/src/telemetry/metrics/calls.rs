@@ -11,9 +11,10 @@ use super::sharded::Counter;
 use crate::config::MetricsDetail;
 use crate::rpc::methods::{self, RpcMethod, StreamingMode};
 
-/// Clients report their own version, so the label cardinality is capped; further versions are counted together.
+/// Maximum number of client versions that get their own label. The limit is needed because clients can report any
+/// version; further versions are counted together.
 const CLIENT_VERSIONS_MAX: usize = 64;
-/// The label for clients that report no version, or one beyond the cap.
+/// The label for clients that report no version, or a new version after the limit on versions is reached.
 const CLIENT_VERSION_UNKNOWN: &str = "unknown";
 const CLIENT_VERSION_BYTES_MAX: usize = 32;
 

@@ -25,8 +25,8 @@ use crate::config::{ETCD_VERSION, MetricsDetail};
 pub(super) type Labels = Vec<(&'static str, String)>;
 type UnsignedGauge = Gauge<u64, AtomicU64>;
 
-/// All metrics of a member. Code that updates a metric keeps its handle: an update takes an atomic operation, for
-/// histograms an uncontended lock.
+/// All metrics of a member. Code that updates a metric keeps the metric's handle, so an update costs only an atomic
+/// operation, or an uncontended lock for a histogram.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     registry: Registry,
@@ -58,12 +58,12 @@ impl Metrics {
     /// The content type of [`Metrics::text`].
     pub(crate) const CONTENT_TYPE: &'static str = exposition::CONTENT_TYPE;
 
-    /// All metrics at zero.
+    /// Creates all metrics, with values of zero.
     pub(crate) fn new() -> Metrics {
         Metrics::with_detail(MetricsDetail::Basic)
     }
 
-    /// All metrics of this level of detail, at zero.
+    /// Creates all metrics of this level of detail, with values of zero.
     pub(crate) fn with_detail(detail: MetricsDetail) -> Metrics {
         let mut registry = Registry::default();
         let metrics = Metrics {
@@ -118,7 +118,7 @@ pub(crate) struct ServerMetrics {
     pub proposals_pending: Gauge,
     /// Proposals that failed.
     pub proposals_failed: Counter,
-    /// Rejected messages from other members, which no correct member sends.
+    /// Messages from other members that were rejected because no correct member would send them.
     pub messages_refused: Counter,
     /// Requests that took longer to apply than they should.
     pub slow_apply: Counter,
@@ -145,7 +145,7 @@ pub(crate) struct ServerMetrics {
     health_checks: Family<Labels, Counter>,
 }
 
-/// The operations whose application is timed, with etcd's names.
+/// The operations for which the apply duration is measured, with etcd's names for them.
 const APPLIED_OPERATIONS: [(AppliedOperation, &str); 4] = [
     (AppliedOperation::Put, "Put"),
     (AppliedOperation::DeleteRange, "DeleteRange"),
@@ -183,7 +183,7 @@ impl ServerMetrics {
         version
             .get_or_create(&vec![("server_version", ETCD_VERSION.to_owned())])
             .set(1);
-        // Always 0; dashboards for etcd expect them.
+        // These metrics are always 0. They exist because dashboards for etcd expect them.
         counter(
             r,
             "etcd_server_heartbeat_send_failures",
@@ -306,7 +306,7 @@ impl ServerMetrics {
         }
     }
 
-    /// How long applying an operation takes, by whether it succeeded.
+    /// The histogram of the time to apply an operation. Successes and failures have separate histograms.
     pub(crate) fn apply_duration(
         &self,
         operation: AppliedOperation,
@@ -318,7 +318,7 @@ impl ServerMetrics {
         &self.apply_duration[index.expect("every operation is listed")][usize::from(success)]
     }
 
-    /// How long a range takes, by whether it succeeded.
+    /// The histogram of range request durations. Successes and failures have separate histograms.
     pub(crate) fn range_duration(&self, success: bool) -> &OperationDurations {
         &self.range_duration[usize::from(success)]
     }
@@ -416,7 +416,7 @@ pub(crate) struct MvccMetrics {
 
 impl MvccMetrics {
     fn new(r: &mut Registry) -> MvccMetrics {
-        // Always 0; dashboards for etcd expect it.
+        // This metric is always 0. It exists because dashboards for etcd expect it.
         let _: Gauge = gauge(
             r,
             "etcd_mvcc_db_open_read_transactions",
@@ -671,7 +671,7 @@ impl NetworkMetrics {
 }
 
 impl NetworkMetrics {
-    /// Counts a stream of this API that failed while the server received or sent.
+    /// Counts a stream of the given API that failed while the server was receiving or sending.
     pub(crate) fn count_stream_failure(&self, kind: &str, api: &str) {
         let labels = vec![("Type", kind.to_owned()), ("API", api.to_owned())];
         self.stream_failures.get_or_create(&labels).inc();
@@ -885,7 +885,7 @@ mod tests {
         ("process_virtual_memory_max_bytes", "gauge"),
     ];
 
-    /// Metrics with a value under each name.
+    /// Creates metrics in which every metric name has a value.
     fn populated_metrics() -> Metrics {
         let metrics = Metrics::new();
         metrics.server.set_member_id(0x8e9e_05c5_2164_694d);

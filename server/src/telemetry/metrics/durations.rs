@@ -11,7 +11,8 @@ use prometheus_client::metrics::{MetricType, TypedMetric};
 
 use super::sharded::Sharded;
 
-/// A histogram with exponential buckets: up to `FIRST` microseconds, doubling from there, plus an overflow bucket.
+/// A histogram with exponential buckets. The first bound is `FIRST` microseconds, each further bound is twice the
+/// previous bound, and an overflow bucket comes last.
 #[derive(Debug)]
 pub(crate) struct DurationHistogram<const FIRST: u64, const BUCKETS: usize>(
     Arc<Sharded<BucketCounts<BUCKETS>>>,
@@ -97,7 +98,7 @@ mod tests {
     use super::super::exposition;
     use super::*;
 
-    /// Tests each bound, just above it, and far beyond the last one.
+    /// Observes a value at each bucket bound, a value just above each bound, and a value far beyond the last bound.
     #[test]
     fn buckets_match_prometheus_client_histogram() {
         let own = DurationHistogram::<100, 18>::default();

@@ -187,7 +187,7 @@ impl PeerMetrics {
         histogram.observe(took.as_secs_f64());
     }
 
-    /// Counts a snapshot as in flight until the result is dropped.
+    /// Counts an outgoing snapshot as in flight until the returned guard is dropped.
     pub(crate) fn start_snapshot_send(&self, to: NodeId) -> InFlightGuard {
         InFlightGuard::new(&self.snapshot_sends_in_flight, &peer_label("To", to))
     }
@@ -205,7 +205,7 @@ impl PeerMetrics {
         histogram.observe(took.as_secs_f64());
     }
 
-    /// Counts a snapshot as in flight until the result is dropped.
+    /// Counts an incoming snapshot as in flight until the returned guard is dropped.
     pub(crate) fn start_snapshot_receive(&self, from: NodeId) -> InFlightGuard {
         InFlightGuard::new(&self.snapshot_receives_in_flight, &peer_label("From", from))
     }
@@ -224,7 +224,7 @@ impl PeerMetrics {
     }
 }
 
-/// Increments an in-flight gauge until it is dropped.
+/// A guard that keeps an in-flight gauge incremented until the guard is dropped.
 pub(crate) struct InFlightGuard(Gauge);
 
 impl InFlightGuard {

@@ -16,11 +16,11 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::sys::clock;
 
-/// Ticks per second of `/proc/self/stat` if the system does not report them; Linux has no other value.
+/// The tick rate of `/proc/self/stat` to assume if the system does not report a rate. Linux always uses this value.
 const TICKS_PER_SECOND_DEFAULT: i64 = 100;
 const PAGE_BYTES_DEFAULT: i64 = 4096;
 
-/// Reads the values at each scrape.
+/// A collector that reads the process metrics at each scrape.
 #[derive(Debug)]
 pub(super) struct ProcessCollector;
 
@@ -123,8 +123,8 @@ impl ProcStat {
         ProcStat::parse(&text, ticks as f64, page as f64, boot)
     }
 
-    /// The fields follow the program's name, which is in parentheses and may itself contain blanks and
-    /// parentheses: `1 (name) S 0 …`.
+    /// Parses `/proc/self/stat`. The fields follow the program's name, which is in parentheses and may itself contain
+    /// blanks and parentheses: `1 (name) S 0 …`.
     fn parse(text: &str, ticks: f64, page: f64, boot: Option<f64>) -> Option<ProcStat> {
         let (_, after_name) = text.rsplit_once(')')?;
         let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();

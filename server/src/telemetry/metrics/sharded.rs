@@ -12,14 +12,14 @@ use prometheus_client::metrics::counter::{self, Atomic};
 /// A counter of events.
 pub(crate) type Counter = counter::Counter<u64, Sharded<AtomicU64>>;
 
-/// More shards than CPUs, because idle threads also have one.
+/// The number of shards. There are more shards than CPUs, because idle threads also occupy a shard.
 static SHARD_COUNT: LazyLock<usize> = LazyLock::new(|| {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     (4 * cpus).min(64)
 });
 
 thread_local! {
-    /// The shard of this thread. With many threads, some share one.
+    /// The index of this thread's shard. If there are many threads, some threads share a shard.
     static SHARD_INDEX: usize = {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         NEXT.fetch_add(1, Ordering::Relaxed) % *SHARD_COUNT
@@ -30,7 +30,8 @@ thread_local! {
 #[derive(Debug)]
 pub(crate) struct Sharded<T>(OnceLock<Box<[CachePadded<T>]>>);
 
-/// Padded to avoid false sharing. CPUs prefetch cache lines in pairs.
+/// A value that is padded to avoid false sharing. The padding covers two cache lines, because CPUs prefetch cache lines
+/// in pairs.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct CachePadded<T>(T);
@@ -47,7 +48,7 @@ impl<T: Default> Sharded<T> {
         let cells = self
             .0
             .get_or_init(|| (0..*SHARD_COUNT).map(|_| CachePadded::default()).collect());
-        // The thread-local is gone while a thread exits.
+        // The thread-local is unavailable while a thread exits, so shard 0 is used then.
         &cells[SHARD_INDEX.try_with(|own| *own).unwrap_or(0)].0
     }
 
@@ -62,7 +63,7 @@ impl Atomic<u64> for Sharded<AtomicU64> {
         self.inc_by(1)
     }
 
-    /// Returns the previous value of this thread's shard.
+    /// Adds `amount`. Returns the previous value of this thread's shard, not of the whole counter.
     fn inc_by(&self, amount: u64) -> u64 {
         self.local().fetch_add(amount, Ordering::Relaxed)
     }

@@ -39,7 +39,7 @@ impl WatchMetrics {
                 Histogram::new(exponential_buckets(0.001, 2.0, 14)),
             )
         };
-        // Always 0; dashboards for etcd expect it.
+        // This metric is always 0. It exists because dashboards for etcd expect it.
         let _: Gauge = gauge(
             r,
             "etcd_debugging_mvcc_pending_events_total",

@@ -13,7 +13,7 @@ pub(super) struct AlarmReport {
 }
 
 impl AlarmReport {
-    /// Starts with the alarms found at startup, which are not logged.
+    /// Creates a report that starts with the alarms found at startup. Those alarms are not logged.
     pub(super) fn new(alarms: Arc<Alarms>, metrics: Arc<Metrics>) -> AlarmReport {
         let report = AlarmReport { alarms, metrics };
         for alarm in report.alarms.iter() {
@@ -22,7 +22,7 @@ impl AlarmReport {
         report
     }
 
-    /// Reports how `now` differs from the alarms before.
+    /// Reports the differences between the current alarms, `now`, and the alarms that were reported last.
     pub(super) fn update(&mut self, now: Arc<Alarms>) {
         if Arc::ptr_eq(&self.alarms, &now) {
             return;

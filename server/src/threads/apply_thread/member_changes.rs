@@ -40,7 +40,7 @@ impl MemberChanges {
                     .update_peer(NodeId(member.id.0), &member.peer_urls);
             }
             MemberChange::Remove(id) if id == self.id => {
-                // The receiver is dropped only when the member stops anyway.
+                // The receiver is dropped only when the member is stopping anyway, so a send error is ignored.
                 let _ = self.failure.send(NodeFailure::Removed);
             }
             MemberChange::Remove(id) => self.transport.remove_peer(NodeId(id.0)),

@@ -106,7 +106,7 @@ impl Fixture {
             raft: raft.clone(),
             jobs,
             outcomes: outcomes_inbox,
-            // Nothing is compacted.
+            // These tests never compact, so the compaction channels are not connected.
             compaction_steps: sync_channel(1).0,
             compaction_results: channel().1,
             requests: Arc::new(RequestTracker::new(
@@ -189,7 +189,8 @@ fn conf_change_is_not_committed_without_conf_state() {
     assert_eq!(open(&disk).machine.applied().index, 0);
 }
 
-/// The skipped entries may have revoked the tokens: a password was changed, or a user deleted.
+/// The entries that a snapshot skips may have revoked tokens, by changing a password or deleting a user. So installing
+/// a snapshot must invalidate all tokens.
 #[test]
 fn snapshot_install_invalidates_tokens() {
     const INDEX: u64 = 50;
@@ -230,7 +231,7 @@ fn snapshot_install_invalidates_tokens() {
     assert!(fixture.tokens.identity(token, &auth).is_err());
     let input = fixture.raft.try_recv().unwrap();
     assert!(matches!(input, RaftInput::Installed(index) if index.0 == INDEX));
-    // `raft_thread` reads the applied index from here, because entries after the snapshot may be applied before it
-    // handles `Installed`.
+    // `raft_thread` reads the applied index from the shared consensus state, because entries after the snapshot may be
+    // applied before that thread handles `Installed`.
     assert_eq!(fixture.consensus.applied(), INDEX);
 }

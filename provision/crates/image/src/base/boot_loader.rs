@@ -9,7 +9,7 @@ use super::super::error::{ImageError, file_error};
 use super::super::subprocess::Subprocess;
 use super::layout::{SECTOR_BYTES, SectorRange};
 
-/// Boot code that fits before the MBR's disk signature and partition entries.
+/// The size of the boot code that fits before the MBR's disk signature and partition entries.
 pub(super) const BOOT_CODE_BYTES: usize = 440;
 /// Offset in `boot.img` of the core image's sector number (LE64).
 const CORE_SECTOR_FIELD: usize = 0x5c;
@@ -41,8 +41,8 @@ const MODULES: [&str; 15] = [
     "minicmd",
 ];
 
-/// Finds the root file system by label and loads the configuration from it, which can thus change without rebuilding
-/// the boot loader.
+/// The configuration embedded in GRUB. It finds the root file system by label and loads the real `grub.cfg` from there,
+/// so that `grub.cfg` can change without rebuilding the boot loader.
 const EMBEDDED_CONFIGURATION: &str =
     "search --no-floppy --label root --set=root\nconfigfile ($root)/boot/grub/grub.cfg\n";
 
@@ -100,7 +100,7 @@ pub(super) fn take_uefi_files(
             format!("EFI/BOOT/grub{name}.efi"),
             program(format!("grub/{grub}-signed/grub{name}.efi.signed")),
         ),
-        // Where Debian's GRUB looks.
+        // Debian's GRUB looks for its configuration at this path.
         ("EFI/debian/grub.cfg".to_owned(), configuration),
     ])
 }

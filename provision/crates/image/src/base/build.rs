@@ -9,7 +9,7 @@ use super::super::remove::remove;
 use super::super::subprocess::Subprocess;
 use super::{disk, tree};
 
-/// Increment when the disk assembly changes.
+/// The version of the build procedure. Increment it when the disk assembly changes.
 const RECIPE_VERSION: &str = "3";
 
 /// The output files of a base build.
@@ -89,7 +89,7 @@ fn assemble(
     fs::copy(&kernel, &files.kernel).map_err(file_error("copy", &kernel))?;
     let made = work.join("disk.qcow2");
     disk::assemble(&root, system.disk_bytes, &work, &made)?;
-    // The stamp describes the previous disk.
+    // The stamp describes the previous disk, so remove the stamp before that disk is replaced.
     remove(&files.stamp)?;
     fs::rename(&made, &files.disk).map_err(file_error("rename", &made))?;
     remove(&work)

@@ -53,8 +53,8 @@ pub(super) fn assemble(
     Ok(())
 }
 
-/// Creates the root file system at its offset in the disk. Journal and inode tables are initialised now, so that no
-/// kernel thread does it while the server starts.
+/// Creates the root file system at its offset in the disk. The journal and the inode tables are initialised now, so
+/// that no kernel thread initialises them while the server starts.
 fn make_root(tree: &Path, layout: &Layout, disk: &Path) -> Result<(), ImageError> {
     let offset = layout.root.offset_bytes();
     Subprocess::new("mke2fs")

@@ -19,11 +19,11 @@ use std::fmt::Write;
 pub(in super::super) const SECTOR_BYTES: u64 = 512;
 /// Partitions start at whole MiB, so that no page of a flash disk is shared.
 const ALIGNMENT_SECTORS: u64 = 2048;
-/// GRUB's core image has a few hundred sectors.
+/// The size of the BIOS boot partition. It holds GRUB's core image, which has a few hundred sectors.
 const BIOS_BOOT_SECTORS: u64 = ALIGNMENT_SECTORS;
-/// FAT32 needs at least 33 MiB; the boot loader takes a quarter of a MiB.
+/// The size of the EFI system partition. FAT32 needs at least 33 MiB; the boot loader takes a quarter of a MiB.
 const ESP_SECTORS: u64 = 64 * ALIGNMENT_SECTORS;
-/// Header and entries of the backup table at the end.
+/// The size of the backup GPT (header and entries) at the end of the disk.
 const BACKUP_TABLE_SECTORS: u64 = 33;
 
 /// A range of `count` sectors from `start`.
@@ -85,7 +85,8 @@ impl Layout {
         }
     }
 
-    /// The input for `sfdisk`. Types are written as GUIDs, because its short names differ between versions.
+    /// The input for `sfdisk`. Partition types are written as GUIDs, because their short names differ between versions
+    /// of `sfdisk`.
     pub(super) fn sfdisk_script(&self) -> String {
         let mut script = String::from("label: gpt\nunit: sectors\n");
         for (span, kind, name) in [

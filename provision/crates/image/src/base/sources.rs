@@ -1,5 +1,5 @@
-//! The apt sources for building the base system: the host's mirror if it has one for the suite, otherwise Debian's. The
-//! image itself always uses Debian's (`files/etc/apt/sources.list.d`).
+//! The apt sources for building the base system: the host's mirror if the host has one for the suite, otherwise
+//! Debian's mirror. The image itself always uses Debian's mirror (`files/etc/apt/sources.list.d`).
 
 use std::fs;
 use std::path::Path;

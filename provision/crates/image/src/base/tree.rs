@@ -16,11 +16,11 @@ use super::boot_loader;
 use super::sources::AptSources;
 use provision_base::clock;
 
-/// From the package debian-archive-keyring.
+/// Debian's archive keys, from the package debian-archive-keyring.
 const DEBIAN_KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-/// Ten times the duration on an idle host.
+/// Timeout for installing the packages: ten times the duration on an idle host.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// Cached trees that are kept; older ones are removed.
+/// The number of cached trees that are kept. Older trees are removed.
 const CACHED_TREES_MAX: usize = 3;
 /// Part of the cache key: increment when the way the tree is built changes.
 const RECIPE_VERSION: &str = "3";
@@ -108,8 +108,9 @@ fn installer(system: &BaseSystem, sources: &AptSources, output: &Path) -> Subpro
         .arg("--hook-dir=/usr/share/mmdebstrap/hooks/eatmydata")
         .arg("--aptopt=APT::Install-Recommends \"false\"")
         .arg("--aptopt=Acquire::Languages \"none\"");
-    // Ubuntu ships Debian's keys but does not trust them. `--keyring` replaces /etc/apt/trusted.gpg, which may hold
-    // custom keys; those in trusted.gpg.d still apply.
+    // Ubuntu ships Debian's keys but does not trust them, so pass them explicitly. `--keyring` replaces
+    // /etc/apt/trusted.gpg, which may hold custom keys, so the flag is used only if that file does not exist. The keys
+    // in trusted.gpg.d still apply.
     if Path::new(DEBIAN_KEYS).exists() && !Path::new("/etc/apt/trusted.gpg").exists() {
         tool = tool.arg(format!("--keyring={DEBIAN_KEYS}"));
     }
@@ -199,8 +200,8 @@ fn configure_units(system: &BaseSystem, tree: &Path) -> Result<(), ImageError> {
 
 /// Removes files specific to the build host.
 fn clean(tree: &Path) -> Result<(), ImageError> {
-    // Empty, not missing: a missing machine-id means "first boot", and presets would override the configured unit
-    // states.
+    // Leave the machine-id empty instead of removing it. systemd treats a missing machine-id as a first boot, and its
+    // presets would then override the configured unit states.
     let machine_id = tree.join("etc/machine-id");
     fs::write(&machine_id, "").map_err(file_error("write", &machine_id))?;
     let resolver = tree.join("etc/resolv.conf");

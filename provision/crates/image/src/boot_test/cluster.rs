@@ -29,7 +29,7 @@ const GROWN_DISK_BYTES: u64 = 5 << 30;
 const SEED_BYTES: u64 = 4 << 20;
 /// Network configuration for an interface that the guest does not have.
 const OTHER_NETWORK: &str = "version: 2\nethernets:\n  id0:\n    match: {macaddress: '52:54:00:99:99:99'}\n    addresses: [192.0.2.7/24]\n";
-/// Long, because the members share a few CPUs.
+/// The interval between polls of the members. It is long, because the members share a few CPUs.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Settings shared by all guests.
@@ -279,7 +279,7 @@ impl BootTest<'_> {
         }
         let root = self.fresh_disk(name)?;
         self.boot(name, root, firmware, |plan| {
-            // With more than one CPU, the CPUs of an emulated guest stall waiting for each other.
+            // The CPUs of an emulated guest stall while they wait for each other, so each guest gets only one CPU.
             plan.cpus = 1;
             plan.network = Some(PrivateNetwork {
                 port: setup.port,
@@ -400,7 +400,7 @@ impl BootTest<'_> {
         let limit = self.accelerator.boot_timeout();
         let id = self.step("a host loses all but its data disk", || {
             let id = lost.client.member_id()?;
-            // Simulates a power failure.
+            // Dropping the guest kills it, which simulates a power failure.
             drop(lost);
             let grown = fs::File::options().write(true).open(&setup.data);
             grown
@@ -435,7 +435,8 @@ impl BootTest<'_> {
             let found = guest.run(&size)?.text();
             let numbers: Vec<u64> = found.split(' ').filter_map(|n| n.parse().ok()).collect();
             match numbers[..] {
-                // File system metadata takes some of the space.
+                // File system metadata takes some of the space, so accept any size that is closer to the new disk size
+                // than to the old one.
                 [blocks, size] if blocks * size > (DATA_DISK_BYTES + GROWN_DISK_BYTES) / 2 => {
                     Ok(((), found))
                 }
@@ -476,7 +477,8 @@ fn configuration(members: usize) -> String {
             )
         })
         .collect();
-    // The production checks would only measure the load of neighbouring guests, and no settling time is needed.
+    // Use the dev profile, because the production checks would only measure the load of neighbouring guests.
+    // Defragmentation needs no settling time in this test.
     format!(
         "profile = \"dev\"\n[defrag]\nsettle = \"1s\"\n\
          [cluster]\nmode = \"static\"\nmembers = [\n{members}]\n"

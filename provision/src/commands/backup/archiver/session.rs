@@ -27,7 +27,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 /// The maximum number of segments removed between two messages, so that pruning does not delay archiving.
 const REMOVALS_MAX: usize = 5;
-/// The pause after a backup has failed: each attempt reads the whole database.
+/// The delay before a failed backup is retried. It is long, because each attempt reads the whole database.
 const BACKUP_RETRY: Duration = Duration::from_secs(1800);
 /// A margin, in seconds, for the delay between timestamping an entry and committing it.
 const COMMIT_MARGIN_SECONDS: u64 = 2;
@@ -83,7 +83,8 @@ pub(super) fn run(
         }
         result => return result,
     };
-    // A member that has received a snapshot lacks entries that others still have.
+    // A member that has received a snapshot lacks entries that other members still have, so try to fetch the entries
+    // from those members.
     if log_error.lacks_entries() && session.fill_from_others(&mut writer)? {
         return Ok(());
     }
@@ -141,8 +142,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             let Some(index @ 1..) = meta.log_index.filter(|_| is_candidate) else {
                 continue;
             };
-            // If the data directory was rolled back since, the entry at the backup's last index is newer than the
-            // backup.
+            // Detect whether the data directory was rolled back after the backup was taken. In that case, the log entry
+            // at the backup's last index is newer than the backup.
             let is_newer = |it: &PastMoment| {
                 it.after_index < index && it.second.cast_unsigned() >= meta.usable_from()
             };
@@ -367,7 +368,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             &arguments.test_paths.state_dir,
         );
         let mut lineage = repository.lineage(&host)?;
-        // An archive in a bucket must not depend on this host's disk.
+        // An archive in a bucket must not depend on this host's disk, so only backups that are stored in the same place
+        // as the archive count as base backups.
         lineage.retain_bases(|base| base.remote.is_some() == spec.backup.remote.is_some());
 
         self.obsolete.clear();

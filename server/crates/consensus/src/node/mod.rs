@@ -1,6 +1,6 @@
 //! A raft node.
 //!
-//! This module adds to the raft crate: it validates the initial state, derives election timeouts from a seed, delivers
+//! This module wraps the raft crate. It validates the initial state, derives election timeouts from a seed, delivers
 //! entries only after they are durable on this member, and refuses or delays calls on which the crate would panic.
 
 mod validate;
@@ -29,9 +29,9 @@ pub const ENTRY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Proposals are refused while there are more unapplied committed entries than this, as in etcd.
 pub const UNAPPLIED_ENTRIES_MAX: u64 = 5_000;
 
-/// Proposals are refused while the unapplied entries, committed or not, take more memory than this. A follower accepts
-/// no more entries while its committed ones exceed it. Otherwise the log would grow without limit if a disk stalls or
-/// the quorum is lost.
+/// Proposals are refused while the unapplied entries, committed or not, take more memory than this limit. A follower
+/// accepts no more entries while its committed but unapplied entries exceed the limit. Without the limit, the log would
+/// keep growing if a disk stalls or the quorum is lost.
 pub const UNAPPLIED_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// Maximum number of unacknowledged messages in flight to a member; etcd's value.
@@ -42,9 +42,10 @@ const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// An election starts within this many ticks after the leader's process is considered dead.
 const DEAD_LEADER_JITTER_TICKS: usize = 3;
-/// Ticks without a message from a leader that was reported dead, until it is considered dead.
+/// A leader that was reported dead is considered dead after this many ticks without a message from it.
 const DEAD_LEADER_SILENCE_TICKS: usize = 3;
-/// Maximum number of waiting configuration changes. Far more than there are members that propose one at the same time.
+/// Maximum number of deferred configuration changes. The limit is far above the number of members that could propose a
+/// change at the same time.
 const WAITING_CHANGES_MAX: usize = 16;
 
 /// A sentinel above every index, meaning that no entry is needed.
@@ -59,14 +60,15 @@ pub struct Options {
     pub election_ticks: usize,
     /// Heartbeat interval in ticks.
     pub heartbeat_ticks: usize,
-    /// Whether a leader piggybacks a new commit index on the next entries, or sends it when [`Node::broadcast_commit`]
-    /// is called. This saves a message and a response per follower. If a follower proposed the entry, the commit index
-    /// is sent immediately.
+    /// If true, a leader delays a new commit index until it sends the next entries or [`Node::broadcast_commit`] is
+    /// called. The delay saves one message and one response per follower. If a follower proposed the entry, the commit
+    /// index is still sent immediately.
     pub commit_with_entries: bool,
     /// Makes elections reproducible: the same seed and the same calls give the same elections.
     pub seed: u64,
-    /// Index of the last applied entry. Entries up to it are not delivered again. It must be at least the snapshot's
-    /// index; with [`Node::new`] there must be no configuration change in between.
+    /// Index of the last applied entry. Entries up to this index are not delivered again. The index must be at least
+    /// the snapshot's index. With [`Node::new`], there must be no configuration change between the snapshot and this
+    /// index.
     pub applied: Index,
 }
 
@@ -75,9 +77,9 @@ pub struct Options {
 pub struct SnapshotMark {
     /// Index of the last entry in the snapshot; 0 if there is no snapshot.
     pub index: Index,
-    /// Term of that entry.
+    /// Term of the last entry in the snapshot.
     pub term: Term,
-    /// Configuration at that entry. Empty only if there is no snapshot.
+    /// The configuration as of the last entry in the snapshot. It is empty only if there is no snapshot.
     pub conf_state: ConfState,
 }
 
@@ -98,15 +100,15 @@ pub struct Node {
     reads: ReadIndexTracker,
     /// The commit index that this member has sent to its followers, as the leader.
     broadcast_commit_index: Index,
-    /// The last entry proposed by a follower, which can respond to its client only when it knows that the entry is
-    /// committed.
+    /// Index of the last entry that a follower proposed. The commit of such an entry is broadcast immediately, because
+    /// the follower cannot respond to its client until it knows that the entry is committed.
     last_forwarded_index: Index,
     seed: u64,
     election_ticks: usize,
-    /// The leader, if its host has reported its process dead.
+    /// The current leader, if it was reported dead because its host refuses connections.
     suspected_leader: Option<NodeId>,
-    /// Configuration changes that followers proposed while the previous one was committed but not applied here. A
-    /// follower that applied it earlier may already have received the next request.
+    /// Configuration changes that followers proposed while the previous change was committed but not yet applied on
+    /// this leader. This happens when a follower applies the previous change first and then receives the next request.
     waiting_changes: VecDeque<Message>,
     /// The configuration at the last applied entry. The raft crate's own configuration is newer between accepting a
     /// leader's snapshot and applying it.
@@ -118,11 +120,12 @@ pub struct Node {
 impl Node {
     /// Starts from the state recovered from disk.
     ///
-    /// A commit index below `options.applied` is raised to it, and a term below that of the last entry is raised to
-    /// that: the last write of the log may have been torn between the entries and the hard state.
+    /// A commit index below `options.applied` is raised to `options.applied`, and a term below the last entry's term is
+    /// raised to that term. Both can occur if the last write to the log was torn between the entries and the hard
+    /// state.
     ///
     /// # Errors
-    /// If the parts contradict each other.
+    /// If the options, hard state, snapshot and entries contradict each other.
     pub fn new(options: &Options, initial: InitialState) -> Result<Node, ConsensusError> {
         check_options(options)?;
         check_initial(options, &initial)?;
@@ -213,7 +216,8 @@ impl Node {
         self.randomize_election_timeout();
     }
 
-    /// Proposes a command. It may still be lost: it is committed only when [`Work::committed`] contains it.
+    /// Proposes a command. The command may still be lost, and is known to be committed only when [`Work::committed`]
+    /// contains it.
     ///
     /// # Errors
     /// If the proposal will certainly not be committed.
@@ -254,8 +258,8 @@ impl Node {
         self.propose_entry(EntryType::EntryConfChange, change.encode())
     }
 
-    /// Applies a configuration change; `None` if the entry was refused and has no effect. Returns the new
-    /// configuration.
+    /// Applies a configuration change and returns the new configuration. Pass `None` for an entry that was refused and
+    /// has no effect.
     ///
     /// # Errors
     /// If the change would leave no voter. The configuration does not change then.
@@ -265,7 +269,8 @@ impl Node {
     ) -> Result<ConfState, ConsensusError> {
         let change = change.filter(|change| change.node_id.is_valid());
         if let Some(change) = change.filter(|_| self.has_pending_snapshot()) {
-            // The accepted snapshot already includes this change, and maybe later ones.
+            // The pending snapshot already includes this change, and maybe later ones, so the raft crate's
+            // configuration is left alone.
             self.members = self.members.with_change(change);
             return Ok(self.members.clone());
         }
@@ -277,12 +282,13 @@ impl Node {
             .map_err(|error| ConsensusError::Raft(error.to_string()))?;
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader && !raft.promotable() {
-            // Otherwise the crate would continue as the leader and fail when its own writes become durable.
+            // A leader that is no longer a voter must step down. Otherwise the raft crate would continue as the leader
+            // and fail when its own writes become durable.
             let term = raft.term;
             raft.become_follower(term, INVALID_ID);
         }
         self.randomize_election_timeout();
-        // The change may have left this member alone, which confirms waiting reads.
+        // The change may have made this member the only voter, in which case the waiting reads are now confirmed.
         self.confirm_reads();
         let members = self.conf_state();
         self.raw.mut_store().set_conf_state(members.clone());
@@ -312,7 +318,8 @@ impl Node {
             // again.
             MessageType::MsgAppend if !message.entries.is_empty() => self.is_apply_backlogged(),
             MessageType::MsgTimeoutNow => self.must_not_campaign(),
-            // Only a leader should receive this. The crate would panic when forwarding it.
+            // Only a leader should receive a transfer request. Other members drop it, because the raft crate would
+            // panic when forwarding it.
             MessageType::MsgTransferLeader => self.leader_term().is_none(),
             _ => false,
         };
@@ -346,9 +353,9 @@ impl Node {
         }
     }
 
-    /// Requests the index that must be applied before a linearizable read (ReadIndex). A follower requests it from the
-    /// leader. The result is returned in [`Work::reads`], or never, if a message is lost or the leader changes. Then
-    /// retry with a new context.
+    /// Requests the index that must be applied before a linearizable read (ReadIndex). A follower requests the index
+    /// from the leader. The result is returned in [`Work::reads`]. If a message is lost or the leader changes, no
+    /// result arrives, and the caller must retry with a new context.
     ///
     /// # Errors
     /// If there is currently no leader that could respond.
@@ -406,7 +413,8 @@ impl Node {
             return;
         }
         self.suspected_leader = None;
-        // Members that are notified at the same time should not start elections at the same time.
+        // Add a random delay, so that members that are notified at the same time do not start elections at the same
+        // time.
         let random = splitmix64(self.seed ^ splitmix64(raft.id) ^ splitmix64(raft.term));
         let jitter = (random % DEAD_LEADER_JITTER_TICKS as u64) as usize;
         let timeout = raft.randomized_election_timeout();
@@ -438,8 +446,8 @@ impl Node {
         .collect()
     }
 
-    /// Whether this member is a leader whose followers do not know the current commit index, and it is not sent
-    /// automatically.
+    /// Whether this member is the leader and has a commit index that its followers do not know and that the raft crate
+    /// will not send by itself.
     pub fn has_unsent_commit(&self) -> bool {
         self.leader_term().is_some()
             && self.committed() > self.broadcast_commit_index
@@ -526,8 +534,8 @@ impl Node {
         }
     }
 
-    /// Whether a proposal is a configuration change that the crate would drop now, but accept once the previous one is
-    /// applied.
+    /// Whether a proposal is a configuration change that the raft crate would drop now, but would accept once the
+    /// previous change is applied.
     fn must_defer_conf_change(&self, proposal: &Message) -> bool {
         let raft = &self.raw.raft;
         self.leader_term().is_some()
@@ -547,15 +555,15 @@ impl Node {
         if self.leader_term().is_none() {
             self.waiting_changes.clear();
         } else if let Some(proposal) = self.waiting_changes.pop_front() {
-            // If it is refused now, it counts as lost in transit.
+            // If the proposal is refused now, it is dropped as if it had been lost in transit.
             let _ = self.raw.step(proposal);
             self.last_forwarded_index = Index(self.raw.raft.raft_log.last_index());
         }
     }
 
-    /// Drops applied entries up to `upto` from memory, except those that an active follower still needs. Returns the
-    /// index of the last dropped entry. Without the exception, a follower that was sent a snapshot would need another
-    /// one after it. The entries kept for followers are limited by [`LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS`].
+    /// Drops applied entries up to `upto` from memory, and returns the index of the last dropped entry. Entries that an
+    /// active follower still needs are kept, because otherwise a follower that has just received a snapshot would need
+    /// another snapshot. The entries kept for followers are limited by [`LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS`].
     pub fn compact_log(&mut self, upto: Index) -> Index {
         let needed = self.min_follower_index();
         let log = self.raw.mut_store();
@@ -614,7 +622,7 @@ impl Node {
             .step(message)
             .map_err(|_| ProposeError::Dropped)?;
         if self.leader_term().is_some() {
-            // The entry is being sent to the followers together with the commit index.
+            // The message with the new entry also carries the commit index, so no separate broadcast is needed.
             self.broadcast_commit_index = self.committed();
         }
         Ok(())
@@ -648,7 +656,7 @@ impl Node {
     }
 
     /// Whether the committed but unapplied entries exceed [`UNAPPLIED_BYTES_MAX`]. Uncommitted entries do not count,
-    /// because the entries of the message may replace them.
+    /// because an incoming append message may replace them.
     fn is_apply_backlogged(&self) -> bool {
         let committed = Index(self.raw.raft.raft_log.committed);
         let log = self.raw.store();
@@ -677,16 +685,17 @@ impl Node {
         self.is_sole_voter_with_unsynced_log() || self.has_pending_snapshot()
     }
 
-    /// Whether this member is the leader and the only member. Only a leader knows that no unapplied entry adds another
-    /// one.
+    /// Whether this member is the leader and the only member. Leadership is required because only a leader knows that
+    /// no unapplied entry adds another member.
     fn is_sole_leader(&self) -> bool {
         let raft = &self.raw.raft;
         raft.state == StateRole::Leader && raft.prs().iter().nth(1).is_none()
     }
 
-    /// The commit index, if no other member can commit or acknowledge anything: this member leads alone, has committed an
-    /// entry of its term, and its log holds no unapplied configuration change. Another member acts on such a change as
-    /// soon as it has applied it, which may be long before this member has.
+    /// The commit index if no other member can commit or acknowledge anything, otherwise `None`. This member must be
+    /// the leader and the only member, must have committed an entry of its term, and must have no unapplied
+    /// configuration change in its log. The last condition matters because another member may apply such a change, and
+    /// act on it, long before this member does.
     pub fn sole_leader_commit(&self) -> Option<Index> {
         let raft = &self.raw.raft;
         let is_sole =
@@ -694,7 +703,7 @@ impl Node {
         is_sole.then(|| self.committed())
     }
 
-    /// The term in which this member is the leader, if it is.
+    /// The current term if this member is the leader, otherwise `None`.
     fn leader_term(&self) -> Option<u64> {
         let raft = &self.raw.raft;
         (raft.state == StateRole::Leader).then_some(raft.term)
@@ -738,10 +747,12 @@ impl Node {
         envelopes
     }
 
-    /// Makes an append's index and log term refer to the entry before its first one. Returns whether it can be sent.
+    /// Makes the index and log term of an append message refer to the entry that precedes the message's first entry.
+    /// Returns whether the message can be sent.
     ///
-    /// The raft crate batches entries into a queued empty append, even if the member has since turned out to need
-    /// earlier ones. An etcd member would then acknowledge an entry that it does not have.
+    /// The raft crate adds new entries to an empty append message that is still queued, even if the recipient has since
+    /// turned out to need earlier entries. Without this fix, an etcd member would acknowledge an entry that it does not
+    /// have.
     fn fix_previous_index(&self, message: &mut eraftpb::Message) -> bool {
         let before = match message.entries.first() {
             Some(first) if first.index != message.index + 1 => first.index - 1,

@@ -82,8 +82,8 @@ pub(super) fn check_members(index: Index, members: &ConfState) -> Result<(), Con
     Ok(())
 }
 
-/// Checks that no configuration change is skipped: without the configuration at the applied index, it must be derived
-/// from entries that are still delivered.
+/// Checks that there is no configuration change between the snapshot and the applied index. Entries in that range are
+/// not delivered again, so the node would miss such a change and start with the wrong configuration.
 pub(super) fn check_skipped(
     options: &Options,
     initial: &InitialState,

@@ -70,7 +70,7 @@ fn no_election_with_unapplied_conf_changes() {
 
 #[test]
 fn a_commit_index_behind_the_applied_index_is_raised() {
-    // A power loss may lose the latest commit index, because it alone does not cause a sync.
+    // A power loss may lose the latest commit index, because a change of only the commit index does not cause a sync.
     let mut start = options(1, 0);
     start.applied = Index(3);
     let mut initial = valid_state();
@@ -198,7 +198,7 @@ fn options_applied_at_2() -> consensus::Options {
     start
 }
 
-/// A snapshot at 2, entries 3 and 4, of which 3 is committed.
+/// A state with a snapshot at index 2, followed by entries 3 and 4. Entry 3 is committed.
 fn valid_state() -> InitialState {
     let entry = |index, term| Entry {
         kind: EntryKind::Normal,

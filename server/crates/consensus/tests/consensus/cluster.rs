@@ -208,7 +208,7 @@ impl Cluster {
     fn propose(&mut self, member_index: usize) {
         self.proposals += 1;
         let data = text(format!("{}", self.proposals));
-        // Refused while no leader is known.
+        // The proposal is refused while no leader is known, so errors are ignored.
         let _ = self.members[member_index].node.propose(data);
     }
 
@@ -229,7 +229,7 @@ impl Cluster {
             .iter()
             .position(|id| NodeId(*id) == to)
             .expect("the recipient is a member");
-        // After a restart a member does not know the others until it has applied its log.
+        // Errors are ignored, because a restarted member does not know the other members until it has applied its log.
         let _ = self.members[receiver].node.step(envelope);
     }
 

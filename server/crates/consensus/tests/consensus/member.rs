@@ -1,4 +1,4 @@
-//! A node with a simulated log: executes each work, and simulates the effect of a crash.
+//! A test member: a node with a simulated log on disk. It executes the node's work and can simulate a crash.
 
 use std::collections::VecDeque;
 
@@ -107,7 +107,7 @@ pub(crate) struct Member {
     pub(crate) snapshot: Option<(SnapshotMark, Bytes)>,
     /// The `Work` that carries `snapshot`, until it is durable.
     installing: Option<WorkNumber>,
-    /// Works that are written but not reported durable, with the messages to send afterwards.
+    /// Work that is written but not yet reported durable, with the messages to send once it is durable.
     writing: VecDeque<(WorkNumber, Vec<Envelope>)>,
 }
 
@@ -137,7 +137,7 @@ impl Member {
         member
     }
 
-    /// Executes works and makes them durable until there are none left.
+    /// Executes work and makes it durable until the node has no work left.
     pub(crate) fn run_until_idle(&mut self) {
         loop {
             let took = self.take_work();

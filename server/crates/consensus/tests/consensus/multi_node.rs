@@ -63,7 +63,7 @@ fn step_without_copy(members: &mut [Member; 3], envelope: &Envelope) {
     stepped.expect("the message is valid");
 }
 
-/// The leader receives nothing from member 3 for so long that it stops keeping entries for that member.
+/// Advances time without messages from member 3, until the leader stops keeping entries for that member.
 fn time_out_member_3(members: &mut [Member; 3]) {
     for _ in 0..30 {
         members[0].node.tick();
@@ -127,7 +127,7 @@ fn reused_read_context_confirms_no_stale_read() {
     }
     assert_eq!(members[1].reads.len(), 1);
 
-    // 2. The leader is partitioned. 2 becomes the leader and commits more.
+    // 2. The leader is partitioned. Member 2 becomes the leader and commits more entries.
     let without_1 =
         |envelope: &Envelope| envelope.from() != NodeId(1) && envelope.to() != NodeId(1);
     while members[1..]
@@ -147,8 +147,8 @@ fn reused_read_context_confirms_no_stale_read() {
         .expect("the member leads");
     deliver(&mut members, without_1);
 
-    // 3. The old leader requests a read of its own. Then it receives 2's old request again, and then the late response
-    //    of 3.
+    // 3. The old leader requests a read of its own. Then it receives member 2's old request again, followed by member
+    // 3's late response.
     members[0]
         .node
         .read_index(ReadContext(0xB))
@@ -235,7 +235,8 @@ fn lagging_follower_catches_up_from_snapshot() {
     );
 }
 
-/// Found by simulation: the raft crate searched entries that the snapshot had replaced.
+/// Regression test for a bug found by simulation: in an election, the raft crate searched entries that the snapshot had
+/// replaced.
 #[test]
 fn node_with_unapplied_snapshot_does_not_campaign() {
     let mut members = three_members();
@@ -301,7 +302,7 @@ fn entries_after_in_flight_snapshot_are_kept() {
     let applied = members[0].node.status().applied;
     time_out_member_3(&mut members);
     members[0].node.compact_log(applied);
-    // 3 still responds to heartbeats, so it is sent a snapshot, which takes a while.
+    // Member 3 still responds to heartbeats, so the leader sends it a snapshot, which takes a while to arrive.
     for _ in 0..5 {
         members[0].node.tick();
         deliver(&mut members, |envelope| {
@@ -459,9 +460,10 @@ fn stale_append_rejection_does_not_stall_replication() {
         deliver(&mut members, |_| true);
     }
     let matched = members[0].node.status().last_index;
-    // Makes the leader probe the log of 3 again.
+    // This report makes the leader probe the log of member 3 again.
     members[0].node.report_unreachable(NodeId(3));
-    // `MsgAppResp` of 3: it rejects the entries after `matched`, with the hint that it has entry 1 of term 1.
+    // Build a `MsgAppResp` from member 3 that rejects the entries after `matched`, with the hint that the member has
+    // entry 1 of term 1.
     let term = members[0].node.status().term.0 as u8;
     let rejection = [
         0x08,
@@ -547,8 +549,8 @@ fn leader_reported_dead_is_replaced_only_if_silent() {
     assert!(ticks < 10, "{ticks}");
 }
 
-/// A follower that has applied a change may propose the next one at once, while the leader has not applied the first
-/// yet.
+/// A follower that has applied a configuration change may propose the next change before the leader has applied the
+/// first change.
 #[test]
 fn conf_change_waits_until_leader_applies_previous() {
     // Member 4 does not exist.

@@ -1,5 +1,5 @@
-//! A single member repeatedly loses power at random moments, with a random part of its unsynced data. No delivered
-//! entry may be lost or changed.
+//! A single member repeatedly loses power at random moments, and each time loses a random part of its unsynced data. No
+//! delivered entry may be lost or changed.
 
 use consensus::{Entry, Role};
 use fastrand::Rng;
@@ -26,7 +26,7 @@ fn run_with_crashes(seed: u64) -> u64 {
     for step in 0..STEPS {
         match rng.u64(..8) {
             0 | 1 => {
-                // Refused while there is no leader.
+                // The proposal is refused while there is no leader, so errors are ignored.
                 let _ = member.node.propose(text(format!("{seed}/{step}")));
             }
             2 | 3 => {

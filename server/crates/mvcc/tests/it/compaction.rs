@@ -138,8 +138,8 @@ fn d5_the_revision_never_falls_below_a_compaction() {
         change.delete_range(&KeyRange::All);
         let deleted = change.finish().expect("keys were deleted").revision;
         member.commit();
-        // Compacting at the deletion keeps its tombstones. Compacting above it, which a later key makes possible,
-        // deletes them all.
+        // A compaction at the revision of the deletion keeps the tombstones. A compaction at a higher revision, which
+        // is possible once a later key is written, deletes all of them.
         for at in [deleted, deleted.next()] {
             if at > member.store.revision() {
                 member.put("last", "x");
@@ -174,8 +174,8 @@ fn d5_the_revision_never_falls_below_a_compaction() {
     }
 }
 
-/// [D5] The revision also stays at the compacted revision with a file from a release that deleted tombstones of exactly
-/// that revision. In such a file only the compaction marks contain the revision; no record does.
+/// [D5] An earlier release deleted the tombstones at exactly the compacted revision. In a file from that release, only
+/// the compaction marks contain that revision. The store's revision must still not fall below it.
 #[test]
 fn d5_compaction_marks_alone_preserve_revision() {
     for finished in [false, true] {
@@ -371,8 +371,8 @@ fn key_recreated_in_compacted_revision_survives() {
     assert_eq!(member.stored_positions(), ["3_0t", "3_1"]);
 }
 
-/// Keys attached to leases are copied to memory at startup. When they were slices of the file, they kept the whole
-/// initial state alive, its pages were not reused, and the file grew with every commit.
+/// Keys attached to leases are copied to memory at startup. They used to be slices of the file, which kept the whole
+/// initial state alive, so its pages were not reused and the file grew with every commit.
 #[test]
 fn leased_keys_loaded_at_startup_do_not_block_page_reuse() {
     let mut member = Fixture::new();
@@ -396,7 +396,7 @@ fn leased_keys_loaded_at_startup_do_not_block_page_reuse() {
     );
 }
 
-/// Reading records may block on the disk. Applying must not.
+/// The compaction's scan may block on the disk, so writes and commits must not wait for the scan.
 #[test]
 fn writes_and_commits_continue_during_compaction_scan() {
     let setup = || {

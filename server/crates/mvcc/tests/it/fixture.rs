@@ -78,7 +78,7 @@ impl Fixture {
         change.finish().map(|changed| changed.revision)
     }
 
-    /// Runs compactions to their end, with commits when required.
+    /// Runs compactions until all have finished, and commits whenever a compaction requires it.
     pub(crate) fn finish_compaction(&mut self, step: usize) {
         loop {
             match self.store.compact_step(step).unwrap() {

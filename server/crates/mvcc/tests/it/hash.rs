@@ -172,7 +172,7 @@ fn replica_hashes_match_across_many_compactions() {
         }
         let revisions = [compacted, at, revision];
         compacted = at;
-        // The members take turns running compaction steps, and sometimes neither finishes.
+        // The members take turns running compaction steps, and sometimes neither member finishes the compaction.
         let steps = rng.below(12);
         for _ in 0..steps {
             let member = &mut members[rng.below(2) as usize];
@@ -226,7 +226,7 @@ fn bit_flip_changes_only_that_members_hash() {
     let (intact, another) = (make(), make());
     let revision = intact.store.revision().0;
     assert_eq!(hash(&intact, revision), hash(&another, revision));
-    // Records that the last compaction kept but the next one would delete are not included.
+    // The hash excludes records that the last compaction kept but that the next compaction would delete.
     let is_hashed = |key: &[u8]| {
         let at = RecordKey::decode(key).expect("a record's key").position;
         at.revision == Revision(2) || at.revision > Revision(6)

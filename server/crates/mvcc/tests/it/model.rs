@@ -272,8 +272,8 @@ fn check_view(view: &View, model: &Model) {
     check_versions(view, model, oldest);
 }
 
-/// The versions of all keys are the changes after the compaction plus the values that were current at it. The
-/// single-key path, which uses the index, returns the same.
+/// Checks that the versions of all keys are the changes after the compaction plus the values that were current at the
+/// compacted revision. Queries for a single key, which use the index, must return the same versions.
 fn check_versions(view: &View, model: &Model, oldest: i64) {
     let versions = |keys: &KeyRange| -> Vec<_> {
         let events = view

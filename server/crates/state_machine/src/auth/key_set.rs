@@ -53,7 +53,8 @@ impl KeySet {
     }
 
     /// Whether all keys of an ordered collection are in the set. `first_from(key)` returns the collection's first key
-    /// that is not less than `key`. It is called at most once per interval plus once, regardless of the number of keys.
+    /// that is not less than `key`. The number of calls to `first_from` is at most the number of intervals plus one,
+    /// regardless of the number of keys.
     pub(super) fn covers_all<'k>(&self, first_from: impl Fn(&Bytes) -> Option<&'k Bytes>) -> bool {
         let mut next = first_from(&Bytes::new());
         while let Some(key) = next {

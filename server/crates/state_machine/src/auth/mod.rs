@@ -1,9 +1,9 @@
 //! Users, roles and permissions.
 //!
-//! The records are those of etcd: bucket `authUsers` has an `authpb.User` for each name, `authRoles` an `authpb.Role`,
-//! and `auth` the enabled flag and the auth revision, which increases with every change. The permissions of a user are
-//! computed when users or roles change. So checking a request takes one lookup of the user and one of the keys,
-//! regardless of the number of users.
+//! The records have etcd's format. Bucket `authUsers` has an `authpb.User` for each user, and bucket `authRoles` has an
+//! `authpb.Role` for each role. Bucket `auth` has the enabled flag and the auth revision, which increases with every
+//! change. The permissions of a user are computed when users or roles change. So checking a request takes one user
+//! lookup and one key lookup, regardless of the number of users.
 
 mod key_set;
 
@@ -44,7 +44,7 @@ pub struct Auth {
 
 /// A user.
 pub struct User {
-    /// The stored password hash. It is a bcrypt hash, unless another member logged something else.
+    /// The stored password hash. It is a bcrypt hash, unless another member wrote a different value to the raft log.
     hash: Bytes,
     no_password: bool,
     /// The user's roles, sorted by name.
@@ -55,7 +55,7 @@ pub struct User {
 }
 
 impl std::fmt::Debug for User {
-    /// Omits the password hash.
+    /// Formats the user without the password hash.
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
             .debug_struct("User")
@@ -134,7 +134,7 @@ impl Auth {
         if let Some(bucket) = committed.bucket(schema::AUTH_ROLES)? {
             for record in bucket.range(&[])? {
                 let (key, value) = record?;
-                // Decoding from a slice copies: the role must not keep the database file mapped.
+                // Decode from a slice, which copies the data, so that the role does not keep the database file mapped.
                 let role = authpb::Role::decode(&value[..]).map_err(|error| {
                     StateMachineError::invalid_record(schema::AUTH_ROLES, &key, &error)
                 })?;
@@ -303,7 +303,7 @@ impl Auth {
         if self.check_root(identity).is_ok() {
             return Ok(());
         }
-        // As in etcd, not even the identity is checked if there are no keys.
+        // As in etcd, the check succeeds for a lease without keys, and not even the identity is checked.
         let Some(lease) = leases.get(id).filter(|lease| lease.key_count() > 0) else {
             return Ok(());
         };
@@ -570,7 +570,7 @@ impl Auth {
         if !permission.is_valid() {
             return Err(RequestError::InvalidAuthMgmt);
         }
-        // Slices would keep the buffer of the log entry in memory.
+        // Copy the keys, because slices would keep the whole buffer of the log entry in memory.
         let permission = Permission {
             kind: permission.kind,
             key: Bytes::copy_from_slice(&permission.key),
@@ -604,7 +604,8 @@ impl Auth {
         Ok(Role::clone(role))
     }
 
-    /// Protects the root user and role, without which authorization could not be disabled again.
+    /// Refuses a change that affects the root user or role while authorization is enabled. Without them, authorization
+    /// could not be disabled again.
     fn protect_root(&self, is_about_root: bool) -> Result<(), RequestError> {
         if self.enabled && is_about_root {
             Err(RequestError::InvalidAuthMgmt)
@@ -685,7 +686,7 @@ impl Auth {
 pub enum NewPassword {
     /// A bcrypt hash, or empty.
     Hash(Bytes),
-    /// Another member logged a hash that is not valid base64.
+    /// Another member wrote a hash to the raft log that is not valid base64.
     InvalidBase64,
     /// Plain text, as in the log of etcd before 3.5.
     Plain(String),

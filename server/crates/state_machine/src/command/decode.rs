@@ -32,7 +32,7 @@ impl Command {
         }
     }
 
-    /// Decodes an entry of any form.
+    /// Decodes an entry of any layout, including those that the fast path does not handle.
     pub(crate) fn decode_general(data: &Bytes) -> Result<Command, CommandError> {
         if data.is_empty() {
             return Ok(Command {
@@ -101,7 +101,8 @@ fn may_have_field(mut message: &[u8], field_number: u32) -> bool {
 }
 
 fn request_from_v2(request: &wire::Request) -> Result<Request, CommandError> {
-    // etcd 3.4 logs a QGET for every health check, and SYNC to expire v2 keys.
+    // etcd 3.4 logs a QGET for every health check, and a SYNC to expire v2 keys. Neither changes the v3 state, so both
+    // are no-ops.
     if let Some("QGET" | "SYNC") = request.method.as_deref() {
         return Ok(Request::Noop);
     }
@@ -271,12 +272,13 @@ fn auth_request_from(message: wire::InternalRaftRequest) -> Option<AuthRequest> 
     None
 }
 
-/// Decodes a password. A hash is encoded in base64, but the member that received the request may not have checked it.
+/// Decodes a password, which is given either as plain text or as a base64-encoded hash. The base64 may be invalid,
+/// because the member that received the request may not have checked it.
 fn decode_password(hashed: &str, plain: String) -> NewPassword {
     if hashed.is_empty() && !plain.is_empty() {
         return NewPassword::Plain(plain);
     }
-    // Go's decoder ignores line breaks.
+    // Go's base64 decoder ignores line breaks, so remove them to accept the same hashes as etcd.
     let hashed = hashed.replace(['\r', '\n'], "");
     match STANDARD.decode(hashed) {
         Ok(hash) => NewPassword::Hash(hash.into()),
@@ -284,7 +286,7 @@ fn decode_password(hashed: &str, plain: String) -> NewPassword {
     }
 }
 
-/// The key range of a key and a range end, by etcd's rules.
+/// Converts the `key` and `range_end` of a request into a key range, by etcd's rules.
 pub fn key_range(key: Bytes, range_end: Bytes) -> KeyRange {
     match &range_end[..] {
         b"" => KeyRange::Single(key),
@@ -460,8 +462,8 @@ impl From<wire::AlarmRequest> for AlarmRequest {
     }
 }
 
-/// Decodes a configuration change of the log. `kind` is etcd's number: 0 for add or promote, 1 for remove, 2 for
-/// update, 3 for add a learner.
+/// Decodes a configuration change from the log. `kind` is etcd's number for the type of change: 0 adds or promotes a
+/// member, 1 removes a member, 2 updates a member, and 3 adds a learner.
 pub fn decode_member_change(
     kind: i32,
     node_id: u64,
@@ -501,7 +503,8 @@ pub fn decode_member_change(
 impl Identity {
     /// The identity in this header, if it has one.
     pub(crate) fn from_header(header: wire::RequestHeader) -> Option<Identity> {
-        // A certificate without a common name results in a user without a name, who has no permissions.
+        // A client certificate without a common name gives an empty user name. Such a request still has an identity: a
+        // nameless user, who has no permissions.
         let has_identity = !header.username.is_empty() || header.auth_revision > 0;
         has_identity.then_some(Identity {
             user: header.username,

@@ -1,7 +1,7 @@
 //! The commands in committed log entries.
 //!
 //! The log contains etcd's own requests, so that etcd and Holdfast members apply the same entries. This module decodes
-//! them into explicit types: zero values that mean "none" do not leave this module.
+//! the requests into explicit types, so that other modules never see protobuf's zero values that mean "none".
 
 mod decode;
 
@@ -14,7 +14,7 @@ use crate::members::MemberId;
 pub(crate) use decode::decode_operation;
 pub use decode::{decode_member_change, key_range, range_query};
 
-/// ID of a proposal. The member that made it uses the ID to find the waiting caller.
+/// ID of a proposal. The proposing member uses the ID to find the caller that waits for the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RequestId(pub u64);
 
@@ -23,7 +23,7 @@ pub struct RequestId(pub u64);
 pub struct Identity {
     /// The user's name.
     pub user: String,
-    /// The auth revision at that time.
+    /// The auth revision at the time the request was accepted.
     pub auth_revision: u64,
 }
 
@@ -34,16 +34,16 @@ pub struct Command {
     pub id: RequestId,
     /// The authenticated user, if any.
     pub identity: Option<Identity>,
-    /// Whether it is encoded as an etcd v2 request.
+    /// Whether the command is encoded as an etcd v2 request.
     pub is_v2_request: bool,
-    /// The request.
     pub request: Request,
 }
 
 /// The operation that a log entry requests.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Request {
-    /// No operation: a new leader's first entry, or a logged read, whose result only the proposing member needs.
+    /// No operation. The entry is either a new leader's first entry, or a logged read whose result only the proposing
+    /// member needs.
     Noop,
     /// Puts a key.
     Put(Put),
@@ -64,7 +64,7 @@ pub enum Request {
     },
     /// Revokes a lease and deletes its keys.
     LeaseRevoke(LeaseId),
-    /// Records the remaining seconds of leases; 0 means the full time to live.
+    /// Records the remaining seconds of each listed lease. A value of 0 means the full time to live.
     LeaseCheckpoint(Vec<(LeaseId, i64)>),
     /// An auth request.
     Auth(AuthRequest),
@@ -72,11 +72,11 @@ pub enum Request {
     SetClusterVersion(String),
     /// Publishes the attributes of a started member.
     SetMemberAttributes {
-        /// The member.
+        /// ID of the member.
         id: MemberId,
         /// The name.
         name: String,
-        /// Its client URLs.
+        /// The member's client URLs.
         client_urls: Vec<String>,
     },
     /// Sets the state of a downgrade.
@@ -106,9 +106,9 @@ pub struct Put {
 pub enum PutLease {
     /// No lease.
     None,
-    /// The lease it is already attached to.
+    /// The key stays attached to its current lease.
     Keep,
-    /// This lease.
+    /// The key is attached to the lease with this ID.
     Lease(LeaseId),
 }
 
@@ -150,8 +150,8 @@ pub enum Operation {
 pub struct TxnRange {
     /// The range query.
     pub query: RangeQuery,
-    /// The requested revision. A negative one reads the current state, like 0, but is refused as compacted after the
-    /// first compaction.
+    /// The revision to read at. A negative revision reads the current state, as 0 does, but once the store has been
+    /// compacted, a negative revision is refused as compacted.
     pub revision: i64,
 }
 
@@ -177,7 +177,7 @@ pub enum CompareOperator {
     Less,
     /// The field does not equal the operand.
     NotEqual,
-    /// Always true. etcd treats unknown operators like this.
+    /// The comparison is always true. etcd evaluates unknown operators this way.
     Any,
 }
 
@@ -194,7 +194,7 @@ pub enum CompareOperand {
     Value(Bytes),
     /// The lease; 0 for none.
     Lease(i64),
-    /// An unknown field, which etcd treats as equal.
+    /// The compare names an unknown field. As in etcd, such a field counts as equal to the operand.
     Unknown,
 }
 
@@ -205,7 +205,7 @@ pub enum AuthRequest {
     Enable,
     /// Disables authorization.
     Disable,
-    /// Issues a token to a user whose password was checked.
+    /// Issues a token to a user whose password has already been checked.
     Authenticate {
         /// Name of the user.
         name: String,
@@ -311,7 +311,7 @@ pub enum AlarmRequest {
     Activate(Alarm),
     /// Clears an alarm.
     Deactivate(Alarm),
-    /// No operation: an alarm without a kind, or an unknown action.
+    /// No operation, because the request has no alarm kind or has an unknown action.
     Noop,
 }
 
@@ -321,7 +321,7 @@ pub enum CommandError {
     /// The entry is not a valid request.
     #[error("it is not a valid etcd request: {0}")]
     Malformed(String),
-    /// This version does not support the request.
+    /// This version of Holdfast does not support the request.
     #[error(
         "this version of holdfast does not support requests of kind {0}; run etcd on this data directory"
     )]

@@ -9,8 +9,8 @@ use memmap2::{MmapOptions, MmapRaw, UncheckedAdvice};
 
 /// A read-only, shared memory mapping of a file.
 ///
-/// Writes to the file are visible here at once. The mapping may be longer than the file to reserve address space: once
-/// the file has grown, the same mapping covers the new bytes.
+/// Writes to the file are visible in the mapping at once. The mapping may be longer than the file, to reserve address
+/// space: once the file has grown, the same mapping covers the new bytes.
 ///
 /// A holder of a mapping must follow two rules; the page code keeps both:
 /// 1. A range returned by [`Map::bytes`] is not written while the slice lives. Pages are copied on write, and a page is
@@ -45,7 +45,7 @@ impl Map {
         // SAFETY: the mapping is shared and nothing is written through it, so a dropped page has the same bytes on the
         // next access, and existing slices stay valid.
         let advised = unsafe { self.raw.unchecked_advise(UncheckedAdvice::DontNeed) };
-        // This is only advice: if the kernel ignores it, resident memory stays higher.
+        // The call is only advice, so a failure is ignored. Resident memory then merely stays higher.
         drop(advised);
     }
 

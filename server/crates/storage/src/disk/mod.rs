@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use map::Map;
 
-/// The directory that contains `path`. [`Path::parent`] returns an empty path for a bare name, which cannot be opened.
+/// The directory that contains `path`. Unlike [`Path::parent`], this never returns an empty path for a bare file name,
+/// because an empty path cannot be opened.
 pub fn parent_dir(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
@@ -77,12 +78,13 @@ pub trait File: Send + Sync {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all of `bytes` at `offset`.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// fdatasync(2): returns once all earlier writes, and the size, are durable. After a failure the state of those
-    /// writes is unknown, and the caller must stop.
+    /// fdatasync(2): returns once all earlier writes and the file size are durable. After a failure it is unknown
+    /// whether those writes are on disk, and the caller must stop.
     fn sync(&self) -> io::Result<()>;
-    /// A read-only, shared mapping of the first `size` bytes, which may exceed the file. The caller must not access
-    /// bytes beyond the end of the file.
+    /// Maps the first `size` bytes of the file, read-only and shared. `size` may exceed the size of the file, but the
+    /// caller must not access bytes beyond the end of the file.
     fn map(&self, size: u64) -> io::Result<Arc<Map>>;
-    /// Takes the lock without waiting; false if another process holds it. Closing the file releases it.
+    /// Takes the lock without waiting. Returns false if another process holds the lock. Closing the file releases the
+    /// lock.
     fn lock(&self, lock: LockKind) -> io::Result<bool>;
 }

@@ -63,7 +63,7 @@ impl Disk for RealDisk {
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(path)? {
-            // A name that is not UTF-8 is not one of ours, so a lossy conversion will do.
+            // Holdfast creates only UTF-8 names, so a lossy conversion affects only unrelated files.
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         names.sort_unstable();
@@ -94,7 +94,8 @@ impl File for RealFile {
             match fallocate(&self.file, FallocateFlags::empty(), 0, length) {
                 Ok(()) => return Ok(()),
                 Err(Errno::EINTR) => {}
-                // This file system cannot preallocate. Readers rely on the size only.
+                // This file system cannot preallocate. Readers rely only on the file size, so extending the file is
+                // enough.
                 Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => {
                     return if self.size()? < size {
                         self.set_size(size)

@@ -11,8 +11,8 @@
 //! - Of the unsynced changes to a file's names, some number of the first ones survives. Those of different files are
 //!   independent, and changes of size or data are independent of names.
 //!
-//! Contents are in memfd files, so that [`Map`] works as on a real disk. Random choices depend only on the seed: the
-//! same workload, stop and seed give the same disk.
+//! File contents are kept in memfd files, so that [`Map`] works as on a real disk. Random choices depend only on the
+//! seed: the same workload, point of power loss and seed give the same disk.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -41,9 +41,10 @@ pub enum PowerLoss {
     NothingKept,
     /// All unsynced changes survive.
     AllKept,
-    /// Each is kept, lost or torn, depending on the seed.
+    /// Each unsynced change is kept, lost or torn, depending on the seed.
     Random(u64),
-    /// All survive except the newest write, of which the seed selects the surviving sectors.
+    /// All unsynced changes survive, except that the newest write is torn. The seed selects which of its sectors
+    /// survive.
     LastWriteTorn(u64),
 }
 
@@ -106,7 +107,7 @@ struct EntryLocation {
 
 struct Inode {
     id: u64,
-    /// The volatile bytes.
+    /// The volatile content: the bytes that reads return, whether synced or not.
     memory: fs::File,
     state: Mutex<InodeState>,
 }
@@ -165,8 +166,8 @@ impl SimulatedDisk {
         self.disk_state().writes
     }
 
-    /// Simulates a power loss in the middle of call number `call`. This and all later calls fail, and the change of
-    /// this call is treated like any other unsynced change.
+    /// Simulates a power loss in the middle of call number `call`. That call and all later calls fail. The change made
+    /// by that call is treated like any other unsynced change.
     pub fn stop_at(&self, call: u64) {
         self.disk_state().stop_at = Some(call);
     }
@@ -190,7 +191,7 @@ impl SimulatedDisk {
         disk_state.no_space_from = None;
     }
 
-    /// Returns the disk as it would be after a power loss now. The original does not change.
+    /// Returns a copy of the disk as it would be if power were lost now. The original disk does not change.
     pub fn crash(&self, loss: PowerLoss) -> SimulatedDisk {
         let disk_state = self.disk_state();
         let mut policy = LossPolicy::new(loss, disk_state.newest_write());
@@ -384,8 +385,8 @@ impl NameChange {
         }
     }
 
-    /// Updates `names`, the entries of the directory of `location`. Does not remove a name that now refers to another
-    /// node.
+    /// Applies the change to `names`, the entries of the directory that contains `location`. A name that now refers to
+    /// another node is not removed.
     fn change(
         &self,
         names: &mut BTreeMap<String, Node>,

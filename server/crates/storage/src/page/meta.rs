@@ -20,7 +20,7 @@ const CHECKED_SIZE: usize = 56;
 /// a file finds the free pages by walking the tree.
 pub(crate) const NOT_PERSISTED: PageNumber = PageNumber(u64::MAX);
 
-/// A meta page, which points to the root of the file. The newer valid one of the two meta pages is used.
+/// A meta page, which points to the root of the file. A file has two meta pages; the newest valid one is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Meta {
     /// Page size in bytes.
@@ -57,7 +57,7 @@ impl Meta {
         })
     }
 
-    /// Encodes the whole page. It belongs at page `transaction mod 2`.
+    /// Encodes the whole meta page, which must be written to page number `transaction mod 2`.
     pub fn encode(&self) -> Vec<u8> {
         let mut page = vec![0; self.page_size as usize];
         let number = PageNumber(self.transaction % 2);
@@ -83,10 +83,10 @@ impl Meta {
     }
 }
 
-/// The newest valid meta page of a file. `read` returns `HEADER_SIZE + 64` bytes at an offset.
+/// Finds the newest valid meta page of a file. `read` must return `HEADER_SIZE + 64` bytes from the given offset.
 ///
-/// Page 0 holds the page size, and so the offset of page 1. If page 0 is invalid, page 1 is tried at every possible
-/// page size, as in bbolt.
+/// Page 0 holds the page size, which determines the offset of page 1. If page 0 is invalid, this function looks for
+/// page 1 at the offset of every possible page size, as bbolt does.
 pub(crate) fn find_meta(mut read: impl FnMut(u64) -> Option<Vec<u8>>) -> Option<Meta> {
     let mut at = |offset| read(offset).and_then(|bytes| Meta::decode(&bytes));
     let first = at(0);

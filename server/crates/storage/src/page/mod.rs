@@ -36,8 +36,8 @@ pub const BUCKET_HEADER_SIZE: usize = 16;
 pub const KEY_SIZE_MAX: usize = 32_768;
 /// The format's longest value, in bytes.
 pub const VALUE_SIZE_MAX: usize = (1 << 31) - 2;
-/// Maximum number of elements in a page. The format counts them in 16 bits, and the highest values have a special
-/// meaning elsewhere.
+/// Maximum number of elements in a page. The count in the page header has 16 bits, and its highest value has a special
+/// meaning in free list pages.
 pub const ELEMENT_COUNT_MAX: usize = 0xFFFE;
 /// Valid page sizes. Operating systems use 4, 16 and 64 KiB.
 pub const PAGE_SIZE_RANGE: std::ops::RangeInclusive<u32> = 1024..=65_536;
@@ -55,7 +55,7 @@ impl fmt::Display for PageNumber {
 /// What a page holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PageKind {
-    /// Keys and child pages; each child holds the keys at or above its key.
+    /// Keys and child pages. Each child holds the keys from its own key up to the key of the next child.
     Branch,
     /// Keys and values.
     Leaf,
@@ -81,7 +81,7 @@ impl PageKind {
         }
     }
 
-    /// The kind that `flags` mark; `None` unless exactly one known bit is set.
+    /// The page kind that `flags` indicates; `None` unless exactly one known bit is set.
     pub fn from_flags(flags: u16) -> Option<PageKind> {
         match flags {
             BRANCH_FLAG => Some(PageKind::Branch),

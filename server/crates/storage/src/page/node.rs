@@ -17,7 +17,7 @@ use super::{
     u64_at,
 };
 
-/// Interpolation search saves nothing below this number of elements.
+/// Interpolation search is no faster than binary search in a node with fewer elements than this.
 const INTERPOLATION_MIN: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,8 +26,8 @@ pub(crate) enum NodeKind {
     Branch,
 }
 
-/// A leaf or branch page whose element array is known to be inside it. The positions in the elements are checked at
-/// each access, because the bytes come from disk.
+/// A leaf or branch page whose element array has been checked to lie inside the page. The offsets stored in the
+/// elements are checked at each access, because the bytes come from disk.
 #[derive(Clone, Copy)]
 pub(crate) struct Node<'a> {
     bytes: &'a [u8],
@@ -65,7 +65,8 @@ impl<'k> SearchKey<'k> {
     }
 }
 
-/// Reads the first byte of the key of a leaf's element, if both are in `page`, with as few instructions as possible.
+/// Prefetches element `index` of a leaf by reading the first byte of its key. Returns 0 if the element or the key is
+/// outside `page`. The function uses as few instructions as possible.
 pub(crate) fn prefetch_element(page: &[u8], index: usize) -> u8 {
     let at = HEADER_SIZE.saturating_add(index.saturating_mul(ELEMENT_SIZE));
     let element: Option<&[u8; ELEMENT_SIZE]> = page.get(at..).and_then(<[u8]>::first_chunk);
@@ -73,7 +74,8 @@ pub(crate) fn prefetch_element(page: &[u8], index: usize) -> u8 {
     key.copied().unwrap_or_default()
 }
 
-/// The value of an element of a leaf, if it has this key and is no bucket, with as few instructions as possible.
+/// Returns the value of element `index` of a leaf, if the element has the key `key` and is not a bucket. The function
+/// uses as few instructions as possible.
 #[inline]
 pub(crate) fn value_at<'a>(leaf: &'a [u8], index: usize, key: &[u8]) -> Option<&'a [u8]> {
     let at = HEADER_SIZE + index * ELEMENT_SIZE;
@@ -86,7 +88,8 @@ pub(crate) fn value_at<'a>(leaf: &'a [u8], index: usize, key: &[u8]) -> Option<&
 }
 
 impl<'a> Node<'a> {
-    /// The node in `bytes`: a whole page with its overflow, or the page image of an inline bucket.
+    /// Creates a node from `bytes`, which are either a whole page with its overflow pages or the page image of an
+    /// inline bucket.
     pub(crate) fn new(bytes: &'a [u8]) -> Result<Node<'a>, String> {
         let header = PageHeader::decode(bytes).ok_or("shorter than a page header")?;
         let kind = match PageKind::from_flags(header.flags) {
@@ -186,7 +189,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Bytes of a leaf up to the end of its last value; for a branch, the whole page.
+    /// The offset at which the last value of a leaf ends. For a branch, the size of the whole page.
     pub(crate) fn leaf_end(&self) -> Result<usize, String> {
         let Some(last) = self.count.checked_sub(1) else {
             return Ok(HEADER_SIZE);
@@ -220,7 +223,8 @@ impl<'a> Node<'a> {
         })
     }
 
-    /// Index of the branch element that leads to the key: the last one whose key is not greater, or 0.
+    /// Index of the branch element that leads to the search key: the last element whose key is not greater than the
+    /// search key, or 0 if there is none.
     pub(crate) fn child_for(&self, search_key: &SearchKey<'_>) -> Result<usize, String> {
         let after = self.partition_point(self.guess(search_key), |at| {
             self.compare_at(at, search_key).map(Ordering::is_le)
@@ -268,8 +272,8 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The first element for which `is_before` is false, or the count. It must be true for all earlier elements. Uses
-    /// exponential (galloping) search from `guess`.
+    /// Returns the index of the first element for which `is_before` is false, or the element count if there is none.
+    /// `is_before` must be true for all earlier elements. Uses exponential (galloping) search, starting at `guess`.
     #[inline]
     pub(crate) fn partition_point<E>(
         &self,

@@ -23,7 +23,7 @@ pub struct ClusterId(pub u64);
 /// The type of an entry's data. The numbers are those of etcd's `raftpb.EntryType`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A request, or empty.
+    /// The data is a request, or is empty.
     #[default]
     Normal = 0,
     /// A change of one member.
@@ -37,9 +37,9 @@ pub enum EntryKind {
 pub struct Entry {
     /// The type of the data.
     pub kind: EntryKind,
-    /// The term of the leader that created it.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its position in the log.
+    /// The entry's position in the log.
     pub index: Index,
     /// The request or membership change, opaque to this crate.
     pub data: Bytes,
@@ -50,14 +50,14 @@ pub struct Entry {
 pub struct HardState {
     /// The latest term that the member has seen.
     pub term: Term,
-    /// The candidate that it voted for in that term.
+    /// The candidate that the member voted for in `term`.
     pub vote: NodeId,
     /// Index of the last entry known to be committed.
     pub commit: Index,
 }
 
 impl HardState {
-    /// Whether this is the initial state, which is not written.
+    /// Whether this is the initial, all-zero hard state, which is never written to the log.
     pub fn is_empty(&self) -> bool {
         *self == HardState::default()
     }
@@ -72,9 +72,9 @@ pub struct ConfState {
     pub learners: Vec<NodeId>,
     /// The previous voters during a joint configuration change.
     pub voters_outgoing: Vec<NodeId>,
-    /// Voters that become learners at the end of that change.
+    /// Voters that become learners when the joint configuration change ends.
     pub learners_next: Vec<NodeId>,
-    /// Whether that change ends automatically.
+    /// Whether the joint configuration change ends automatically.
     pub auto_leave: bool,
 }
 
@@ -83,9 +83,10 @@ pub struct ConfState {
 pub struct SnapshotMark {
     /// Index of the last entry in the snapshot.
     pub index: Index,
-    /// That entry's term.
+    /// Term of the last entry in the snapshot.
     pub term: Term,
-    /// The configuration at that entry. Required above index 0 since etcd 3.5; etcd 3.4 does not write it.
+    /// The raft configuration at `index`. Since 3.5, etcd requires it in every mark above index 0; etcd 3.4 does not
+    /// write it.
     pub conf_state: Option<ConfState>,
 }
 
@@ -94,12 +95,13 @@ pub struct SnapshotMark {
 pub struct Metadata {
     /// The member that writes the log.
     pub node_id: NodeId,
-    /// Its cluster.
+    /// The cluster that the member belongs to.
     pub cluster_id: ClusterId,
 }
 
 impl Entry {
-    /// Writes the whole message except the data bytes, which must follow. Empty data is omitted.
+    /// Encodes the whole message except the bytes of `data`, which the caller must append. If `data` is empty, its
+    /// field is omitted.
     pub(crate) fn encode_head(&self, buffer: &mut Vec<u8>) {
         put_number(buffer, 1, self.kind as u64);
         put_number(buffer, 2, self.term.0);

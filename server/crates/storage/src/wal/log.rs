@@ -18,20 +18,21 @@ use crate::disk::{Disk, OpenMode, parent_dir};
 /// Maximum memory that the write buffer keeps between batches. A larger buffer is freed after its batch.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 
-/// Tuning of a log. Only the segment size affects what is written.
+/// Tuning options of a log. Only the segment size affects the records that are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
     /// The log starts a new segment when the current one has this size in bytes.
     pub segment_size: u64,
-    /// Number of zero bytes to keep ahead of the log.
+    /// Number of zero bytes to keep written ahead of the log's write position.
     pub zeros_ahead: u64,
     /// Whether zeros are written inline or by a background thread.
     pub fill_mode: ZeroFillMode,
 }
 
 impl Default for Options {
-    /// The options of a member: etcd's segment size, and zero filling on a background thread. A fast disk takes a tenth
-    /// of a second to use up the zeros written ahead, and an idle member writes them quickly.
+    /// The options that a member uses: etcd's segment size, and zero filling on a background thread. The amount of
+    /// zeros written ahead lasts a tenth of a second at the full speed of a fast disk, and is small enough for an idle
+    /// member to write quickly.
     fn default() -> Options {
         Options {
             segment_size: 64_000_000,
@@ -41,8 +42,8 @@ impl Default for Options {
     }
 }
 
-/// A log open for appending. After an error it refuses all further operations: the state on disk is unknown then, and
-/// the member must stop.
+/// A log that is open for appending. After an error the log refuses all further operations, because its state on disk
+/// is unknown. The member must then stop.
 pub struct Log {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -84,7 +85,8 @@ impl LockedLog {
         &self.recovered
     }
 
-    /// Makes the log ready for appending. A torn write at its end is truncated after the segment was copied.
+    /// Makes the log ready for appending. If the log ends with a torn write, the segment is first copied and then
+    /// truncated.
     pub fn open(self, options: Options) -> Result<(Log, Recovered), StorageError> {
         let LockedLog {
             disk,
@@ -116,7 +118,7 @@ impl LockedLog {
             }
         }
 
-        // 3. File names may not be durable yet: the previous process may have ended before its sync.
+        // 3. Sync the directory: the previous process may have ended before it made the file names durable.
         disk.sync_dir(&dir)
             .map_err(StorageError::io("sync", &dir))?;
         sync_parent_dir(&*disk, &dir, true)?;
@@ -135,7 +137,8 @@ impl LockedLog {
 }
 
 impl Log {
-    /// Whether the directory `dir` contains a log. This alone distinguishes a restart from a first start.
+    /// Whether the directory `dir` contains a log. The existence of a log is the only thing that distinguishes a
+    /// restart from a first start.
     ///
     /// # Errors
     /// When the directory exists but cannot be read.
@@ -150,8 +153,9 @@ impl Log {
         Ok(names.iter().any(|name| name.ends_with(".wal")))
     }
 
-    /// Creates a log in the directory `dir`, which may exist; otherwise its parent must. `first` holds the initial
-    /// records, such as the members of a new cluster. After a crash there is either a log with all of them or no log.
+    /// Creates a log in the directory `dir`. The directory is created if it is missing, but its parent must exist.
+    /// `first` holds the initial records, such as the members of a new cluster. After a crash there is either a log
+    /// with all initial records or no log at all.
     ///
     /// # Errors
     /// When the directory is not empty, or the disk fails.
@@ -207,8 +211,8 @@ impl Log {
     /// mark of the snapshot `start`.
     ///
     /// # Errors
-    /// [`StorageError::Locked`] when another process has it open; [`StorageError::Damaged`] when the log is damaged or committed
-    /// entries are missing.
+    /// [`StorageError::Locked`] when another process has the log open; [`StorageError::Damaged`] when the log is
+    /// damaged or committed entries are missing.
     pub fn read(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -254,7 +258,8 @@ impl Log {
             return self.check_usable();
         }
         if self.entries_unsynced {
-            // Recovery relies on this to distinguish torn writes from damage; see repair.rs.
+            // Sync the previous batch before writing the next. Recovery relies on this order to distinguish torn writes
+            // from damage; see repair.rs.
             self.sync()?;
         }
         self.guarded(|log| {
@@ -273,8 +278,8 @@ impl Log {
         })
     }
 
-    /// Whether entries, a vote or a term were appended but not synced. The member must not send messages that depend on
-    /// them before [`Log::sync`]. A commit index alone need not be durable.
+    /// Whether entries, a vote or a term were appended but not synced. Until [`Log::sync`] returns, the member must not
+    /// send messages that depend on those records. A change of only the commit index needs no sync.
     pub fn sync_needed(&self) -> bool {
         self.must_sync
     }
@@ -294,7 +299,7 @@ impl Log {
     /// When the disk fails; the member must stop.
     ///
     /// # Panics
-    /// When the configuration is missing, which etcd since 3.5 requires above index 0.
+    /// When the mark has no configuration and its index is above 0. etcd has required the configuration since 3.5.
     pub fn save_snapshot(&mut self, mark: &SnapshotMark) -> Result<(), StorageError> {
         assert!(
             mark.index.0 == 0 || mark.conf_state.is_some(),
@@ -310,8 +315,8 @@ impl Log {
         })
     }
 
-    /// Unlocks the segments that a start from a snapshot at `index` does not read, so that [`Log::purge`] may remove
-    /// them.
+    /// Unlocks the segments that are not needed to restart from a snapshot at `index`, so that [`Log::purge`] may
+    /// remove them.
     pub fn release_to(&mut self, index: Index) {
         while self.segments.len() > 1 && self.segments[1].name.index <= index {
             self.segments.pop_front();
@@ -344,7 +349,7 @@ impl Log {
             self.disk
                 .remove(&path)
                 .map_err(StorageError::io("remove", &path))?;
-            // Sync after each one, so that a power loss leaves no gap.
+            // Sync the directory after each removal, so that a power loss cannot leave a gap between segments.
             self.disk
                 .sync_dir(&self.dir)
                 .map_err(StorageError::io("sync", &self.dir))?;
@@ -396,7 +401,8 @@ impl Log {
         }
     }
 
-    /// Writes the encoded frames. Splits the write if it would exceed the limit of unsynced bytes.
+    /// Writes the encoded frames. If they would exceed the limit of unsynced bytes, they are written in parts with a
+    /// sync in between.
     fn flush(&mut self) -> Result<(), StorageError> {
         let frames = std::mem::take(&mut self.encoder.frames);
         for chunk in frames.chunks(UNSYNCED_BYTES_MAX as usize) {
@@ -466,7 +472,7 @@ impl Log {
             .map_err(StorageError::io("sync", &next.path))?;
         self.encoder.frames.clear();
 
-        // 3. Rename it to its final name.
+        // 3. Rename the next segment to its final name.
         let name = SegmentName {
             sequence,
             index: Index(self.last_index.0 + 1),
@@ -499,7 +505,7 @@ impl Log {
             .expect("a log has at least one segment")
     }
 
-    /// Runs `work` and marks the log as failed if it fails.
+    /// Runs `work`. If `work` returns an error, marks the log as failed.
     fn guarded(
         &mut self,
         work: impl FnOnce(&mut Log) -> Result<(), StorageError>,
@@ -537,7 +543,8 @@ impl CreatedLog {
         first: &[Record],
         segment_size: u64,
     ) -> Result<CreatedLog, StorageError> {
-        // 1. Create the directory. An existing one may be a mount point in a directory owned by another user.
+        // 1. Create the directory unless it exists. An existing directory may be a mount point whose parent belongs to
+        // another user.
         let exists = disk
             .exists(dir)
             .map_err(StorageError::io("check for", dir))?;
@@ -586,7 +593,7 @@ impl CreatedLog {
             .map_err(StorageError::io("write", &path))?;
         file.sync().map_err(StorageError::io("sync", &path))?;
 
-        // 3. Rename it to its final name, which makes the log exist.
+        // 3. Rename the segment to its final name. From this moment on the log exists.
         let named = dir.join(name.file_name());
         disk.rename(&path, &named)
             .map_err(StorageError::io("rename", &path))?;
@@ -662,8 +669,8 @@ impl OpenedLog {
 /// Refuses a directory that is not empty: it may have been specified by mistake.
 fn require_empty_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
-    // Ignore names left by a new file system, by a member that uses this as its data directory, or by an interrupted
-    // attempt to create the log.
+    // Ignore names that belong to a new file system, to a member that uses `dir` as its data directory, or to an
+    // interrupted attempt to create the log.
     let is_ignorable =
         |name: &str| ["lost+found", "member"].contains(&name) || name.ends_with(".tmp");
     match names.iter().find(|name| !is_ignorable(name)) {
@@ -676,8 +683,8 @@ fn require_empty_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Makes the name of the directory `dir` durable. If `dir` existed before, its parent may belong to another user, and a
-/// sync that is not permitted is ignored.
+/// Makes the name of the directory `dir` durable by syncing its parent. If `dir` existed before, the parent may belong
+/// to another user, so a permission error is ignored in that case.
 fn sync_parent_dir(disk: &dyn Disk, dir: &Path, existed: bool) -> Result<(), StorageError> {
     const NOT_OURS: [io::ErrorKind; 2] =
         [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];

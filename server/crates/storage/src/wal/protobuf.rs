@@ -5,8 +5,8 @@
 
 use std::fmt;
 
-/// Maximum of an index, a term or a segment number. They start at 0 or 1 and increase one at a time, so a higher value
-/// is damage. Below it, adding to them cannot overflow.
+/// Maximum value of an index, a term or a segment number. These counters start at 0 or 1 and increase one at a time, so
+/// a higher value means damage. The limit also ensures that adding to a counter cannot overflow.
 pub(crate) const COUNTER_MAX: u64 = u64::MAX >> 1;
 
 /// A value on the wire.
@@ -16,7 +16,7 @@ pub(crate) enum Value<'a> {
     Number(u64),
     /// Wire type 2.
     Bytes(&'a [u8]),
-    /// Wire types 1 and 5, which none of these messages uses.
+    /// Wire types 1 and 5, which no message of the log or of a raft snapshot uses.
     Fixed,
 }
 
@@ -157,7 +157,7 @@ pub(crate) fn put_number(buffer: &mut Vec<u8>, field: u64, number: u64) {
     put_varint(buffer, number);
 }
 
-/// Writes the tag and length of a bytes field. Its `length` bytes must follow.
+/// Writes the tag and length of a bytes field. The caller must then append the `length` bytes of the value.
 pub(crate) fn put_length(buffer: &mut Vec<u8>, field: u64, length: usize) {
     put_varint(buffer, field << 3 | 2);
     put_varint(buffer, length as u64);

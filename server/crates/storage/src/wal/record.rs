@@ -10,8 +10,8 @@
 //! `0x80 | padding`. Padding extends the frame to a multiple of 8 bytes.
 //!
 //! A record is `walpb.Record {1 type, 2 crc, 3 data}`. A running CRC-32C covers the data of all records in all
-//! segments. Each record stores its value, including the record's own data. Each segment starts with a record of type
-//! crc, which has no data and stores the value so far.
+//! segments. Each record stores the running CRC up to and including its own data. Each segment starts with a record of
+//! type crc, which has no data and stores the running CRC at the end of the previous segment.
 
 use super::entry::{Entry, HardState, Metadata, SnapshotMark};
 use super::protobuf::{Fields, Malformed, put_length, put_number};
@@ -19,8 +19,8 @@ use super::protobuf::{Fields, Malformed, put_length, put_number};
 /// Bytes of the length field.
 pub(crate) const FRAME_HEAD_SIZE: u64 = 8;
 
-/// Maximum length of a frame; a longer one is damage. etcd accepts at most 512 MiB from a peer, and client requests are
-/// limited to about 1.5 MiB. Without a limit a damaged length would determine how much memory is allocated.
+/// Maximum length of a frame; a greater length means damage. etcd accepts at most 512 MiB from a peer, and client
+/// requests are limited to about 1.5 MiB. Without a limit, a damaged length field could cause a huge allocation.
 pub(crate) const FRAME_BYTES_MAX: u64 = 512 << 20;
 
 /// A decoded record.
@@ -80,7 +80,7 @@ impl<'a> RawRecord<'a> {
                 _ => {}
             }
         }
-        // etcd also reads only the low 32 bits. No writer sets the others.
+        // Like etcd, read only the low 32 bits of the CRC field. No writer sets the high bits.
         Ok(RawRecord {
             kind: RecordKind::from_number(kind)?,
             crc: crc as u32,
@@ -121,8 +121,8 @@ impl FrameHead {
         }
     }
 
-    /// Decodes a length field; `None` if no writer since etcd 3.0 produces such a field. Wrong padding must be
-    /// rejected: otherwise the following frames would be read at the wrong offset and taken for torn writes.
+    /// Decodes a length field. Returns `None` for a field that no writer since etcd 3.0 produces. Wrong padding must be
+    /// rejected: otherwise the following frames would be read at the wrong offset and mistaken for torn writes.
     pub(crate) fn decode(field: [u8; 8]) -> Option<FrameHead> {
         let [low @ .., _top] = field;
         let length = low
@@ -208,7 +208,8 @@ impl Encoder {
         });
     }
 
-    /// Encodes a record whose data is the output of `encode` followed by `tail`, which is copied only once.
+    /// Encodes a record whose data is the output of `encode` followed by `tail`. `tail` is passed separately so that it
+    /// is copied only once.
     fn put(&mut self, kind: RecordKind, tail: &[u8], encode: impl FnOnce(&mut Vec<u8>)) {
         let mut head = std::mem::take(&mut self.scratch);
         head.clear();

@@ -8,15 +8,15 @@ use super::segment::{FrameAt, Segment, SegmentName, SegmentReader, list_segments
 use crate::StorageError;
 use crate::disk::Disk;
 
-/// The error for a segment without records. No member leaves one: a segment gets its final name only after its first
-/// records are durable.
+/// The error message for a segment without records. A member never leaves such a segment behind, because a segment gets
+/// its final name only after its first records are durable.
 const EMPTY: &str = "the segment contains no records, so the disk lost synced data; restore \
                      this member from a backup, or remove it from its cluster and add it again \
                      with an empty data directory";
 
 /// Iterates over all records of a log, oldest first. Changes nothing and takes no lock.
 ///
-/// Ends after the first error or after a torn record at the end.
+/// The iterator ends after the first error, or after a torn record at the end of the log.
 pub struct Records {
     scan: Scan,
     done: bool,
@@ -27,9 +27,8 @@ pub struct Records {
 pub struct LocatedItem {
     /// The segment file.
     pub file: PathBuf,
-    /// Byte offset of its frame.
+    /// Byte offset of the item's frame in the file.
     pub offset: u64,
-    /// The item.
     pub item: LogItem,
 }
 
@@ -40,12 +39,12 @@ pub enum LogItem {
     Record {
         /// The decoded record.
         record: Record,
-        /// Size of its frame in bytes.
+        /// Size of the record's frame in bytes.
         size: u64,
-        /// The running CRC after it.
+        /// The running CRC after the record.
         crc: u32,
     },
-    /// A torn write at the end of the log, with a description. The next start truncates it.
+    /// A torn write at the end of the log, with a description. The member truncates the torn write when it next starts.
     Torn(String),
 }
 
@@ -114,7 +113,8 @@ pub fn valid_snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<SnapshotMark>,
     valid_snapshots_from(disk, dir, Index(0))
 }
 
-/// Like [`valid_snapshots`], but skips segments that end before `oldest`. Older marks may be missing.
+/// Like [`valid_snapshots`], but skips segments that end before the index `oldest`. The result may therefore lack marks
+/// older than `oldest`.
 pub fn valid_snapshots_from(
     disk: &dyn Disk,
     dir: &Path,
@@ -122,7 +122,8 @@ pub fn valid_snapshots_from(
 ) -> Result<Vec<SnapshotMark>, StorageError> {
     let names = list_segments(disk, dir)?;
     let names = newest_contiguous(&names);
-    // The mark of a snapshot follows the entry at its index.
+    // The mark of a snapshot is written after the entry at the snapshot's index, so the scan can start at the segment
+    // that contains `oldest`.
     let first = names.iter().rposition(|name| name.index <= oldest);
     let mut scan = Scan::open_to_read(disk, dir, &names[first.unwrap_or(0)..])?;
     let (mut marks, mut commit) = (Vec::new(), Index(0));
@@ -141,7 +142,8 @@ pub fn valid_snapshots_from(
     Ok(marks)
 }
 
-/// The newest segments without a gap. An interrupted purge may leave older ones.
+/// The newest run of segments with consecutive sequence numbers. An interrupted purge may leave older segments that are
+/// followed by a gap.
 fn newest_contiguous(names: &[SegmentName]) -> &[SegmentName] {
     let follows = |pair: &[SegmentName]| Some(pair[1].sequence) == pair[0].sequence.checked_add(1);
     let first = names
@@ -224,7 +226,7 @@ impl Scan {
         })
     }
 
-    /// Reads a log that its member is writing.
+    /// Marks the log as being written by a running member.
     pub(crate) fn live(mut self) -> Scan {
         self.is_running = true;
         self
@@ -235,13 +237,13 @@ impl Scan {
         self.newest().refresh()
     }
 
-    /// Continues with the segment after the newest one.
+    /// Adds the segment that follows the newest known one, so that the scan can continue there.
     pub(crate) fn push_segment(&mut self, segment: Segment) -> Result<(), StorageError> {
         self.readers.push(SegmentReader::new(segment)?);
         Ok(())
     }
 
-    /// Closes the files before the current one, so that their disk space is freed once they are removed.
+    /// Closes the segments before the current one, so that their disk space is freed once their files are removed.
     pub(crate) fn close_read_segments(&mut self) {
         self.readers.drain(..self.current);
         self.current = 0;
@@ -329,7 +331,7 @@ impl Scan {
         self.readers[self.current].damaged(self.offset.saturating_sub(self.frame.size()), what)
     }
 
-    /// The newest segment, to examine the data after the last record.
+    /// The reader of the newest segment, which callers use to examine the data after the last record.
     pub(crate) fn newest(&mut self) -> &mut SegmentReader {
         self.readers
             .last_mut()

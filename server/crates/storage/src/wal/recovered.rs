@@ -15,7 +15,7 @@ use crate::disk::Disk;
 pub struct SnapshotPoint {
     /// Index of the last entry in the snapshot.
     pub index: Index,
-    /// That entry's term.
+    /// Term of the last entry in the snapshot.
     pub term: Term,
 }
 
@@ -28,7 +28,7 @@ pub struct Recovered {
     pub hard_state: HardState,
     /// The entries after the snapshot, without gaps.
     pub entries: Vec<Entry>,
-    /// The copy of the newest segment that was made before a torn write was truncated.
+    /// If a torn write was truncated, the path of the copy that was first made of the newest segment.
     pub repaired: Option<PathBuf>,
 }
 
@@ -154,7 +154,8 @@ impl ReplayState {
         Ok(())
     }
 
-    /// An entry replaces an older one with the same index and all entries after that: a later leader overwrote them.
+    /// Adds an entry. If an older entry has the same index, a later leader has overwritten it, so the older entry and
+    /// all entries after it are dropped.
     fn apply_entry(&mut self, entry: Entry, scan: &Scan) -> Result<(), StorageError> {
         self.last_index = entry.index;
         if entry.index <= self.start.index {
@@ -186,7 +187,7 @@ impl ReplayState {
                 return Err(scan.damaged(&what));
             }
             if self.term_at_start != Some(mark.term) {
-                // A snapshot from the leader replaced a log that had diverged.
+                // A snapshot from the leader replaced a log that had diverged, so the entries read so far are stale.
                 self.entries.clear();
             }
             self.start_found = true;

@@ -1,10 +1,13 @@
 //! Examines the end of the log: it is either clean, or has a torn write after a power loss, or has lost synced data.
 //!
-//! After a power loss any sectors of an unsynced write may be on disk. Such a torn write is truncated, after the
-//! segment was copied. A synced record is never truncated, because other members may rely on it. The records after it
-//! show that it was synced, by a rule that etcd follows too: a batch with entries is synced before the next batch is
-//! written, and the hard state ends its batch. So if the valid records after the damage include an entry, later a
-//! state, and later another entry, then the first entry's batch was synced, and with it everything before.
+//! After a power loss, any subset of the sectors of an unsynced write may be on disk. Such a torn write is truncated
+//! after a copy of the segment has been made. A synced record must never be truncated, because other members may rely
+//! on it.
+//!
+//! The records that follow a damaged record can prove that it had been synced. The proof uses a rule that etcd follows
+//! too: a batch with entries is synced before the next batch is written, and a hard state is the last record of its
+//! batch. Suppose the valid records after the damage include an entry, later a hard state, and later another entry.
+//! Then the first entry's batch was synced, and so was everything before it.
 
 use std::path::PathBuf;
 
@@ -23,7 +26,7 @@ pub(super) const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 /// Bytes copied at a time.
 const COPY_BYTES: u64 = 1 << 20;
 
-/// Bytes compared with zero before the result is checked.
+/// Number of bytes that `all_zero` combines before it tests the result.
 const PAGE_SIZE: usize = 4096;
 
 /// Frames start at multiples of this.
@@ -32,13 +35,14 @@ const FRAME_ALIGNMENT: u64 = 8;
 /// The data after the last valid record of the newest segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Tail {
-    /// Zeros.
+    /// All remaining bytes are zero.
     Clean,
     /// A torn write, with a description.
     Torn(String),
 }
 
-/// Examines the data after `end`, the end of the valid records. `torn` describes a torn record found there.
+/// Examines the data after `end`, the offset at which the valid records end. If a torn record was found at `end`,
+/// `torn` describes it.
 pub(super) fn examine_tail(
     reader: &mut SegmentReader,
     end: u64,
@@ -92,7 +96,8 @@ fn later_records_prove_sync(reader: &mut SegmentReader, cut: u64) -> Result<bool
     let mut offset = cut.next_multiple_of(FRAME_ALIGNMENT);
     while offset < end {
         offset = match follow_records(reader, offset, end, &mut evidence)? {
-            // A first frame counts only if the CRC of the second one confirms it.
+            // The running CRC at this offset is unknown, so a frame counts as valid only if the CRC of the next frame
+            // confirms it.
             Some(after) => after,
             None => offset + FRAME_ALIGNMENT,
         };
@@ -103,7 +108,7 @@ fn later_records_prove_sync(reader: &mut SegmentReader, cut: u64) -> Result<bool
     Ok(false)
 }
 
-/// Whether the torn record at `cut` is still marked as an entry.
+/// Whether the type field of the torn record at `cut` survived and says that the record is an entry.
 fn looks_like_entry(reader: &mut SegmentReader, cut: u64) -> Result<bool, StorageError> {
     const ENTRY: [u8; 2] = [1 << 3, RecordKind::Entry as u8];
     let start = cut.saturating_add(FRAME_HEAD_SIZE);
@@ -129,7 +134,7 @@ impl SyncEvidence {
     }
 }
 
-/// Reads consecutive records from `offset` on. `None` if there are not at least two with matching CRCs.
+/// Reads consecutive records from `offset` on. Returns `None` unless there are at least two records with matching CRCs.
 fn follow_records(
     reader: &mut SegmentReader,
     mut offset: u64,
@@ -156,7 +161,7 @@ fn follow_records(
     Ok((length > 1).then_some(offset))
 }
 
-/// A frame at `offset` with a well-formed record. Its CRC is not checked yet.
+/// Returns the frame at `offset` if it holds a well-formed record. The record's CRC is not checked.
 fn unverified_frame(
     reader: &mut SegmentReader,
     offset: u64,
@@ -196,7 +201,7 @@ pub(super) fn keep_copy(disk: &dyn Disk, segment: &Segment) -> Result<PathBuf, S
     while offset < reader.size {
         let length = COPY_BYTES.min(reader.size - offset);
         let bytes = reader.bytes(offset, length)?;
-        // Most of a segment is zero. Leave holes in the copy there.
+        // Most of a segment consists of zeros. Skip those parts, so that the copy is a sparse file.
         if !all_zero(bytes) {
             copy.write_at(bytes, offset)
                 .map_err(StorageError::io("write", &path))?;

@@ -10,7 +10,8 @@ use super::record::{FRAME_BYTES_MAX, FRAME_HEAD_SIZE, FrameHead, RawRecord, Reco
 use crate::StorageError;
 use crate::disk::{Disk, File, LockKind, OpenMode};
 
-/// Bytes read at a time: enough to make the cost of system calls negligible, and little compared with a segment.
+/// Number of bytes read at a time. This is large enough to make the cost of system calls negligible, but small compared
+/// with a segment.
 const READ_BYTES: u64 = 1 << 20;
 
 /// The unit that a disk writes atomically. A torn write leaves a sector that is still zero.
@@ -38,7 +39,7 @@ impl SegmentName {
     }
 }
 
-/// Exactly 16 lower-case hex digits.
+/// Parses exactly 16 lower-case hex digits; `None` for any other string.
 pub(crate) fn parse_hex(digits: &str) -> Option<u64> {
     let plain = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
     if digits.len() != 16 || !digits.bytes().all(plain) {
@@ -120,7 +121,8 @@ pub(crate) enum FrameAt<'a> {
         head: FrameHead,
         record: RawRecord<'a>,
     },
-    /// A frame that a power loss can leave: it extends beyond the file, or one of its sectors is still zero.
+    /// A frame that a power loss could have torn: it extends beyond the end of the file, or one of its sectors is still
+    /// zero.
     Torn(String),
     /// Damage: neither a writer nor a power loss leaves such bytes.
     Corrupt(String),
@@ -148,7 +150,7 @@ impl SegmentReader {
         })
     }
 
-    /// Reads the frame at `offset`. `crc` is the running CRC before it, which is needed to detect a torn frame.
+    /// Reads the frame at `offset`. `crc` is the running CRC before the frame, which is needed to detect a torn frame.
     pub(crate) fn frame(&mut self, offset: u64, crc: u32) -> Result<FrameAt<'_>, StorageError> {
         let left = self.size.saturating_sub(offset);
         if left < FRAME_HEAD_SIZE {
@@ -245,8 +247,8 @@ impl SegmentReader {
     }
 }
 
-/// Whether `bytes`, located at file offset `offset`, are all zero within any one sector that they overlap. etcd uses
-/// the same test to distinguish a torn write from damage.
+/// Splits `bytes`, which start at file offset `offset`, at sector boundaries and returns whether any part is all zeros.
+/// etcd uses the same test to distinguish a torn write from damage.
 pub(crate) fn has_zero_sector(mut bytes: &[u8], mut offset: u64) -> bool {
     while !bytes.is_empty() {
         let to_boundary = (SECTOR_SIZE - offset % SECTOR_SIZE) as usize;

@@ -17,7 +17,8 @@ pub struct WalTailer {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     scan: Scan,
-    /// The last entry returned. Initially the start entry, whose term is 0 if unknown.
+    /// The last entry returned. Initially this is the start entry, after which tailing begins; its term is 0 if
+    /// unknown.
     last: SnapshotPoint,
     /// The term that the log has for the start entry.
     found_term: Option<Term>,
@@ -25,7 +26,7 @@ pub struct WalTailer {
     start_checksum: Option<u32>,
     /// Uncommitted entries after `last`, which a later leader may still replace.
     pending: VecDeque<Entry>,
-    /// The commit index in the log, which may lag behind.
+    /// The commit index recorded in the log, which may lag behind the member's actual commit index.
     commit: Index,
 }
 
@@ -35,7 +36,8 @@ pub enum TailError {
     /// An I/O error or corrupt data.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The log lacks entries: they were purged, or the member received a leader's snapshot instead.
+    /// Entries are missing from the log, either because they were purged or because the member received a leader's
+    /// snapshot in their place.
     #[error("the log no longer has entry {}", .0.0)]
     EntryMissing(Index),
     /// The log has a different entry at the start index.
@@ -51,7 +53,7 @@ pub enum TailError {
 }
 
 impl Entry {
-    /// CRC-32C of the term and the data.
+    /// The CRC-32C of the entry's term and data.
     pub fn checksum(&self) -> u32 {
         crc32c::crc32c_append(crc32c::crc32c(&self.term.0.to_le_bytes()), &self.data)
     }
@@ -90,16 +92,17 @@ impl WalTailer {
         self.last
     }
 
-    /// The checksum of the start entry, once it has been read; the log may begin after it.
+    /// The checksum of the start entry, after which tailing began. Returns `None` until that entry has been read, and
+    /// always if the log begins after that entry.
     pub fn start_checksum(&self) -> Option<u32> {
         self.start_checksum
     }
 
-    /// Returns the next entries, up to about `bytes_max` bytes. `committed` is an index that was committed before this
-    /// call, so it is already in the log and cannot be replaced.
+    /// Returns the next committed entries, up to about `bytes_max` bytes. `committed` must be an index that was
+    /// committed before this call, so that the entries up to that index are already in the log and cannot be replaced.
     ///
     /// # Errors
-    /// See [`WalTailer::open`]. The tailer is unusable afterwards.
+    /// See [`WalTailer::open`]. After an error the tailer is unusable.
     pub fn read(&mut self, committed: Index, bytes_max: usize) -> Result<Vec<Entry>, TailError> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         self.scan.refresh()?;
@@ -136,7 +139,7 @@ impl WalTailer {
             }
             Record::Entry(entry) => {
                 let position = entry.index.0 - self.last.index.0 - 1;
-                // Overwrites an earlier leader's entries from this index on.
+                // This entry overwrites any entries of an earlier leader from its index on, so drop those.
                 self.pending.truncate(position as usize);
                 self.pending.push_back(entry);
             }
@@ -180,7 +183,8 @@ impl WalTailer {
         Ok(())
     }
 
-    /// Opens the next segment if the member has created it, which means that the previous one is complete.
+    /// Opens the next segment if the member has created it. The existence of the next segment means that the previous
+    /// segment is complete.
     fn open_next_segment(&mut self) -> Result<bool, TailError> {
         let Some(next) = self.scan.newest().segment.name.sequence.checked_add(1) else {
             return Ok(false);

@@ -1,9 +1,9 @@
 //! Writes zeros ahead of the log and prepares the next segment.
 //!
 //! A sync is several times cheaper if the log overwrites zeros than if it writes to preallocated blocks or extends the
-//! file. So a thread writes zeros ahead of the log. It does this in small steps and syncs each, so that the log's own
-//! syncs have little of it to wait for. It also creates the next segment before it is needed. All this affects speed
-//! only: the log is correct no matter how far the thread has got.
+//! file. So a thread writes zeros ahead of the log. The thread writes and syncs the zeros in small steps, so that a
+//! sync of the log never has to flush many zeros as well. The thread also creates the next segment before it is needed.
+//! All this affects only speed: the log is correct no matter how far the thread has got.
 //!
 //! Before each write the log reserves the range ([`ZeroFiller::reserve`]), and waits if the thread is writing zeros
 //! there.
@@ -17,19 +17,20 @@ use super::segment::lock;
 use crate::StorageError;
 use crate::disk::{Disk, File, OpenMode};
 
-/// Where zeros are written ahead and segments are prepared.
+/// Selects which thread writes zeros ahead and prepares segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ZeroFillMode {
-    /// On a background thread that ends with the log.
+    /// A background thread does the work. The thread ends when the log is dropped.
     Background,
-    /// Within the log's own calls. The same calls then give the same disk content, which simulations need.
+    /// The log's own calls do the work. The same calls then always produce the same disk content, which simulations
+    /// need.
     Inline,
 }
 
 /// Bytes of zeros written in one step. Writing and syncing them takes about as long as a sync of the log.
 const STEP_BYTES: u64 = 256 << 10;
 
-/// Zeros start at a multiple of this, the page size of the kernel's page cache.
+/// Zero filling starts at an offset that is a multiple of this size, the page size of the kernel's page cache.
 const PAGE_SIZE: u64 = 4096;
 
 /// Writes zeros to the active and the next segment.
@@ -49,7 +50,7 @@ pub(super) struct ZeroFillOptions {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) segment_size: u64,
-    /// Number of zero bytes to keep ahead of the log.
+    /// Number of zero bytes to keep written ahead of the log's write position.
     pub(super) ahead: u64,
     pub(super) fill_mode: ZeroFillMode,
 }
@@ -65,15 +66,15 @@ struct FillState {
     next: NextSegment,
     /// Number of segments prepared so far; determines the file name.
     prepared: u64,
-    /// A failed sync that the log must report.
+    /// The error from a failed sync of zeros. The log must report this error to its caller.
     error: Option<StorageError>,
     stop: bool,
 }
 
 /// The segment that the log appends to.
 struct ActiveSegment {
-    /// A separate file handle. The kernel reports a failed write-back once per handle, and the log's handle must not
-    /// miss it.
+    /// A file handle separate from the log's. The kernel reports a failed write-back only once per handle, so with a
+    /// shared handle the log could miss the error.
     file: Arc<dyn File>,
     path: PathBuf,
     /// The log may have written up to this offset.
@@ -82,7 +83,7 @@ struct ActiveSegment {
     zeroed: u64,
     /// The range to which zeros are being written.
     in_flight: Option<Range<u64>>,
-    /// Whether to write zeros until the target is reached.
+    /// Whether a refill is in progress. A refill writes zeros until the target amount lies ahead of the log.
     refilling: bool,
     disabled: bool,
 }
@@ -142,7 +143,8 @@ impl ZeroFiller {
         Ok(filler)
     }
 
-    /// Must be called before the log writes up to `end`.
+    /// Reserves the active segment up to the offset `end`, so that no zeros are written there. The log must call this
+    /// before it writes up to `end`.
     pub(super) fn reserve(&self, end: u64) -> Result<(), StorageError> {
         let mut state = self.shared.lock();
         while state
@@ -160,7 +162,7 @@ impl ZeroFiller {
         state.take_error()
     }
 
-    /// Reports a failed sync of this module, which may have affected the log's data too.
+    /// Returns an error if a sync of zeros has failed, because the failure may have affected the log's data too.
     pub(super) fn check(&self) -> Result<(), StorageError> {
         self.shared.lock().take_error()
     }
@@ -187,7 +189,8 @@ impl ZeroFiller {
         state.take_error()?;
         match std::mem::replace(&mut state.next, NextSegment::InProgress) {
             NextSegment::Ready(prepared) => Ok(prepared),
-            // Try again: there may be space by now.
+            // The segment was not prepared in advance, so prepare it now. If an earlier attempt failed, there may be
+            // disk space by now.
             NextSegment::Failed | NextSegment::Missing => {
                 state.prepared += 1;
                 let number = state.prepared;
@@ -214,7 +217,8 @@ impl Drop for ZeroFiller {
         self.shared.lock().stop = true;
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take() {
-            // A panic of the thread was printed, and the log does not depend on the thread.
+            // If the thread panicked, the panic has already been printed. The log does not depend on the thread, so
+            // ignore the result.
             let _ = thread.join();
         }
     }
@@ -343,7 +347,8 @@ impl Shared {
                 let mut state = self.lock();
                 state.next = match prepared {
                     Ok(prepared) => NextSegment::Ready(prepared),
-                    // Retried when the segment is needed. Only then is an error reported.
+                    // Preparation is retried when the segment is needed, and an error is reported only if that retry
+                    // fails.
                     Err(_) => NextSegment::Failed,
                 };
             }
@@ -361,7 +366,7 @@ impl Shared {
         state.active.in_flight = None;
         match written {
             Ok(()) => state.active.zeroed = range.end,
-            // For example, the disk is full. The log continues without zeros ahead.
+            // The write failed, for example because the disk is full. The log continues without zeros ahead.
             Err(_) => state.active.disabled = true,
         }
         drop(state);

@@ -3,11 +3,12 @@ use bytes::Bytes;
 use super::table::{DynamicTable, HeaderField};
 use super::{TABLE_BYTES, huffman};
 
-/// A header block cannot be decoded. Later blocks depend on it, so this is a connection error.
+/// A header block cannot be decoded. Later blocks depend on the table changes in this block, so this is a connection
+/// error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DecodeError;
 
-/// Reads the header fields of a client.
+/// Decodes the header blocks that a client sends.
 pub(crate) struct Decoder {
     table: DynamicTable,
 }
@@ -21,7 +22,7 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Reads a block, and passes on each field.
+    /// Decodes a header block and passes each field to the callback.
     pub(crate) fn decode(
         &mut self,
         mut block: &[u8],
@@ -89,7 +90,7 @@ fn decode_integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, DecodeEr
     if value < prefix_max {
         return Ok(value);
     }
-    // More than four continuation bytes would exceed the size of any block.
+    // An integer with more than four continuation bytes would exceed the size of any block, so read at most four.
     for shift in [0, 7, 14, 21] {
         let byte = next()?;
         value += (byte & 0x7f) << shift;

@@ -3,7 +3,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::TABLE_BYTES;
 use super::table::{DynamicTable, HeaderField, STATIC_TABLE};
 
-/// Fields with these names have few values, which repeat in every response.
+/// Fields with these names are added to the dynamic table, because they have few distinct values, which repeat in every
+/// response.
 const INDEXED_NAMES: [&[u8]; 3] = [b"content-type", b"grpc-status", b"server"];
 
 /// Writes the header fields of responses.
@@ -49,7 +50,8 @@ impl Encoder {
         }
     }
 
-    /// Appends a field. A block must contain all that is appended between two frames.
+    /// Appends a field to `block`. Encoding can change the dynamic table, so everything that is appended must be sent
+    /// to the client as part of that header block.
     pub(crate) fn encode(&mut self, name: &[u8], value: &[u8], block: &mut BytesMut) {
         if let Some((smallest, last)) = self.pending_size_update.take() {
             if smallest < last {

@@ -1,6 +1,6 @@
 //! The Huffman code of header strings (RFC 7541, appendix B).
 
-/// The code of each byte and its length in bits; the last one is EOS and is never sent.
+/// The Huffman code of each byte, with its length in bits. The last entry is the code of EOS, which is never sent.
 #[rustfmt::skip]
 const CODES: [(u32, u8); 257] = [
     (0x1ff8, 13), (0x7fffd8, 23), (0xfffffe2, 28), (0xfffffe3, 28), (0xfffffe4, 28), (0xfffffe5, 28), (0xfffffe6, 28),
@@ -73,7 +73,7 @@ const TREE: [[u16; 2]; NODES] = {
     tree
 };
 
-/// A state transition for four input bits. Every code has at least five bits, so it emits at most one symbol.
+/// A state transition for four input bits. Every code has at least five bits, so a transition emits at most one symbol.
 #[derive(Clone, Copy)]
 struct Transition {
     next: u8,
@@ -132,7 +132,7 @@ const MAY_END: [bool; NODES] = {
     may_end
 };
 
-/// Appends the decoded bytes of `coded`; `None` if it is invalid.
+/// Decodes `coded` and appends the result to `into`. Returns `None` if `coded` is invalid.
 pub(super) fn decode(coded: &[u8], into: &mut Vec<u8>) -> Option<()> {
     let mut node = 0;
     for byte in coded {
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn invalid_padding_is_rejected() {
-        // Eight bits of padding, padding with zeros, and EOS.
+        // These inputs are invalid: eight bits of padding, padding with zeros, and an explicit EOS.
         for wrong in [&[0x07, 0xff][..], &[0x00], &[0xff, 0xff, 0xff, 0xff]] {
             assert_eq!(decode(wrong, &mut Vec::new()), None, "{wrong:x?}");
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 /// A header field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeaderField {
-    /// Its name, in lower case.
+    /// The field's name, in lower case.
     pub name: Bytes,
     pub value: Bytes,
 }
@@ -16,7 +16,7 @@ pub struct HeaderField {
 const FIELD_OVERHEAD: usize = 32;
 
 impl HeaderField {
-    /// Its size as defined in RFC 7541, section 4.1.
+    /// The size of the field as defined in RFC 7541, section 4.1.
     pub(crate) fn size(&self) -> usize {
         self.name.len() + self.value.len() + FIELD_OVERHEAD
     }
@@ -117,14 +117,14 @@ impl DynamicTable {
         self.fields.get(before - STATIC_TABLE.len()).cloned()
     }
 
-    /// The index of this field, if it was sent before.
+    /// The index of the field with this name and value, if it is in the dynamic table.
     pub(super) fn find(&self, name: &[u8], value: &[u8]) -> Option<usize> {
         let is_it = |field: &HeaderField| field.name == name && field.value == value;
         let position = self.fields.iter().position(is_it)?;
         Some(STATIC_TABLE.len() + 1 + position)
     }
 
-    /// The number of changes so far.
+    /// The version of the table, which is the number of changes made to it so far.
     pub(super) fn version(&self) -> u64 {
         self.version
     }

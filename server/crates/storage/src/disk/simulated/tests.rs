@@ -37,7 +37,7 @@ enum Step {
     Sync,
 }
 
-/// Some steps are close together, so that they share sectors; some are far apart.
+/// Generates a random step. Some steps have nearby offsets, so that they share sectors, and others are far apart.
 fn step() -> impl Strategy<Value = Step> {
     let bytes = (any::<u8>(), 1..2000_usize).prop_map(|(byte, length)| vec![byte; length]);
     prop_oneof![

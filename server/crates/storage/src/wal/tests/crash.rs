@@ -12,7 +12,7 @@ const SEEDS: u64 = 6;
 /// Minimum number of crash points per seed.
 const POINTS_MIN: u64 = 800;
 
-/// The records given to the log, and how many of them were synced.
+/// A model of the log: the records that were appended, and how many of them were synced.
 #[derive(Default)]
 struct LogModel {
     /// Whether the log was created.
@@ -39,7 +39,8 @@ impl LogModel {
         newest.expect("the entry was appended")
     }
 
-    /// The entries after `start` and the hard state, for each number of records that may have survived.
+    /// Returns every acceptable result of recovery: the entries after `start` and the hard state, for each number of
+    /// records that may have survived.
     fn possible(&self, start: SnapshotPoint) -> Vec<(Vec<Entry>, HardState)> {
         let mut now = (Vec::<Entry>::new(), HardState::default());
         let mut possible = Vec::new();
@@ -61,8 +62,8 @@ impl LogModel {
     }
 }
 
-/// Appends random batches until the end or an error, with new segments, unsynced hard states, replaced entries,
-/// snapshots and purges.
+/// Appends random batches until the workload is complete or the disk fails. The workload includes new segments,
+/// unsynced hard states, replaced entries, snapshots and purges.
 fn run_workload(disk: &SimulatedDisk, seed: u64, model: &mut LogModel) -> Result<(), StorageError> {
     let mut rng = Rng::with_seed(seed);
     let mut log = create(disk, SMALL)?;
@@ -76,7 +77,7 @@ fn run_workload(disk: &SimulatedDisk, seed: u64, model: &mut LogModel) -> Result
                 hard_state.term.0 += 1;
                 hard_state.vote = NodeId(rng.u64(..3));
             }
-            // Only a commit index, not synced.
+            // Append only a new commit index, without a sync.
             1 | 2 => {
                 hard_state.commit.0 += rng.u64(..=last - hard_state.commit.0);
                 hard_state.term.0 = hard_state.term.0.max(1);
@@ -123,7 +124,7 @@ fn run_workload(disk: &SimulatedDisk, seed: u64, model: &mut LogModel) -> Result
     Ok(())
 }
 
-/// Opens the log after a crash, compares it with the records given to it, and continues writing.
+/// Opens the log after a crash, compares its content with the model, and continues writing.
 fn check_recovery(found: &SimulatedDisk, model: &LogModel, context: &str) {
     if !Log::exists(found, dir()).unwrap() {
         assert!(!model.created, "{context}: the log is missing");
@@ -149,7 +150,7 @@ fn check_recovery(found: &SimulatedDisk, model: &LogModel, context: &str) {
         indices(&recovered),
         recovered.hard_state,
     );
-    // The recovered records are durable, and so are new ones.
+    // Check that the recovered records are durable, and that newly appended records are durable too.
     let next = log.last_index().0.max(model.start.index.0) + 1;
     let mut expected = recovered.entries.clone();
     for index in next..next + 3 {
@@ -227,7 +228,7 @@ fn crash_at_every_call(seed: u64) -> u64 {
 }
 
 /// [D2], [D12]: all synced records are recovered, and the remains of a torn write are not read as records later.
-/// `SOAK_SECONDS` sets how long to continue with further seeds, `SOAK_SEED` the first one.
+/// `SOAK_SECONDS` sets how long the test continues with further seeds, and `SOAK_SEED` sets the first seed.
 #[test]
 #[expect(
     clippy::disallowed_methods,
@@ -255,7 +256,7 @@ fn synced_records_survive_a_crash_at_every_call() {
     assert!(points >= POINTS_MIN * seeds, "{points} of {seeds} seeds");
 }
 
-/// After a process is killed, all its writes are found, synced or not, and no torn batch.
+/// After the process is killed, recovery finds all its writes, synced or not, and no batch is torn.
 #[test]
 fn appended_records_survive_a_kill_at_every_call() {
     let disk = new_disk();

@@ -6,8 +6,8 @@ use super::*;
 use crate::disk::simulated::PowerLoss;
 use crate::wal::record::FRAME_HEAD_SIZE;
 
-/// A log with a single segment, in which each batch has one entry and one hard state. Also returns each record with the
-/// end of its frame.
+/// Builds a log with a single segment, in which each batch has one entry and one hard state. Returns the bytes of the
+/// segment, and each record with the offset at which its frame ends.
 fn log_of(sizes: &[usize], commit: impl Fn(u64) -> u64) -> (Vec<u8>, Vec<(u64, Record)>) {
     let disk = new_disk();
     let mut log = create(&disk, LARGE).unwrap();
@@ -117,8 +117,8 @@ fn zeroed_sector_is_repaired_only_in_the_newest_batch() {
     );
 }
 
-/// If a record starts at a sector boundary and that sector is lost, it looks like the end of the log. Only the data
-/// after it shows the damage.
+/// If a record starts at a sector boundary and that sector is lost, the zeroed sector looks like the end of the log.
+/// Only the data after the sector reveals the damage.
 #[test]
 fn lost_sector_at_record_start_is_not_a_clean_end() {
     let starts_a_sector = |size: &usize| log_of(&[*size], |_| 1).0.len().is_multiple_of(512);
@@ -185,7 +185,7 @@ fn a_frame_with_a_wrong_padding_is_refused() {
     }
 }
 
-/// [D13]: the last hard state shows that the missing entry was committed.
+/// [D13]: the log is refused because its last hard state shows that a missing entry was committed.
 #[test]
 fn log_ending_before_its_commit_index_is_refused() {
     let disk = new_disk();
@@ -197,7 +197,7 @@ fn log_ending_before_its_commit_index_is_refused() {
     assert!(error.contains("entry 5 was committed"), "{error}");
 }
 
-/// [D13]: a torn record in a segment that is not the newest is damage, because it was synced.
+/// [D13]: a torn record in any segment but the newest is damage, because those segments were synced completely.
 #[test]
 fn only_the_newest_segment_is_repaired() {
     let disk = new_disk();
@@ -359,7 +359,7 @@ fn records_iterator_reports_a_torn_tail() {
     assert!(matches!(found.last().unwrap().item, LogItem::Torn(_)));
 }
 
-/// Reads arbitrary bytes in every way. It must not panic.
+/// Passes arbitrary bytes to every reader of the log. No reader may panic.
 fn read_in_every_way(bytes: Vec<u8>) {
     let disk = first_segment(bytes);
     if let Ok(records) = Records::open(&disk, dir()) {

@@ -1,4 +1,4 @@
-//! The log has the same bytes as etcd's.
+//! Tests that the log is encoded byte for byte like etcd's.
 
 use proptest::prelude::*;
 
@@ -79,7 +79,8 @@ fn encoded_payloads_include_zero_valued_fields() {
     check(Record::Snapshot(mark), "08 00 10 00 1a 02 28 00");
 }
 
-/// etcd 3.7 omits zeros, lists may be packed, and later versions may add fields.
+/// Decoding must accept other encodings: etcd 3.7 omits zero values, lists may be packed, and later versions may add
+/// fields.
 #[test]
 fn payloads_of_other_etcd_versions_are_decoded() {
     let decoded = Entry::decode(&bytes_of("10 02 18 03 22 01 78")).unwrap();

@@ -87,7 +87,8 @@ fn a_later_leader_replaces_entries() {
 }
 
 /// Regression test for a bug found by fuzzing, which etcd also has. A new leader overwrote entries up to some index,
-/// and a snapshot was taken at that index. A restart from the snapshot then restored the old leader's entries after it.
+/// and a snapshot was taken at that index. A restart from the snapshot then wrongly restored the old leader's entries
+/// after that index.
 #[test]
 fn overwritten_suffix_is_not_replayed_after_snapshot() {
     let disk = new_disk();
@@ -325,7 +326,7 @@ fn batch_over_the_unsynced_limit_is_fully_written() {
     assert_eq!(recovered.entries[1].data.len(), 20 << 20);
 }
 
-/// The thread that writes zeros ahead never overwrites records, at any point of its progress.
+/// The zero-fill thread never overwrites records, however far it has got.
 #[test]
 fn background_zero_fill_never_overwrites_records() {
     let dir = tempfile::tempdir().unwrap();
@@ -385,7 +386,8 @@ fn leader_snapshot_discards_diverged_entries() {
     assert_eq!(recovered.entries, [entry(3, 5, "y")]);
 }
 
-/// A later leader overwrote entries from an index before the snapshot on. The old entries after the snapshot are gone.
+/// A later leader overwrote the log starting at an index below the snapshot. The old entries above the snapshot must
+/// not be replayed.
 #[test]
 fn overwrite_below_snapshot_index_discards_old_entries_above_it() {
     let disk = new_disk();
@@ -404,7 +406,8 @@ fn overwrite_below_snapshot_index_discards_old_entries_above_it() {
     assert_eq!(indices(&recovered), []);
 }
 
-/// A mount point contains `lost+found`, and an interrupted attempt leaves a temporary file.
+/// The existing directory need not be empty: a mount point contains `lost+found`, and an interrupted attempt to create
+/// the log leaves a temporary file.
 #[test]
 fn log_can_be_created_in_an_existing_dir() {
     let disk = new_disk();

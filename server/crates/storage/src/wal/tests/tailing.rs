@@ -72,7 +72,7 @@ proptest! {
                         log.append(&[], Some(&state(term, commit))).unwrap();
                     }
                 }
-                // Unread entries must not be purged.
+                // Take a snapshot only if the tailer has read all committed entries, so that no unread entry is purged.
                 Action::Snapshot if commit > 0 && read.len() as u64 >= commit => {
                     log.append(&[], Some(&state(term, commit))).unwrap();
                     let at = written[commit as usize - 1].term.0;
@@ -111,7 +111,7 @@ fn missing_or_conflicting_entries_are_reported() {
         open_tailer(&disk, point(5, 1)),
         Err(TailError::EntryMissing(Index(6)))
     ));
-    // A leader's snapshot, for which the log has no entries.
+    // Simulate a snapshot received from the leader. The log lacks the entries that such a snapshot covers.
     let mut last = open_tailer(&disk, point(30, 1)).unwrap();
     assert_eq!(last.read(Index(30), 1).unwrap(), []);
     log.save_snapshot(&mark(2, 50)).unwrap();
