@@ -1,13 +1,17 @@
 //! Runs the image builder, a binary that production hosts do not have.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{ErrorKind, Seek, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
+use nix::sys::memfd::{MFdFlags, memfd_create};
 use provision_base::builder::CALLER_ENV;
 pub(super) use provision_base::builder::{PACKAGE, PROGRAM};
+use provision_base::package::PackageRequest;
 
 use super::{HostError, file_error};
 
@@ -16,7 +20,29 @@ use super::{HostError, file_error};
 ///
 /// # Errors
 /// When no builder is found. On success, this function does not return.
-pub(crate) fn exec_builder(arguments: &[OsString]) -> Result<std::convert::Infallible, HostError> {
+pub(crate) fn exec_builder(arguments: &[OsString]) -> Result<Infallible, HostError> {
+    exec(arguments, Stdio::inherit())
+}
+
+/// Like [`exec_builder`], for building the Debian packages.
+pub(crate) fn exec_package_builder(
+    request: &PackageRequest,
+    json: bool,
+) -> Result<Infallible, HostError> {
+    // The request is larger than a pipe's buffer, and no process remains to write it after `exec`.
+    let write_request = || -> std::io::Result<File> {
+        let mut file = File::from(memfd_create("request", MFdFlags::MFD_CLOEXEC)?);
+        file.write_all(&serde_json::to_vec(request)?)?;
+        file.rewind()?;
+        Ok(file)
+    };
+    let input = write_request().map_err(file_error("write", "the request to the image builder"))?;
+    let mut arguments = vec![OsString::from("package")];
+    arguments.extend(json.then(|| "--json".into()));
+    exec(&arguments, input.into())
+}
+
+fn exec(arguments: &[OsString], input: Stdio) -> Result<Infallible, HostError> {
     let own = std::env::current_exe().map_err(file_error("find", "this program"))?;
     let beside = own.with_file_name(PROGRAM);
     let builder = if beside.is_file() {
@@ -26,6 +52,7 @@ pub(crate) fn exec_builder(arguments: &[OsString]) -> Result<std::convert::Infal
     };
     let error = Command::new(&builder)
         .args(arguments)
+        .stdin(input)
         .env(CALLER_ENV, own)
         .exec();
     Err(match error.kind() {

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 pub(crate) use account::service_can_read;
 pub(crate) use binaries::{ServerBinary, remove_binaries_except};
-pub(crate) use builder::exec_builder;
+pub(crate) use builder::{exec_builder, exec_package_builder};
 pub(crate) use child::{ChildCommand, ChildError, catch_termination, ignore_hangup};
 pub(crate) use config_management::{ConfigManager, detect_config_managers};
 pub(crate) use data_disk::{attach_data_disk, grow_data_disk};
@@ -237,7 +237,7 @@ pub(crate) enum HostError {
     NoCredential(String),
     /// The image builder is not installed; production hosts do not need it.
     #[error(
-        "{program}, which bakes images and tests them, is neither beside this program nor in PATH; install the Debian package {package}, or in a checkout of the sources run: cargo build -p {program}",
+        "{program}, which builds images and packages, is neither beside this program nor in PATH; install the Debian package {package}, or in a checkout of the sources run: cargo build -p {program}",
         program = builder::PROGRAM, package = builder::PACKAGE
     )]
     NoImageBuilder,

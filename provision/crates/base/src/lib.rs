@@ -7,5 +7,6 @@ pub mod clock;
 pub mod elf;
 pub mod exit_code;
 pub mod output;
+pub mod package;
 pub mod paths;
 pub mod progress;

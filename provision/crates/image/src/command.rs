@@ -11,7 +11,6 @@ use provision_base::builder::{
     OutputDirs, SignArguments, StartArguments, TestArguments, VerifyArguments,
 };
 use provision_base::elf::libc_version;
-use provision_base::exit_code::Exit;
 use provision_base::output::Output;
 
 use super::appliance::{self, AppliancePlan};
@@ -32,9 +31,9 @@ use super::provenance::{ImageArtifacts, VerifiedImage};
 /// Linkers put the symbol names near the start of a binary, within this many bytes.
 const SYMBOL_SCAN_BYTES: u64 = 16 << 20;
 
-/// Executes a command and returns its exit code. Results go to stdout, progress to stderr.
-pub(super) fn run(command: &BuilderCommand, output: &Output) -> Exit {
-    let result = match command {
+/// Executes a command. Results go to stdout, progress to stderr.
+pub(super) fn run(command: &BuilderCommand, output: &Output) -> Result<(), ImageError> {
+    match command {
         BuilderCommand::Build(arguments) => build(arguments, output),
         BuilderCommand::Test(arguments) => test(arguments, output),
         BuilderCommand::Start(arguments) => start(arguments, output),
@@ -45,13 +44,6 @@ pub(super) fn run(command: &BuilderCommand, output: &Output) -> Exit {
         BuilderCommand::Diff(arguments) => diff(arguments, output),
         BuilderCommand::Base(arguments) => base(arguments, output),
         BuilderCommand::Inputs(arguments) => inputs(arguments, output),
-    };
-    match result {
-        Ok(()) => Exit::Done,
-        Err(error) => {
-            output.error(&error.to_string());
-            error.exit()
-        }
     }
 }
 

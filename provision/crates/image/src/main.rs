@@ -26,6 +26,7 @@ mod lock;
 mod machine;
 mod manifest;
 mod offline_image;
+mod package;
 mod progress;
 mod provenance;
 mod remove;
@@ -41,6 +42,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use provision_base::builder::BuilderCommand;
+use provision_base::exit_code::Exit;
 use provision_base::output::{Output, print_clap_error};
 
 /// Builds and tests bootable images that run holdfast
@@ -74,14 +76,28 @@ enum Invocation {
     /// The form in which `provision` forwards its arguments
     #[command(subcommand, hide = true)]
     Image(BuilderCommand),
+    /// Build the Debian packages from the request that `provision package` passes on standard input
+    #[command(hide = true)]
+    Package,
 }
 
 fn main() -> ExitCode {
     let exit = match CommandLine::try_parse() {
         Ok(line) => {
-            let (Invocation::Directly(command) | Invocation::Image(command)) = &line.command;
             let output = Output::from_process(line.json);
-            output.final_exit(command::run(command, &output))
+            let result = match &line.command {
+                Invocation::Directly(command) | Invocation::Image(command) => {
+                    command::run(command, &output)
+                }
+                Invocation::Package => package::run(&output),
+            };
+            output.final_exit(match result {
+                Ok(()) => Exit::Done,
+                Err(error) => {
+                    output.error(&error.to_string());
+                    error.exit()
+                }
+            })
         }
         Err(error) => print_clap_error(&error),
     };

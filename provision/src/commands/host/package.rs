@@ -1,16 +1,16 @@
-//! `provision package`: builds the Debian packages.
+//! `provision package`: renders the contents of the Debian packages, and runs the image builder to assemble them.
 
 use std::path::PathBuf;
 
 use clap::Args;
 use provision_base::builder;
-use serde_json::json;
+use provision_base::package::PackageRequest;
 
 use crate::commands::CommandError;
 use crate::exit_code::Exit;
-use crate::host::{HostError, file_error};
+use crate::host::{exec_package_builder, file_error};
 use crate::output::Output;
-use crate::package::{self, PackageError, PackageInputs, Packages};
+use crate::package;
 
 #[derive(Debug, Args)]
 pub(crate) struct PackageArguments {
@@ -41,43 +41,13 @@ pub(crate) fn run(
         Some(path) => Some(path.clone()),
         None => Some(provision.with_file_name(builder::PROGRAM)).filter(|beside| beside.is_file()),
     };
-    std::fs::create_dir_all(&arguments.out)
-        .map_err(file_error("create", arguments.out.display()))?;
-    let bar = output.bar("package");
-    bar.message("dpkg-deb compresses the programs");
-    let Packages { hosts, builder } = package::build(
-        &PackageInputs {
-            holdfast: arguments.holdfast.clone(),
-            provision,
-            builder,
-            out: arguments.out.clone(),
-        },
-        program,
-    )?;
-    bar.clear();
-    let hosts = hosts.display().to_string();
-    let builder = builder.map(|path| path.display().to_string());
-    output.result(json!({ "package": hosts, "image_package": builder }));
-    output.line(&format!(
-        "{hosts} is ready. Next, on a host: apt install ./NAME.deb, then provision check"
-    ));
-    if let Some(builder) = builder {
-        output.line(&format!(
-            "{builder} is ready, for machines that bake images"
-        ));
-    }
-    Ok(Exit::Done)
-}
-
-impl From<PackageError> for CommandError {
-    fn from(error: PackageError) -> CommandError {
-        match error {
-            PackageError::Host(error) => CommandError::Host(error),
-            PackageError::Render(error) => CommandError::Render(error),
-            PackageError::Child(error) => CommandError::Host(HostError::Child(error)),
-            error @ (PackageError::NotAProgram(_) | PackageError::ArchitectureMismatch { .. }) => {
-                CommandError::Usage(error.to_string())
-            }
-        }
-    }
+    let request = PackageRequest {
+        holdfast: arguments.holdfast.clone(),
+        provision,
+        builder,
+        host_files: package::files(program)?,
+        builder_files: package::builder_files(program),
+        out: arguments.out.clone(),
+    };
+    match exec_package_builder(&request, output.is_json())? {}
 }

@@ -1,6 +1,10 @@
-//! The contents of the packages, except the programs.
+//! The contents of the Debian packages, except the binaries. The image builder assembles the `.deb` files.
+//!
+//! Installing the packages does not start or enable any unit. The packaged units have the default settings; the units
+//! that `provision apply` writes to /etc override them.
 
 use provision_base::builder;
+use provision_base::package::PackagedFile;
 
 use crate::manual::{CompletionShell, completion_text, pages};
 use crate::paths;
@@ -15,25 +19,11 @@ const PRESET: &str = "/usr/lib/systemd/system-preset/90-holdfast.preset";
 const DOC_DIR: &str = "/usr/share/doc/holdfast";
 const BUILDER_DOC_DIR: &str = "/usr/share/doc/holdfast-image";
 const MANUAL_DIR: &str = "/usr/share/man/man8";
-const SERVER_PAGE: &str = include_str!("../../../packaging/holdfast.8");
-const COPYRIGHT: &str = include_str!("../../../packaging/debian/copyright");
-
-/// A file of the package.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PackagedFile {
-    /// The path on the host.
-    pub(super) path: String,
-    pub(super) content: String,
-    /// Whether the file is compressed, as Debian requires for manual pages and changelogs. If so, `.gz` is added to the
-    /// name.
-    pub(super) is_compressed: bool,
-}
+const SERVER_PAGE: &str = include_str!("../../packaging/holdfast.8");
+const COPYRIGHT: &str = include_str!("../../packaging/debian/copyright");
 
 /// All files of the package for hosts, in no particular order.
-pub(super) fn files(
-    program: &clap::Command,
-    changelog: &str,
-) -> Result<Vec<PackagedFile>, RenderError> {
+pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, RenderError> {
     let mut files = Vec::new();
     let mut add = |path: String, content: String, is_compressed| {
         files.push(PackagedFile {
@@ -80,7 +70,6 @@ pub(super) fn files(
         true,
     );
     add(format!("{DOC_DIR}/copyright"), COPYRIGHT.to_owned(), false);
-    add(format!("{DOC_DIR}/changelog"), changelog.to_owned(), true);
     let example = render::init_config(Profile::Prod)?;
     let example = example.replace(paths::CONFIG_FILE, "provision.toml");
     add(format!("{DOC_DIR}/examples/provision.toml"), example, false);
@@ -88,7 +77,7 @@ pub(super) fn files(
 }
 
 /// All files of the package with the image builder.
-pub(super) fn builder_files(program: &clap::Command, changelog: &str) -> Vec<PackagedFile> {
+pub(crate) fn builder_files(program: &clap::Command) -> Vec<PackagedFile> {
     let pages = pages(program).into_iter();
     let pages = pages.filter(|(name, _)| is_builder_page(name));
     let mut files: Vec<PackagedFile> = pages
@@ -98,18 +87,11 @@ pub(super) fn builder_files(program: &clap::Command, changelog: &str) -> Vec<Pac
             is_compressed: true,
         })
         .collect();
-    files.extend([
-        PackagedFile {
-            path: format!("{BUILDER_DOC_DIR}/copyright"),
-            content: COPYRIGHT.to_owned(),
-            is_compressed: false,
-        },
-        PackagedFile {
-            path: format!("{BUILDER_DOC_DIR}/changelog"),
-            content: changelog.to_owned(),
-            is_compressed: true,
-        },
-    ]);
+    files.push(PackagedFile {
+        path: format!("{BUILDER_DOC_DIR}/copyright"),
+        content: COPYRIGHT.to_owned(),
+        is_compressed: false,
+    });
     files
 }
 
@@ -135,7 +117,7 @@ mod tests {
 
     #[test]
     fn package_has_expected_files_and_only_under_usr() {
-        let files = files(&crate::cli::definition(), "changes").expect("files");
+        let files = files(&crate::cli::definition()).expect("files");
         let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).collect();
         for path in [
             "/usr/lib/systemd/system/holdfast.service",
@@ -151,13 +133,21 @@ mod tests {
         ] {
             assert!(paths.contains(&path), "{path} is not among {paths:?}");
         }
+        let builder_files = builder_files(&crate::cli::definition());
+        let builder_paths: Vec<&str> = builder_files
+            .iter()
+            .map(|file| file.path.as_str())
+            .collect();
+        assert!(builder_paths.contains(&"/usr/share/man/man8/provision-image-build.8"));
+        let shared = builder_paths.iter().find(|path| paths.contains(path));
+        assert_eq!(shared, None, "a file is in both packages");
         let odd = paths.iter().find(|path| !path.starts_with("/usr/"));
         assert_eq!(odd, None, "other paths belong to the host");
     }
 
     #[test]
     fn preset_disables_every_unit() {
-        let files = files(&crate::cli::definition(), "changes").expect("files");
+        let files = files(&crate::cli::definition()).expect("files");
         let preset = files
             .iter()
             .find(|file| file.path == PRESET)

@@ -2,102 +2,73 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use provision_base::package::{PackageRequest, PackagedFile};
 use provision_base::{builder, elf};
 
 use super::control::{self, ControlFields};
-use super::tree::{self, PackagedFile};
-use crate::host::{ChildCommand, ChildError, HostError, file_error};
-use crate::render::RenderError;
+use crate::error::{ImageError, file_error};
+use crate::subprocess::Subprocess;
+
+/// Compressing debug builds on a slow machine takes several minutes.
+const DPKG_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The maintainer scripts of the package for hosts, by the names that dpkg expects.
 const SCRIPTS: [(&str, &str); 3] = [
     (
         "postinst",
-        include_str!("../../../packaging/debian/postinst"),
+        include_str!("../../../../../packaging/debian/postinst"),
     ),
-    ("prerm", include_str!("../../../packaging/debian/prerm")),
-    ("postrm", include_str!("../../../packaging/debian/postrm")),
+    (
+        "prerm",
+        include_str!("../../../../../packaging/debian/prerm"),
+    ),
+    (
+        "postrm",
+        include_str!("../../../../../packaging/debian/postrm"),
+    ),
 ];
-
-/// The inputs of the packages.
-#[derive(Clone, Debug)]
-pub(crate) struct PackageInputs {
-    pub(crate) holdfast: PathBuf,
-    pub(crate) provision: PathBuf,
-    /// The image builder, which has a package of its own.
-    pub(crate) builder: Option<PathBuf>,
-    /// The output directory.
-    pub(crate) out: PathBuf,
-}
-
-/// Why the package could not be built.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum PackageError {
-    #[error(transparent)]
-    Host(#[from] HostError),
-    #[error(transparent)]
-    Render(#[from] RenderError),
-    #[error(transparent)]
-    Child(#[from] ChildError),
-    #[error(
-        "{0} is not a program for amd64 or arm64; name one with --holdfast, --provision or --provision-image"
-    )]
-    NotAProgram(String),
-    #[error(
-        "{left} is for {left_architecture}, {right} for {right_architecture}; build all for the same architecture"
-    )]
-    ArchitectureMismatch {
-        left: String,
-        left_architecture: &'static str,
-        right: String,
-        right_architecture: &'static str,
-    },
-}
 
 /// The finished packages.
 #[derive(Debug)]
-pub(crate) struct Packages {
-    pub(crate) hosts: PathBuf,
-    pub(crate) builder: Option<PathBuf>,
+pub(super) struct Packages {
+    pub(super) hosts: PathBuf,
+    pub(super) builder: Option<PathBuf>,
 }
 
-/// Builds the packages. `program` is the clap definition of the `provision` command line.
+/// Builds the packages.
 ///
 /// # Errors
 /// When a program is missing or was built for another architecture, or a file cannot be written.
-pub(crate) fn build(
-    sources: &PackageInputs,
-    program: &clap::Command,
-) -> Result<Packages, PackageError> {
+pub(super) fn build(request: PackageRequest) -> Result<Packages, ImageError> {
     let host_programs = vec![
-        Program::read("usr/bin/holdfast", &sources.holdfast)?,
-        Program::read("usr/bin/provision", &sources.provision)?,
+        Program::read("usr/bin/holdfast", &request.holdfast)?,
+        Program::read("usr/bin/provision", &request.provision)?,
     ];
-    let builder = match &sources.builder {
+    let builder = match &request.builder {
         Some(path) => Some(Program::read("usr/bin/provision-image", path)?),
         None => None,
     };
     let architecture = common_architecture(host_programs.iter().chain(&builder))?;
-    let changelog = control::changelog();
     let hosts = Package {
         name: "holdfast",
         programs: host_programs,
-        files: tree::files(program, &changelog)?,
+        files: request.host_files,
         scripts: &SCRIPTS,
         control: control::host_control,
     };
     let builder = builder.map(|builder| Package {
         name: builder::PACKAGE,
         programs: vec![builder],
-        files: tree::builder_files(program, &changelog),
+        files: request.builder_files,
         scripts: &[],
         control: control::builder_control,
     });
     Ok(Packages {
-        hosts: hosts.build(architecture, &sources.out)?,
+        hosts: hosts.build(architecture, &request.out)?,
         builder: builder
-            .map(|builder| builder.build(architecture, &sources.out))
+            .map(|builder| builder.build(architecture, &request.out))
             .transpose()?,
     })
 }
@@ -112,10 +83,10 @@ struct Program<'a> {
 }
 
 impl<'a> Program<'a> {
-    fn read(path: &'static str, source: &'a Path) -> Result<Program<'a>, PackageError> {
-        let content = std::fs::read(source).map_err(file_error("read", source.display()))?;
+    fn read(path: &'static str, source: &'a Path) -> Result<Program<'a>, ImageError> {
+        let content = std::fs::read(source).map_err(file_error("read", source))?;
         let architecture = elf::architecture(&content)
-            .ok_or_else(|| PackageError::NotAProgram(source.display().to_string()))?;
+            .ok_or_else(|| ImageError::description(source.display().to_string(), "not a program for amd64 or arm64; name one with --holdfast, --provision or --provision-image"))?;
         Ok(Program {
             path,
             source,
@@ -136,7 +107,7 @@ struct Package<'a> {
 
 impl Package<'_> {
     /// Builds the package in the directory `out` and returns its path.
-    fn build(self, architecture: &str, out: &Path) -> Result<PathBuf, PackageError> {
+    fn build(self, architecture: &str, out: &Path) -> Result<PathBuf, ImageError> {
         let version = env!("CARGO_PKG_VERSION");
         let name = format!("{}_{version}_{architecture}", self.name);
         let staging = out.join(format!("{name}.staging"));
@@ -145,12 +116,17 @@ impl Package<'_> {
         for program in &self.programs {
             install_program(&root, program)?;
         }
-        for file in self.files {
+        let changelog = PackagedFile {
+            path: format!("/usr/share/doc/{}/changelog", self.name),
+            content: control::changelog(),
+            is_compressed: true,
+        };
+        for file in self.files.into_iter().chain([changelog]) {
             let path = file.path.trim_start_matches('/');
             let path = write_file(&root, path, file.content.as_bytes(), 0o644)?;
             if file.is_compressed {
-                let gzip = ChildCommand::new("gzip").arg("-9n");
-                gzip.arg(path).run_checked()?;
+                let gzip = Subprocess::new("gzip").arg("-9n");
+                gzip.arg(path).run()?;
             }
         }
         let sums = Checksums::compute(&root)?;
@@ -166,11 +142,12 @@ impl Package<'_> {
             write_file(&root, &format!("DEBIAN/{name}"), text.as_bytes(), 0o755)?;
         }
         let package = out.join(format!("{name}.deb"));
-        ChildCommand::new("dpkg-deb")
+        Subprocess::new("dpkg-deb")
             .args(["--root-owner-group", "--build"])
             .arg(&root)
             .arg(&package)
-            .run_checked()?;
+            .timeout(DPKG_TIMEOUT)
+            .run()?;
         remove_staging(&staging)?;
         Ok(package)
     }
@@ -179,64 +156,69 @@ impl Package<'_> {
 /// The architecture that all the programs share.
 fn common_architecture<'a>(
     programs: impl Iterator<Item = &'a Program<'a>>,
-) -> Result<&'static str, PackageError> {
+) -> Result<&'static str, ImageError> {
     let mut programs = programs.peekable();
     let first = *programs.peek().expect("a package has programs");
     match programs.find(|program| program.architecture != first.architecture) {
         None => Ok(first.architecture),
-        Some(other) => Err(PackageError::ArchitectureMismatch {
-            left: first.source.display().to_string(),
-            left_architecture: first.architecture,
-            right: other.source.display().to_string(),
-            right_architecture: other.architecture,
-        }),
+        Some(other) => Err(ImageError::description(
+            other.source.display().to_string(),
+            format!(
+                "built for {}, but {} is for {}; build all for the same architecture",
+                other.architecture,
+                first.source.display(),
+                first.architecture
+            ),
+        )),
     }
 }
 
-fn remove_staging(staging: &Path) -> Result<(), HostError> {
+fn remove_staging(staging: &Path) -> Result<(), ImageError> {
     match std::fs::remove_dir_all(staging) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(file_error("remove", staging.display())(error))
+            Err(file_error("remove", staging)(error))
         }
         _ => Ok(()),
     }
 }
 
 /// Copies a program without its debug information.
-fn install_program(root: &Path, program: &Program<'_>) -> Result<(), PackageError> {
+fn install_program(root: &Path, program: &Program<'_>) -> Result<(), ImageError> {
     let target = root.join(program.path);
     make_parent(&target)?;
-    ChildCommand::new("strip")
+    Subprocess::new("strip")
         .args(["--strip-unneeded", "--remove-section=.comment", "-o"])
         .arg(&target)
         .arg(program.source)
-        .run_checked()?;
+        .run()?;
     set_mode(&target, 0o755)?;
     Ok(())
 }
 
-fn write_file(root: &Path, path: &str, content: &[u8], mode: u32) -> Result<PathBuf, HostError> {
+fn write_file(root: &Path, path: &str, content: &[u8], mode: u32) -> Result<PathBuf, ImageError> {
     let target = root.join(path);
     make_parent(&target)?;
-    std::fs::write(&target, content).map_err(file_error("write", target.display()))?;
+    std::fs::write(&target, content).map_err(file_error("write", &target))?;
     set_mode(&target, mode)?;
     Ok(target)
 }
 
 /// Creates the parent directories with mode 0755, regardless of the umask.
-fn make_parent(path: &Path) -> Result<(), HostError> {
-    let parent = crate::host::parent_dir(path);
-    if parent.is_dir() {
+fn make_parent(path: &Path) -> Result<(), ImageError> {
+    let parent = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty());
+    let Some(parent) = parent.filter(|parent| !parent.is_dir()) else {
         return Ok(());
-    }
+    };
     make_parent(parent)?;
-    std::fs::create_dir(parent).map_err(file_error("create", parent.display()))?;
+    std::fs::create_dir(parent).map_err(file_error("create", parent))?;
     set_mode(parent, 0o755)
 }
 
-fn set_mode(path: &Path, mode: u32) -> Result<(), HostError> {
+fn set_mode(path: &Path, mode: u32) -> Result<(), ImageError> {
     std::fs::set_permissions(path, PermissionsExt::from_mode(mode))
-        .map_err(file_error("set the mode of", path.display()))
+        .map_err(file_error("set the mode of", path))
 }
 
 /// The checksums for `dpkg --verify`, and the installed size.
@@ -246,29 +228,29 @@ struct Checksums {
 }
 
 impl Checksums {
-    fn compute(root: &Path) -> Result<Checksums, PackageError> {
+    fn compute(root: &Path) -> Result<Checksums, ImageError> {
         let mut files = Vec::new();
         walk(root, &mut files)?;
         files.sort();
         let mut bytes = 0;
-        let mut sum = ChildCommand::new("md5sum").arg("--");
+        let mut sum = Subprocess::new("md5sum").arg("--");
         for file in &files {
-            let found = std::fs::metadata(file).map_err(file_error("access", file.display()))?;
+            let found = std::fs::metadata(file).map_err(file_error("access", file))?;
             bytes += found.len().next_multiple_of(1024);
             sum = sum.arg(file);
         }
         let prefix = format!("{}/", root.display());
         Ok(Checksums {
-            md5sums: sum.run_checked()?.stdout.replace(&prefix, ""),
+            md5sums: sum.run()?.text().replace(&prefix, "") + "\n",
             kibibytes: bytes / 1024,
         })
     }
 }
 
-fn walk(dir: &Path, files: &mut Vec<PathBuf>) -> Result<(), HostError> {
-    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
+fn walk(dir: &Path, files: &mut Vec<PathBuf>) -> Result<(), ImageError> {
+    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir))?;
     for entry in entries {
-        let path = entry.map_err(file_error("read", dir.display()))?.path();
+        let path = entry.map_err(file_error("read", dir))?.path();
         if path.is_dir() {
             walk(&path, files)?;
         } else {
@@ -284,8 +266,8 @@ mod tests {
 
     /// The output of `dpkg-deb` for a package.
     fn dpkg_deb(package: &Path, what: &str) -> String {
-        let command = ChildCommand::new("dpkg-deb").arg(what).arg(package);
-        command.run_checked().expect("a package").stdout
+        let command = Subprocess::new("dpkg-deb").arg(what).arg(package);
+        command.run().expect("a package").text() + "\n"
     }
 
     #[track_caller]
@@ -298,13 +280,19 @@ mod tests {
     /// Builds packages that contain small stand-in programs, so that the test is fast.
     fn build_test_packages(builder: bool, out: &Path) -> Packages {
         let program = |path: &str| Path::new(path).canonicalize().expect("a program");
-        let sources = PackageInputs {
+        let request = PackageRequest {
             holdfast: program("/bin/true"),
             provision: program("/bin/false"),
             builder: builder.then(|| program("/bin/echo")),
+            host_files: vec![PackagedFile {
+                path: "/usr/share/man/man8/provision.8".to_owned(),
+                content: String::new(),
+                is_compressed: true,
+            }],
+            builder_files: Vec::new(),
             out: out.to_owned(),
         };
-        build(&sources, &crate::cli::definition()).expect("packages")
+        build(request).expect("packages")
     }
 
     #[test]
@@ -370,8 +358,7 @@ mod tests {
         let builder_files = files(&builder);
         for file in [
             "./usr/bin/provision-image",
-            "./usr/share/man/man8/provision-image.8.gz",
-            "./usr/share/man/man8/provision-image-build.8.gz",
+            "./usr/share/doc/holdfast-image/changelog.gz",
         ] {
             assert!(
                 builder_files.iter().any(|found| found == file),
@@ -388,15 +375,15 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary directory");
         let text = dir.path().join("text");
         std::fs::write(&text, "#!/bin/sh\n").expect("file");
-        let sources = PackageInputs {
+        let request = PackageRequest {
             holdfast: text,
             provision: PathBuf::from("/proc/self/exe"),
             builder: None,
+            host_files: Vec::new(),
+            builder_files: Vec::new(),
             out: dir.path().to_owned(),
         };
-        let error = build(&sources, &crate::cli::definition())
-            .expect_err("refused")
-            .to_string();
-        assert!(error.contains("text is not a program"), "{error}");
+        let error = build(request).expect_err("refused").to_string();
+        assert!(error.contains("text: not a program"), "{error}");
     }
 }

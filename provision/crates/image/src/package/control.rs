@@ -1,9 +1,7 @@
 //! Package metadata: the control files and the changelog.
 
 use provision_base::builder::PACKAGE;
-use provision_base::elf;
-
-use crate::clock;
+use provision_base::{clock, elf};
 
 const MAINTAINER: &str = "Holdfast <holdfast@localhost>";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -127,14 +125,12 @@ pub(super) fn changelog() -> String {
     let time = given
         .and_then(|text| text.parse().ok())
         .unwrap_or_else(clock::unix_seconds);
-    let moment = std::time::UNIX_EPOCH + std::time::Duration::from_secs(time);
-    let date = httpdate::fmt_http_date(moment).replace("GMT", "+0000");
+    let timestamp =
+        jiff::Timestamp::from_second(time.cast_signed()).unwrap_or(jiff::Timestamp::MAX);
+    let date = timestamp.strftime("%a, %d %b %Y %H:%M:%S +0000");
     format!(
         "holdfast ({VERSION}) unstable; urgency=medium\n\n  * Built from the source of {}; see CHANGELOG.md there for the changes.\n\n -- {MAINTAINER}  {date}\n",
-        timespec::format_utc(time)
-            .split('T')
-            .next()
-            .unwrap_or_default(),
+        timestamp.strftime("%F"),
     )
 }
 
@@ -144,7 +140,7 @@ mod tests {
 
     #[test]
     fn builder_recommends_match_install_script() {
-        let script = include_str!("../../../packaging/tools/install-packages");
+        let script = include_str!("../../../../../packaging/tools/install-packages");
         let (_, list) = script.split_once("\nbake=(\n").expect("a list");
         let (list, _) = list.split_once("\n)").expect("its end");
         let names = list.lines().filter_map(|line| line.split('#').next());
