@@ -28,7 +28,7 @@ variable "provision_file" {
   default     = "images/single/provision.toml"
   validation {
     condition     = fileexists(abspath(var.provision_file))
-    error_message = "The provision_file is missing: use the one in the image's folder, or set -var provision_file=FILE."
+    error_message = "The provision_file is missing: use the one in the image's directory, or set -var provision_file=FILE."
   }
 }
 
