@@ -202,8 +202,8 @@ async fn waiter_with_deleted_key_does_not_get_the_lock() {
     }
 }
 
-/// [E7] A later key of the same lease has its own place in the queue: it does not replace the lost one. etcd would
-/// grant both locks.
+/// [E7] If a waiter's key is deleted, a later key of the same lease gets its own place in the queue and does not
+/// replace the deleted key. etcd would grant both locks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recreated_key_does_not_revive_an_earlier_waiter() {
     let member = Member::start(Product::Holdfast).await;

@@ -14,8 +14,8 @@ use tonic::Status;
 
 const OURS: Product = Product::Holdfast;
 
-/// Starts three members with some pairs and flips a bit in the data of a follower, where no checksum covers it. Returns
-/// that member's index and id.
+/// Starts three members, writes some keys, and flips a bit in a follower's data where no checksum covers it. Returns
+/// the cluster, and that follower's index and id.
 async fn start_with_corrupt_follower(flags: &[&str]) -> (Cluster, usize, u64) {
     let mut cluster = Cluster::start(&[OURS, OURS, OURS], flags).await;
     let client = cluster.members[0].client();

@@ -80,7 +80,7 @@ async fn data_dir_survives_alternating_servers() {
         } else {
             ETCD_3_5
         };
-        // Few enough entries for a raft snapshot in every second round.
+        // The snapshot count is low enough that a raft snapshot is taken in every second round.
         let member = Member::start_on(product, dir, &["--snapshot-count", "500"]).await;
         member.lower_for_etcd_3_5().await;
         let client = member.client();

@@ -23,7 +23,7 @@ use proto::mvccpb::KeyValue;
 use serde_json::Value;
 use tonic::Status;
 
-/// A request to both servers.
+/// A request that is sent to both the server under test and etcd.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Request {
     Range(RangeRequest),
@@ -60,7 +60,7 @@ impl CallResponse {
 }
 
 impl Request {
-    /// Sends it to one server.
+    /// Sends this request to one server.
     pub(crate) async fn send(&self, client: &Client, token: &str) -> CallResponse {
         let mut kv = client.kv.clone();
         let response = match self.clone() {
@@ -178,7 +178,7 @@ impl ServerPair {
                     ..
                 }
             );
-            // Two servers that are down would agree on every later response.
+            // Two servers that are down would agree on every later response, so the test fails immediately.
             assert!(
                 !gone,
                 "{:?} does not respond to {request:?}: {response:?}",
@@ -399,7 +399,7 @@ fn normalize_call(path: &str, json: &mut Value) {
     }
     match path {
         "etcdserverpb.Lease/LeaseTimeToLive" => {
-            // A second may pass between the two responses.
+            // A second may pass between the two responses, so the remaining TTL is not compared.
             if json.get("TTL").is_some_and(|ttl| ttl != "-1") {
                 json.remove("TTL");
             }
@@ -488,7 +488,7 @@ impl WatchRecorder {
         }
         received.extend(response.events.iter().map(|event| format!("{event:?}")));
         if response.compact_revision > 0 {
-            // There is no progress notification until the client has cancelled this watcher.
+            // The server sends no progress notification until the client has cancelled this compacted watcher.
             self.compacted.insert(response.watch_id);
             self.stream.cancel(response.watch_id);
         }

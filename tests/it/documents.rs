@@ -517,8 +517,8 @@ impl SpanKind<'_> {
     }
 }
 
-/// Whether the checkout has this path, from its root or as the end of a longer path. Build output is not checked. Files
-/// of a host are in `templates` or are generated.
+/// Whether the checkout contains this path, either relative to its root or as the end of a longer path. Build output is
+/// not checked. Files that are installed on a host are in `templates` or are generated.
 fn has_path(span: &str) -> bool {
     let made = ["provision.toml", "cluster.toml", "CHANGELOG.md"];
     span.starts_with("target/")

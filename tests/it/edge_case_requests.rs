@@ -265,7 +265,7 @@ fn edge_case_requests(number: i64, is_second: bool) -> Vec<EdgeCaseRequest> {
             }));
         }
     }
-    // etcd compacts at 0, which invalidates its hashes.
+    // etcd accepts a compaction at revision 0, which invalidates its hashes, so that request is skipped.
     if number != 0 {
         let physical = true;
         requests.push(EdgeCaseRequest::Compact(CompactionRequest {

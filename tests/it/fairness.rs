@@ -108,7 +108,7 @@ async fn large_range_response_does_not_block_keepalives_or_watch_events() {
         if frame.kind == DATA {
             missing.retain(|stream| *stream != frame.stream);
         }
-        // A slow link.
+        // The sleep simulates a slow link.
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
 }

@@ -262,7 +262,7 @@ async fn acknowledged_writes_survive_kill_9_during_defrag() {
     fixture.assert_recovers().await;
 }
 
-/// A member with a fault, and the writes that it acknowledged before.
+/// A member that is subjected to a fault, and the writes that it acknowledged before the fault.
 struct Fixture {
     member: Member,
     ledger: WriteLedger,
@@ -285,8 +285,8 @@ impl Fixture {
         }
     }
 
-    /// Writes until the member exits, and returns the last line of its log. A write acknowledged after the fault would
-    /// be missing later.
+    /// Writes until the member exits, and returns the last line of its log. If the member acknowledges a write after
+    /// the fault, a later check finds that write missing.
     async fn write_until_exit(&mut self, round: &str) -> String {
         let writers = Writers::start(&self.member, round, LARGE_VALUES);
         self.ledger.add(writers.join().await);

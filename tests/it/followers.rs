@@ -132,7 +132,7 @@ impl Servers {
     }
 }
 
-/// Whether etcd, too, responds from the member's own state, which may be behind.
+/// Whether etcd, like Holdfast, answers this request from the member's local state, which may be stale.
 fn reads_local_state(request: &Request) -> bool {
     match request {
         Request::Range(range) => range.serializable,
@@ -194,7 +194,7 @@ fn any_call(rng: &mut Rng, revision: i64) -> Request {
 /// [LE-8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn round_robin_requests_to_three_members_match_etcd() {
-    // An election would fail requests.
+    // Requests would fail during an election, so the test must avoid elections.
     let flags = [
         "--unsafe-no-fsync",
         "--bcrypt-cost=4",
@@ -228,7 +228,7 @@ async fn round_robin_requests_to_three_members_match_etcd() {
             Request::Compact(compaction) if unsafe_revisions.contains(&compaction.revision) => {
                 continue;
             }
-            // Most later requests would be denied after one of these calls.
+            // These calls are avoided, because most later requests would be denied after any of them.
             Request::Call(path, _)
                 if is_early && (path.ends_with("Delete") || path.ends_with("RevokeRole")) =>
             {

@@ -124,7 +124,7 @@ async fn promote_response_from_follower_lists_the_new_voter() {
         let request = MemberPromoteRequest { id };
         match follower.cluster.member_promote(request).await {
             Ok(promoted) => Ok::<_, Status>(promoted.into_inner().members),
-            // An earlier attempt succeeded during an election.
+            // This error means that an earlier attempt already succeeded during an election.
             Err(status) if status.message().ends_with("a learner member") => {
                 let request = MemberListRequest { linearizable: true };
                 let listed = follower.cluster.member_list(request).await?;

@@ -246,7 +246,7 @@ impl ClientDriver {
 
 impl Drop for ClientDriver {
     fn drop(&mut self) {
-        // It may have exited already.
+        // The driver may have exited already, so the error is ignored.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

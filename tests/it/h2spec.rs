@@ -6,7 +6,8 @@ use std::process::Command;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::grpc_client;
 
-/// The same port serves HTTP/1, which handles any connection without the HTTP/2 preface.
+/// This case is expected to fail, because the same port also serves HTTP/1: any connection without the HTTP/2 preface
+/// is handled as HTTP/1.
 const EXPECTED_FAILURE: &str = "2: Sends invalid connection preface";
 /// A server may respond before a request is complete. h2spec counts that as a failure when the response beats the
 /// invalid frame of a case, so a case only counts as failed if it fails in this many runs.

@@ -1,4 +1,4 @@
-//! `holdfast history` and `holdfast du`, on both servers.
+//! Tests of `holdfast history` and `holdfast du`, against Holdfast and etcd.
 
 use std::time::Duration;
 

@@ -57,8 +57,8 @@ async fn kv_responses_match_etcd() {
     );
 }
 
-/// In etcd, the check before the transaction finds the key, but the put no longer does, and the process exits. It exits
-/// again at every start, because the request is in the log.
+/// In etcd, the check before the transaction finds the key, but the put runs after the deletion and does not find it,
+/// so the process exits. etcd then exits again at every start, because the request is in the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn txn_ignore_value_after_delete_fails_without_crash() {
     let member = Member::start(Product::Holdfast).await;

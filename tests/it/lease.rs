@@ -18,7 +18,8 @@ use tonic::{Code, Status, Streaming};
 
 /// The minimum TTL with the election timeout of these tests.
 const TTL_MIN: i64 = 1;
-/// The TTL, plus a check every half second, plus time for a slow machine.
+/// The time limit for a lease to expire: the TTL, plus the half second between expiry checks, plus a margin for a slow
+/// machine.
 const EXPIRY_SECONDS_MAX: u64 = 40;
 
 fn both_products() -> [Product; 2] {

@@ -119,7 +119,7 @@ async fn paused_leader_does_not_renew_revoked_lease() {
         cluster.members[index].signal(Signal::SIGSTOP);
         retry_delete(async || revoke(&running, round).await).await;
         let renewal = tokio::spawn(async move { renew(&paused, &[round]).await });
-        // The request waits for the paused leader.
+        // The sleep lets the request reach the leader while the leader is still paused.
         tokio::time::sleep(Duration::from_millis(50)).await;
         cluster.members[index].signal(Signal::SIGCONT);
         if let Ok(left) = renewal.await.expect("no panic") {
@@ -149,7 +149,8 @@ async fn deposed_leader_stops_revoking_leases() {
     // `step` is the number of completed revocations when the leader is deposed.
     for (round, step) in [1, 129, 257].into_iter().enumerate() {
         for end in [LeadershipLoss::Transfer, LeadershipLoss::Pause] {
-            // 1. Create many leases that expire at the same moment: a new leader restarts them all.
+            // 1. Create many leases that expire at the same moment, because a new leader restarts the TTLs of all
+            // leases.
             let first = (1 + 2 * round as i64 + end as i64) * 10_000;
             let ids: Vec<i64> = (first..first + LEASES).collect();
             let before = cluster.leader_index().await;

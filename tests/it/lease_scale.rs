@@ -83,7 +83,8 @@ async fn new_leader_does_not_extend_ttls_of_many_leases() {
     assert_eq!(leases(&client).await, Vec::from_iter(1..=LEASES));
 }
 
-/// [LE-4] At 1,000 revocations a second, the expired leases would outlive a new one in every attempt.
+/// [LE-4] If revocations were limited to 1,000 a second, the expired leases would outlive a newly granted lease in
+/// every attempt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mass_expiry_finishes_before_new_lease_expires() {
     const LEASES: i64 = 6_000;

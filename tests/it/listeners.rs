@@ -17,7 +17,7 @@ use holdfast_tests::tools::{EtcdVersion, etcd_program};
 
 use crate::tls::Certificates;
 
-/// On a loaded machine, a server may take this long to start.
+/// The number of attempts to reach a starting server, which can be slow on a loaded machine.
 const START_TRIES_MAX: u32 = 1_200;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// On loopback, a connection succeeds immediately or never.
@@ -123,7 +123,7 @@ impl Server {
 impl Drop for Server {
     #[expect(clippy::print_stderr, reason = "the log of a server in a failed test")]
     fn drop(&mut self) {
-        // It may have exited already.
+        // The process may have exited already, so the error is ignored.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
@@ -142,7 +142,7 @@ fn connects(address: &str) -> bool {
 fn wait_for_open_addresses(addresses: &[String]) -> Vec<String> {
     for _ in 0..START_TRIES_MAX {
         if addresses.iter().any(|address| connects(address)) {
-            // The sockets of a list are opened one after the other.
+            // The server opens its listeners one after the other, so wait briefly for the remaining ones.
             std::thread::sleep(POLL_INTERVAL);
             let open = addresses.iter().filter(|address| connects(address));
             return open.cloned().collect();
@@ -267,7 +267,7 @@ fn http_get(stream: &mut TcpStream, path: &str) -> std::io::Result<String> {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
         response.extend_from_slice(&chunk[..read]);
-        // The body is a JSON object.
+        // The body is a JSON object, so a closing brace marks the end of the response.
         if response.ends_with(b"}") {
             return Ok(String::from_utf8_lossy(&response).into_owned());
         }

@@ -97,7 +97,7 @@ fn mount_or_skip(test: &str) -> Option<LossyFileSystem> {
     FileSystem::or_skip(LossyFileSystem::new(), test)
 }
 
-/// Writes a file with this content, which may exist already.
+/// Writes `content` to a file. The file may exist already.
 fn write(path: &Path, content: &[u8]) -> File {
     fs::write(path, content).expect("a write");
     File::options().write(true).open(path).expect("a file")

@@ -195,7 +195,7 @@ async fn reaching_quota_raises_nospace_alarm() {
                 Err(status) => break status,
             }
             assert!(writes < 2_000, "{product:?}: the quota has no effect");
-            // The quota applies to the file size, which follows a little later.
+            // The quota applies to the file size, which grows only shortly after a write, so the test pauses.
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         };
         assert_eq!(
@@ -418,7 +418,7 @@ async fn health_service_rejects_named_services() {
 }
 
 /// Each snapshot uses a thread and keeps old pages in use. Without a limit, frequent backups over a slow connection
-/// would use up both.
+/// would exhaust threads and disk space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_snapshots_are_limited() {
     const CONCURRENT_MAX: usize = 4;

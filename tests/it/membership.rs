@@ -91,7 +91,7 @@ async fn learner_is_promoted_only_when_in_sync() {
     cluster.wait_for_same_hash().await;
 }
 
-/// A member that has just returned cannot be removed for five seconds, as in etcd, because other members may have
+/// As in etcd, a member that has just reconnected cannot be removed for five seconds, because other members may have
 /// failed unnoticed. [CL-6]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recently_reconnected_member_cannot_be_removed() {
@@ -122,7 +122,8 @@ async fn recently_reconnected_member_cannot_be_removed() {
                     assert_eq!(status.message(), "etcdserver: unhealthy cluster");
                     break;
                 }
-                // This host was too slow to send the request in time.
+                // The removal may succeed only if the test machine was too slow to send the request within five
+                // seconds.
                 Ok(_) => assert!(began.elapsed() >= Duration::from_secs(5), "{product:?}"),
             }
         }
@@ -184,7 +185,7 @@ async fn last_voter_cannot_be_removed() {
     assert_eq!(value, Some("v".into()));
 }
 
-/// In etcd, the second client waits for a change that was dropped.
+/// In etcd, the second of two concurrent membership changes is dropped, and its client keeps waiting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_membership_changes_fail_with_unavailable() {
     let cluster = Cluster::start(&[HOLDFAST], &["--max-learners", "1000"]).await;
@@ -223,7 +224,7 @@ async fn force_new_cluster_leaves_a_single_member() {
         let listed = listed.expect("a list").into_inner().members;
         assert_eq!(listed.len(), 1, "{listed:?}");
         client.put("k", "alone").await.expect("a put");
-        // It is still alone after a restart.
+        // The member is still the only member after a restart.
         alone.terminate();
         let alone = Member::start_on(HOLDFAST, alone.into_dir(), &[]).await;
         assert_eq!(alone.client().value_of("k").await, Some("alone".into()));
@@ -359,8 +360,8 @@ async fn defrag_during_snapshot_install_loses_no_data() {
             .map(|_| tokio::spawn(defragment_forever(cluster.members[lagging].client())))
             .collect();
         cluster.members[lagging].signal(Signal::SIGCONT);
-        // In every second round, the member is killed after it has received the snapshot, before or soon after it uses
-        // it.
+        // In every second round, the member is killed after it has received the snapshot, either before or soon after
+        // it applies the snapshot.
         let step = match round % 2 {
             0 => "applied snapshot",
             _ => "received a snapshot",
@@ -406,7 +407,7 @@ async fn wait_until_considered_inactive() {
 async fn defragment_forever(client: Client) {
     let mut maintenance = client.maintenance;
     loop {
-        // The member may be down or busy.
+        // The member may be down or busy, so errors are ignored.
         if maintenance.defragment(DefragmentRequest {}).await.is_err() {
             tokio::task::yield_now().await;
         }
@@ -445,7 +446,7 @@ async fn paused_leader_does_not_revoke_live_leases() {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     cluster.members[index].signal(Signal::SIGCONT);
-    // Longer than the old leader would need to revoke leases that it considers expired.
+    // Wait longer than the old leader would need to revoke the leases that it considers expired.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(other.value_of("leased").await.is_some());
     cluster.wait_for_same_hash().await;

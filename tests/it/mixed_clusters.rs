@@ -66,7 +66,7 @@ async fn check_consistency(products: [Product; 3]) {
     }
     cluster.wait_for_same_hash().await;
 
-    // 2. The leader is killed; the others continue, and it catches up later.
+    // 2. The leader is killed. The other members continue, and the killed member catches up later.
     for round in 0..3 {
         let index = cluster.leader_index().await;
         cluster.members[index].kill_process();
@@ -275,7 +275,7 @@ async fn write_until(
         if *stopped.borrow() && next >= enough {
             break;
         }
-        // A failed attempt may have written the key, and the next one does so again.
+        // A failed put may still have written the key. The next attempt writes the same key again.
         next += usize::from(client.put(format!("{next:06}"), "x").await.is_ok());
     }
     next

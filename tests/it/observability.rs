@@ -118,8 +118,8 @@ async fn calls_of_every_service_are_counted() {
     }
 }
 
-/// A slow put, range and transaction: both log lines have all fields of etcd's, with the same content, and never a
-/// value.
+/// For a slow put, range and transaction, both log lines must have all the fields of etcd's lines, with the same
+/// content, and must never contain a stored value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_request_logs_match_etcd() {
     // "k" and "secret" in base64.
@@ -145,7 +145,7 @@ async fn slow_request_logs_match_etcd() {
         for (method, request) in &calls {
             call_ok(&member, method, request.clone()).await;
         }
-        // Readiness checks read other keys.
+        // Readiness checks read other keys, so only the log lines about this key are compared.
         let about = r#"key:\"k\""#;
         let stats = wait_for_lines(&member, "request stats", about, calls.len()).await;
         let message = "apply request took too long";
@@ -280,8 +280,8 @@ async fn log_messages_have_etcd_fields() {
     }
 }
 
-/// Fields of etcd's log lines that have no equivalent here: fields about Go, about discovery, and about settings that
-/// do not exist.
+/// Fields of etcd's log lines that have no equivalent in Holdfast: fields about Go, about discovery, and about settings
+/// that Holdfast does not have.
 const ABSENT_FIELDS: [&str; 32] = [
     "git-sha",
     "go-version",
@@ -317,7 +317,7 @@ const ABSENT_FIELDS: [&str; 32] = [
     "took",
 ];
 
-/// After the same calls, every metric of etcd must exist, except those without an equivalent here.
+/// After the same calls, Holdfast must export every metric of etcd, except those for which it has no equivalent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metric_names_match_etcd() {
     let mut names = Vec::new();
@@ -335,7 +335,7 @@ async fn metric_names_match_etcd() {
         "go_",
         "promhttp_",
         "etcd_server_go_version",
-        // Metrics of the v2 store and of the proxy, which do not exist here.
+        // Metrics of the v2 store and of the proxy, which Holdfast does not have.
         "etcd_debugging_store_",
         "etcd_grpc_proxy_",
         // Pages are merged while they are written, not in a separate step.

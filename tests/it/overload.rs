@@ -108,7 +108,7 @@ async fn stalled_handshakes_do_not_block_other_clients() {
     let files = std::fs::read_dir(format!("/proc/{}/fd", secure.member.pid()));
     let files = files.expect("readable").count();
     assert!(files < 2_000, "{files} files are open");
-    // This includes the last connection, which no later one has displaced.
+    // The server also closes the last connection, although no later connection has displaced it.
     let last = silent.pop().expect("many");
     assert_eq!(read_to_end(last), b"");
 }
@@ -119,7 +119,7 @@ async fn rejected_messages_release_flow_control_window() {
     let (_member, connection) = start(&[]).await;
     let refused = framed(0, &[0; 16_000]);
     let all = async {
-        // Twice the window.
+        // The messages add up to twice the flow-control window.
         for _ in 0..2_200 {
             let path = "/etcdserverpb.Lease/LeaseKeepAlive";
             let response = connection.try_send(path, &GRPC, refused.clone()).await;
@@ -346,7 +346,8 @@ async fn large_responses_wait_for_memory_budget() {
     }
 }
 
-/// [X4] Otherwise a stalled or malicious client would block the large reads of all others.
+/// [X4] If a stalled reader kept its share of the memory budget, a stalled or malicious client would block the large
+/// reads of all other clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_reader_releases_memory_budget_to_waiting_readers() {
     let (member, _) = start(&["--answer-memory-bytes", &(4 << 20).to_string()]).await;
@@ -558,7 +559,7 @@ async fn malformed_messages_and_metadata_do_not_crash() {
     ];
     let mut methods: Vec<String> = all_methods().into_iter().collect();
     methods.extend(["etcdserverpb.KV/Odd".to_owned(), "odd.Odd/Odd".to_owned()]);
-    // These calls may correctly block without a time limit.
+    // These calls are left out, because they may legitimately block forever.
     methods.retain(|method| !["Lock", "Campaign"].iter().any(|end| method.ends_with(end)));
     let mut before = Vec::new();
     for round in 0..15 {

@@ -442,7 +442,7 @@ impl Fixture {
     async fn prepare(&self) {
         for (id, name) in [(FORBIDDEN_LEASE, "x/held"), (PERMITTED_LEASE, "k/held")] {
             let grant = json!({"ID": id.to_string(), "TTL": "600"});
-            // The lease may exist already.
+            // The lease may exist already, so the result is ignored.
             self.as_root("etcdserverpb.Lease/LeaseGrant", &grant).await;
             let put = json!({"key": encode_key(name), "lease": id.to_string()});
             let done = self.as_root("etcdserverpb.KV/Put", &put).await;
@@ -474,7 +474,7 @@ async fn every_rpc_enforces_its_permissions() {
     for connection in 0..2 {
         for protocol in [CallProtocol::Grpc, CallProtocol::Json] {
             for (caller, name) in CALLERS.iter().enumerate() {
-                // Idle tokens expire.
+                // Idle tokens expire, so the callers sign in again.
                 fixture.sign_in().await;
                 fixture.prepare().await;
                 for (method, request, row) in &table {
@@ -493,7 +493,7 @@ async fn every_rpc_enforces_its_permissions() {
                     }
                 }
             }
-            // `AuthDisable` was the last call of the table.
+            // `AuthDisable` was the last call of the table, so authentication must be enabled again.
             fixture.auth_call_anonymous("AuthEnable", &json!({})).await;
             fixture.sign_in().await;
         }
@@ -666,7 +666,7 @@ async fn role_revocation_takes_effect_on_all_members_at_once() {
                         return is_good;
                     }
                     if is_good {
-                        // The receiver may be gone already.
+                        // The receiver may be gone already, so the error is ignored.
                         let _ = wrote.send(());
                     }
                 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use holdfast_tests::tools::checkout;
 
-/// Larger files contain data, not text.
+/// A file larger than this is treated as data, not as text.
 const TEXT_BYTES_MAX: u64 = 1024 * 1024;
 
 #[test]
@@ -58,7 +58,7 @@ fn crate_dependencies_follow_the_layering() {
             ],
         ),
     ]);
-    // The cores never block and have no side effects: no runtime, no network.
+    // The core crates never block and have no side effects, so they must not depend on a runtime or on the network.
     let pure = [
         "consensus",
         "member",

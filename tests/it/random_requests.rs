@@ -29,7 +29,7 @@ use crate::differential::{CallResponse, Request, ServerPair};
 const REQUESTS: usize = 4_000;
 /// The number of runs if `TEST_WORLDS` is unset: three per etcd release. `make soak` covers hundreds more.
 const DEFAULT_RUNS: u64 = 9;
-/// Runs in parallel: each is mostly idle, because its requests are sequential.
+/// The number of parallel runs. Each run is mostly idle, because its requests are sequential.
 const PARALLEL_RUNS: usize = 5;
 /// The maximum nesting depth of transactions.
 const DEPTH_MAX: u32 = 3;
@@ -226,7 +226,7 @@ async fn step(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -> Res
         _ => any_other_call(rng),
     };
     if let Request::Compact(compaction) = &mut request {
-        // etcd 3.5 lets every user compact.
+        // etcd 3.5 lets every user compact, so only root sends compactions while authentication is enabled.
         let mine = if state.auth { "root" } else { "" };
         if user != mine {
             return Ok(false);
@@ -234,7 +234,7 @@ async fn step(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -> Res
         while state.uncompactable.contains(&compaction.revision) {
             compaction.revision -= 1;
         }
-        // Otherwise it would depend on timing whether a slow watcher is cancelled.
+        // Events are compared before the compaction. Otherwise timing would decide whether a slow watcher is cancelled.
         pair.compare_watchers(state.revision).await?;
     }
     let response = pair.send_to_both_as(user, &request).await?;
@@ -580,7 +580,7 @@ pub(crate) fn any_request(rng: &mut Rng, revision: i64) -> Request {
             let compacted = revision - rng.between(-1, 60);
             Request::Compact(CompactionRequest {
                 revision: compacted,
-                // A deletion in the background would race with the hashes.
+                // The compaction is physical, because deleting in the background would race with the hash requests.
                 physical: true,
             })
         }

@@ -9,7 +9,7 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use serde_json::Value;
 
-/// If a message of the notification protocol takes longer than this, it will not arrive.
+/// A notification that has not arrived within this time is considered missing.
 const NOTIFY_TIME_MAX: Duration = Duration::from_secs(60);
 /// The documented time limit for a clean shutdown.
 const STOP_TIME_MAX: Duration = Duration::from_secs(5);
@@ -45,8 +45,8 @@ async fn sd_notify_reports_status_ready_and_stopping() {
     }
 }
 
-/// After a power failure, an address may become available minutes after the server starts. Without a service manager,
-/// the server exits.
+/// After a power failure, an address may become available minutes after the server starts, so the server retries the
+/// bind. Without a service manager, the server exits instead of retrying.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bind_is_retried_under_a_service_manager() {
     let dir = MemberDir::new();

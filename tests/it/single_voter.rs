@@ -208,7 +208,7 @@ async fn membership_api_matches_etcd_with_one_voter() {
         assert_eq!(found.peer_urls, ["http://127.0.0.1:3"], "{product:?}");
         client.put("still", "works").await.expect("a put");
 
-        // It is still a learner after a restart, and can be removed.
+        // The added member is still a learner after a restart, and can be removed.
         let dir = member.stop();
         let member = Member::start_on(product, dir, &[]).await;
         let client = member.client();

@@ -134,7 +134,7 @@ impl TlsMember {
         TlsMember::start_in(product, flags, &[])
     }
 
-    /// Starts it with environment variables.
+    /// Starts the member with additional environment variables.
     fn start_in(product: Product, flags: &[&str], environment: &[(&str, &str)]) -> TlsMember {
         let url = format!("https://127.0.0.1:{}", free_port());
         let mut all = vec![
@@ -297,7 +297,7 @@ async fn client_certificate_cn_is_the_user() {
 }
 
 /// As in etcd, `--trusted-ca-file` alone requires certificates from all clients, including those that read metrics.
-/// Common names are not users then.
+/// With this flag alone, common names are not treated as user names.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trusted_ca_file_alone_requires_client_certificates() {
     let certificates = Certificates::new();

@@ -109,7 +109,7 @@ async fn new_token_works_on_a_lagging_member() {
                 lease.lease_grant(with_token(LeaseGrantRequest { id: 0, ttl: 60 }, &token)),
                 WatchSession::open_with(&second, &token, watch("w", "", 0)),
                 async {
-                    // The requests are in the socket before the member continues.
+                    // The sleep lets the requests reach the socket before the paused member resumes.
                     tokio::time::sleep(Duration::from_millis(30)).await;
                     lagging.signal(Signal::SIGCONT);
                 },
@@ -154,7 +154,7 @@ async fn outlive_token(flag: &str) {
         sent.expect("the stream is open");
         renewals.message().await
     };
-    // Polling a simple token for expiry would refresh it.
+    // Polling would refresh a simple token, so the test sleeps until the token has expired.
     tokio::time::sleep(Duration::from_millis(4_100)).await;
     let expired = client.kv.range(with_token(get(true), &token)).await;
     assert_eq!(expired.expect_err("expired").message(), INVALID_TOKEN);

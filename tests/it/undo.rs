@@ -31,7 +31,7 @@ async fn keys(client: &Client) -> Vec<Bytes> {
     content(client).await.into_keys().collect()
 }
 
-/// Returns the revision of the put.
+/// Puts a key and returns the revision of the put.
 async fn put(client: &Client, key: &str, value: &str) -> i64 {
     let response = client.put(key.to_owned(), value.to_owned()).await;
     response.expect("a put").header.expect("a header").revision

@@ -118,7 +118,8 @@ async fn rolling_upgrade_from_etcd_3_4() {
     write_through_all_members(&cluster, "risen").await;
 }
 
-/// Before 3.5, etcd stores members immediately, but the applied index only together with keys.
+/// Before 3.5, etcd persists membership changes immediately, but persists the applied index only together with changes
+/// of keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_3_4_data_dir_without_keys_opens() {
     let mut cluster = Cluster::start(&[ETCD_3_4], &[]).await;

@@ -19,7 +19,7 @@ use proto::etcdserverpb::{
 use proto::mvccpb::event::EventType;
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-/// Within this time, an unexpected response would have arrived.
+/// How long a test waits to be sure that no unexpected response arrives.
 const SILENCE: Duration = Duration::from_millis(300);
 
 fn both_products() -> [Product; 2] {
@@ -229,8 +229,8 @@ async fn invalid_watcher_is_rejected_and_stream_continues() {
     }
 }
 
-/// [W8] The first watcher has the id 0, which in a request also means any id. It is cancelled like all others, once,
-/// and its id is not reused automatically.
+/// [W8] The first watcher gets the id 0, which in a create request also means "assign any id". This watcher is
+/// cancelled exactly once, like any other, and its id is not reused automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watcher_with_id_zero_can_be_cancelled() {
     for product in both_products() {
@@ -716,7 +716,7 @@ async fn progress_never_overtakes_an_event_of_its_stream() {
             stream.request_progress();
         }
         if number % 2000 == 100 {
-            // By then, many responses wait for this client.
+            // The sleep lets many responses queue up for this client.
             tokio::time::sleep(Duration::from_millis(400)).await;
         }
         let response = stream.next().await;
@@ -741,8 +741,8 @@ async fn progress_never_overtakes_an_event_of_its_stream() {
     writer.await.expect("no panic");
 }
 
-/// [W3] A watcher that is too slow for a compaction receives all events up to some revision, and then the notification.
-/// It never receives later events with a gap before them.
+/// [W3] A watcher that falls behind a compaction receives all events up to some revision, and then the compaction
+/// notice. It never receives later events with a gap before them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_watcher_is_cancelled_by_compaction_without_gaps() {
     const WRITES: usize = 12_000;
@@ -898,7 +898,8 @@ async fn watcher_churn_leaks_nothing() {
             let ended = streams.join_next().await.expect("some are left");
             ended.unwrap_or_else(|panic| panic!("TEST_SEED={seed}: {panic}"));
             for (name, value) in watch_gauges(&member) {
-                // Dropped watchers may still be counted, but never more than were created.
+                // Dropped watchers may still be counted, but a gauge never exceeds the number of watchers that were
+                // created.
                 let range = 0..=STREAMS as i64 * WATCHERS_PER_STREAM;
                 assert!(range.contains(&value), "TEST_SEED={seed}: {name} {value}");
             }

@@ -104,7 +104,7 @@ async fn stalled_history_replay_releases_memory_budget_to_waiting_replay() {
             "--answer-memory-bytes=1048576",
             "--max-request-bytes=6000000",
         ];
-        // Too large to be compressed.
+        // The value is too large to be compressed.
         let member = member_with_history(&flags, 1, 5_000_000).await;
         let _stalled = stalled_replay(&member, encoding).await;
         let mut stream = WatchSession::open(&member.client(), watch("k", "", 1)).await;

@@ -27,7 +27,7 @@ const HOLDFAST: Product = Product::Holdfast;
 #[derive(Debug)]
 struct Sample {
     method: &'static str,
-    /// Its field of `InternalRaftRequest`.
+    /// The number of the `InternalRaftRequest` field that carries this request.
     field: u32,
     canonical: Bytes,
     noncanonical: Bytes,

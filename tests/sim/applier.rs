@@ -28,7 +28,7 @@ use crate::world::{Failure, MemberInstance, World};
 const APPLY_BATCHES_MAX: usize = 64;
 /// The pause between two steps of a compaction, and also the time to read the records of one step.
 const COMPACTION_PAUSE: Micros = 2 * MILLISECOND;
-/// The number of changes that triggers a commit at once.
+/// The number of changes that triggers an immediate commit.
 const COMMIT_OPERATIONS: u64 = 10_000;
 /// The number of pages that one step of a vacuum pass writes.
 const VACUUM_PAGES: u64 = 4;

@@ -46,13 +46,13 @@ pub(crate) enum Call {
 pub(crate) struct Client {
     number: u64,
     calls: u64,
-    /// The host that it calls.
+    /// The host to which the client sends its requests.
     pub(crate) host: u64,
     /// The id of the request in flight.
     pub(crate) pending_request: Option<u64>,
-    /// The time at which that request began.
+    /// The time at which the pending request began.
     since: Micros,
-    /// The highest revision of any response before that request.
+    /// The highest revision of any response that arrived before the pending request began.
     min_revision: i64,
     /// The key that the client read last, and its mod revision.
     known: Option<(Bytes, i64)>,
@@ -106,7 +106,7 @@ impl Clients {
         Some(client).filter(|client| client.pending_request == Some(request))
     }
 
-    /// Ends the wait of a client; `None` if it has already timed out.
+    /// Ends a client's wait for a request and returns the client. Returns `None` if the client has already timed out.
     fn release(&mut self, request: u64) -> Option<&mut Client> {
         let client = self.waiting(request)?;
         client.pending_request = None;

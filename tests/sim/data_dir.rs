@@ -68,8 +68,8 @@ fn bootstrap(members: u64) -> Vec<Entry> {
     (1..=members).map(entry).collect()
 }
 
-/// Starts a member on the data of its disk. If there is none, it is an initial member, or one that joins and receives
-/// all data from the others.
+/// Starts a member from the data on its disk. If the disk has no data, the member either bootstraps as an initial
+/// member, or joins and receives all data from the other members.
 pub(crate) fn open(
     disk: Arc<dyn Disk>,
     instance: MemberInstance,

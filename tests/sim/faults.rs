@@ -227,8 +227,8 @@ impl World {
         leader.filter(|_| self.rng.one_in(2))
     }
 
-    /// Proposes a membership change through any member, sensible or not. At least two of the initial members always
-    /// remain.
+    /// Proposes a random membership change, which may be unreasonable, through any member. At least two of the initial
+    /// members always remain.
     fn change_members(&mut self) -> Result<(), Failure> {
         let new_id = self.hosts.keys().max().expect("a host") + 1;
         let any_id = 1 + self.rng.below(new_id);
@@ -258,8 +258,8 @@ impl World {
 
     fn may_remove(&mut self, id: u64) -> bool {
         if self.scenario.members == 1 {
-            // If the leader of a two-member cluster removes itself and stops, the other member may never learn of the
-            // removal, and then cannot be elected.
+            // This removal is not allowed: if the leader of a two-member cluster removes itself and stops, the other
+            // member may never learn of the removal, and then cannot be elected.
             return false;
         }
         if id > self.scenario.members || self.removals.contains(&id) {

@@ -14,15 +14,15 @@ use crate::world::{Failure, MemberInstance};
 pub(crate) struct Host {
     /// The host's id, and how many times a member has started on it.
     pub(crate) instance: MemberInstance,
-    /// Whether its first member joins a running cluster.
+    /// Whether the host's member joins a running cluster on its first start.
     joins: bool,
     pub(crate) disk: SimulatedDisk,
     pub(crate) member: Option<Box<Member>>,
-    /// The real time between two ticks of its clock.
+    /// The real time between two ticks of the host's clock.
     pub(crate) tick: Micros,
     pub(crate) paused_until: Micros,
     pub(crate) sync_time: Micros,
-    /// Whether its disk will lose power in a call, or fail a sync.
+    /// Whether a disk fault is scheduled: a power loss during a disk call, or a failed sync.
     pub(crate) is_fault_scheduled: bool,
     /// The host loses power soon after its member reaches this point.
     pub(crate) crash_point: Option<CrashPoint>,

@@ -32,7 +32,7 @@ impl LeaseChecker {
     /// Handles a response saying that the lease does not exist.
     ///
     /// # Errors
-    /// If it exists.
+    /// If the lease still exists.
     pub(crate) fn check_gone(&self, lease: i64) -> Result<(), String> {
         if self.until.contains_key(&lease) && !self.ended.contains_key(&lease) {
             Err(format!(
@@ -46,7 +46,7 @@ impl LeaseChecker {
     /// Handles a committed revocation, by a client or by a leader whose clock expired the lease.
     ///
     /// # Errors
-    /// If the leader revoked it too early.
+    /// If the leader revoked the lease too early.
     pub(crate) fn end(&mut self, lease: i64, expired: bool, now: Micros) -> Result<(), String> {
         self.ended.insert(lease, now);
         match self.until.get(&lease) {

@@ -23,14 +23,14 @@ use crate::world::{Failure, MemberInstance, World};
 
 /// The interval at which a leader looks for expired leases.
 const LEASE_CHECK_INTERVAL: Micros = 500 * MILLISECOND;
-/// The time after which it retries a revocation.
+/// The time after which a leader retries a revocation.
 const REVOCATION_RETRY: Duration = Duration::from_secs(1);
 /// The maximum number of proposals that wait for a leader.
 const HELD_MAX: usize = 1024;
 /// The id of proposals whose result nobody waits for.
 pub(crate) const UNTRACKED_ID: u64 = 0;
 
-/// The id of a client's linearizable read. If the request is a keepalive instead, also the lease to renew.
+/// The id of a client's linearizable read or keepalive. For a keepalive, the second field is the lease to renew.
 pub(crate) type ReadRequest = (u64, Option<i64>);
 
 /// An action that consensus requests.
@@ -61,7 +61,7 @@ pub(crate) struct Member {
     is_commit_due: bool,
     /// When to look for expired leases next.
     leases_due: Micros,
-    /// The requests whose clients wait.
+    /// The ids of the requests whose clients are waiting for a response.
     pub(crate) waiting: BTreeSet<u64>,
     pub(crate) applier: Applier,
     pub(crate) is_apply_paused: bool,
@@ -85,7 +85,7 @@ impl Member {
         let next_context = Arc::new(AtomicU64::new(
             instance.id << 48 | instance.generation << 32 | 1,
         ));
-        // Each context is used once unless a bug is planted.
+        // Each ReadIndex context is used only once, unless the planted bug reuses contexts.
         let step = u64::from(scenario.bug != Some(Bug::ReadContextUsedTwice));
         let next = next_context.clone();
         let reads = ReadBatcher::new(Box::new(move || next.fetch_add(step, Ordering::Relaxed)));
@@ -130,7 +130,7 @@ impl Member {
         }));
     }
 
-    /// Whether the raft thread has something else to do first.
+    /// Whether the raft thread has a sync in progress or unhandled inputs.
     pub(crate) fn is_raft_busy(&self) -> bool {
         self.persisting.is_some() || !self.inbox.is_empty()
     }
@@ -139,7 +139,7 @@ impl Member {
         self.persisting.is_none() && (self.is_tick_due || !self.inbox.is_empty())
     }
 
-    /// A tick during a sync is delayed to its end; two such ticks count as one.
+    /// Handles a clock tick. A tick during a sync is delayed until the sync ends, and two delayed ticks count as one.
     pub(crate) fn tick(&mut self, world: &mut World) -> Result<(), Failure> {
         self.is_tick_due = true;
         if world.now >= self.leases_due {
@@ -241,7 +241,8 @@ impl Member {
         Ok(())
     }
 
-    /// Proposes an entry. With `as_leader_in`, only if this member is the leader in that term.
+    /// Proposes an entry. If `as_leader_in` is set, the entry is proposed only if this member is the leader in that
+    /// term.
     pub(crate) fn propose(
         &mut self,
         id: u64,
@@ -285,7 +286,8 @@ impl Member {
         own.is_some_and(|own| !own.learner)
     }
 
-    /// Only the planted bug leaves reads here: a leader serves them without asking a quorum.
+    /// Implements a planted bug: a leader serves the waiting reads without asking a quorum. Without that bug, there are
+    /// no such reads.
     fn read_without_quorum(&mut self) {
         let status = self.raft.status();
         if status.leader.is_some() {
@@ -304,7 +306,7 @@ impl Member {
         self.enqueue(move |member| member.raft.applied(index, &mut member.raft_effects));
     }
 
-    /// Has the raft thread save a raft snapshot and truncate the log.
+    /// Asks the raft thread to save a raft snapshot and truncate the log.
     pub(crate) fn save_snapshot(&mut self, snapshot: RaftSnapshot) {
         self.inbox.push_back(Box::new(move |member| {
             let needed_from = member.journal.save_snapshot(&snapshot, |_| {})?;
@@ -375,7 +377,7 @@ impl Member {
         match renewed {
             LeaseRenewal::Renewed(ttl) => world.clients.on_renewal_response(id, lease, ttl)?,
             LeaseRenewal::Unknown => world.clients.on_renewal_response(id, lease, 0)?,
-            // The client will try another member, or later.
+            // The request is aborted, so the client will try another member or retry later.
             _ => world.abort_request(id),
         }
         Ok(())

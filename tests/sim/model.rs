@@ -115,7 +115,7 @@ impl Model {
         Some(last).filter(|last| last.create_revision.0 > 0)
     }
 
-    /// Returns the lease that the entry revokes.
+    /// Applies an entry, and returns the lease that the entry revokes, if any.
     fn apply(&mut self, entry: &Entry) -> Result<Option<(i64, bool)>, String> {
         if entry.kind != EntryKind::Normal {
             return Ok(None);

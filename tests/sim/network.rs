@@ -11,7 +11,7 @@ use crate::scenario::{MILLISECOND, Micros, Scenario};
 const LATE_MAX: Micros = 1_500 * MILLISECOND;
 /// The factor by which a snapshot is slower than another message.
 const SNAPSHOT_FACTOR: Micros = 20;
-/// The sender times out on a snapshot that takes longer.
+/// The sender times out if a snapshot transfer takes longer than this.
 const SNAPSHOT_MAX: Micros = 4_000 * MILLISECOND;
 
 pub(crate) struct Network {

@@ -7,7 +7,7 @@ use crate::scenario::{Fault, LONG_LEASE_TTL, MILLISECOND, SECOND, Scenario};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "verbatim")]
 pub(crate) enum Bug {
-    /// Sends entries and votes before they are synced.
+    /// A member sends entries and votes before they are synced.
     AnswersBeforeSync,
     /// A restarted member forgets its vote.
     VoteForgotten,

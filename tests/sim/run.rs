@@ -19,7 +19,7 @@ const POLL_INTERVAL: Micros = 100 * MILLISECOND;
 /// Clients continue for this long after the last fault.
 const LOAD_AFTER_FAULTS: Micros = SECOND;
 
-/// Keeps the digests at the end of a run apart from earlier ones.
+/// Added to the index of the final digests, so that they do not collide with the digests taken during the run.
 const FINAL_DIGEST_OFFSET: u64 = 1 << 40;
 
 /// The statistics of a successful run.

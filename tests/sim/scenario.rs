@@ -41,12 +41,12 @@ pub(crate) enum Fault {
     OneWayCut,
     /// The messages of one host have long and varying delays for a while.
     SlowLinks,
-    /// A burst of writes is sent to one host without waiting for responses: it may append a log that no other member
-    /// has.
+    /// A burst of writes is sent to one host without waiting for responses, so that host may append log entries that no
+    /// other member has.
     Flood,
     /// The leader transfers its leadership.
     HandOver,
-    /// A member is added, promoted or removed, sensibly or not.
+    /// A member is added, promoted or removed, even if the change is unreasonable.
     Membership,
     /// The leader adds a learner, or promotes it.
     Growth,
@@ -90,7 +90,7 @@ pub(crate) struct Scenario {
     pub(crate) delay: Micros,
     /// Messages per thousand that take up to 1.5 seconds.
     pub(crate) late_permille: u64,
-    /// Whether clocks run at 0.9 to 1.1 of their rate.
+    /// Whether clocks run at 0.9 to 1.1 times the correct rate.
     pub(crate) clock_drift: bool,
     /// The longest normal duration of a sync.
     pub(crate) sync_time: Micros,

@@ -59,7 +59,7 @@ impl Watcher {
         }
     }
 
-    /// A response never contains a part of a revision.
+    /// Checks the events of one response against the model. A response must contain only complete revisions.
     fn on_events(&mut self, events: &[KeyValue], model: &Model) -> Result<(), String> {
         let mut due = model.changes(self.next, &self.keys);
         for event in events {

@@ -27,7 +27,7 @@ pub(crate) enum WatchMessage {
     Events(Vec<KeyValue>),
     /// Progress: all events up to this revision were sent.
     Progress(Revision),
-    /// The next revision is compacted; this is the oldest one left.
+    /// The watcher's next revision is compacted. The value is the oldest remaining revision.
     Compacted(Revision),
 }
 

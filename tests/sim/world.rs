@@ -92,7 +92,7 @@ impl World {
         world
     }
 
-    /// The time in the unit of the server.
+    /// The current simulated time as a `Duration`, which the server's code uses.
     pub(crate) fn time(&self) -> Duration {
         Duration::from_micros(self.now)
     }
@@ -162,7 +162,7 @@ impl World {
         self.hosts.get_mut(&id).expect("a host")
     }
 
-    /// A member, if it still runs.
+    /// Returns the member if this instance is still running.
     pub(crate) fn member(&mut self, instance: MemberInstance) -> Option<&mut Member> {
         let host = self.hosts.get_mut(&instance.id);
         let host = host.filter(|host| host.instance == instance)?;
@@ -243,7 +243,7 @@ impl World {
         })
     }
 
-    /// Gives a member an input soon, as from another thread.
+    /// Gives a member an input after a short delay, as if another thread had sent the input.
     pub(crate) fn send_input_soon(
         &mut self,
         instance: MemberInstance,
@@ -283,7 +283,7 @@ impl World {
         }
     }
 
-    /// A member considers these entries committed.
+    /// Records that a member considers these entries committed.
     pub(crate) fn committed(&mut self, id: u64, entries: &[Entry]) -> Result<(), Failure> {
         for (lease, expired) in self.model.commit(id, entries)? {
             self.clients.leases.end(lease, expired, self.now)?;
@@ -348,7 +348,8 @@ impl World {
         });
     }
 
-    /// The database is stored first, then consensus is notified. If the sender is gone, the snapshot is incomplete.
+    /// Delivers a snapshot: stores the database first, then notifies consensus. If the sender has stopped, the snapshot
+    /// is incomplete.
     fn deliver_snapshot(
         &mut self,
         from: MemberInstance,

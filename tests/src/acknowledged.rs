@@ -19,7 +19,7 @@ use crate::rng::Rng;
 
 /// The writers of a round; each has its own connection.
 const WRITERS: u64 = 8;
-/// If a server acknowledges nothing for this long, it hangs.
+/// A server that acknowledges nothing for this long is considered hung.
 const PROGRESS_TIME_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// The number of recent revisions that [`compact_until_failure`] keeps.
@@ -30,7 +30,7 @@ const REVISIONS_KEPT: i64 = 20;
 pub struct Write {
     keys: Vec<String>,
     value: String,
-    /// Its revision, if it was acknowledged.
+    /// The revision of the write, if the write was acknowledged.
     revision: Option<i64>,
 }
 
@@ -76,8 +76,8 @@ impl Writers {
         assert!(in_time.is_ok(), "the server acknowledges no writes");
     }
 
-    /// Returns all writes once every writer has failed. Do not restart the server before: a writer between two calls
-    /// would continue on the new one.
+    /// Returns all writes once every writer has failed. Do not restart the server before this returns, because a writer
+    /// that is between two calls would continue on the new process.
     ///
     /// # Panics
     /// If the writers do not fail in time.
@@ -136,7 +136,7 @@ impl WriteLedger {
     /// completely or not at all, and there is nothing else.
     ///
     /// # Panics
-    /// If they differ.
+    /// If the keys differ from the record.
     pub fn check(&self, found: &RangeResponse, when: &str) {
         let revision = found.header.as_ref().expect("a header").revision;
         let pairs: BTreeMap<&[u8], &KeyValue> =
@@ -255,7 +255,7 @@ pub async fn compact_until_failure(client: Client) {
             return;
         };
         let revision = found.header.expect("a header").revision - REVISIONS_KEPT;
-        // Rejected as compacted if nothing was written since the last compaction.
+        // The server rejects this request as already compacted if nothing was written since the last compaction.
         let compaction = CompactionRequest {
             revision: revision.max(0),
             physical: true,

@@ -18,7 +18,7 @@ use proto::v3lockpb::lock_client::LockClient;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-/// A call that takes longer than this means that the server hangs.
+/// If a call takes longer than this, the server is considered hung.
 const CALL_SECONDS_MAX: u64 = 30;
 /// Larger than any response in the tests.
 const MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;

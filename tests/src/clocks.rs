@@ -45,7 +45,7 @@ impl FakeClocks {
     /// # Panics
     /// If a temporary file cannot be written.
     pub fn set(&self, member: usize, days: i64) {
-        // The rename is atomic for processes that read the file at the same time.
+        // The file is replaced by a rename, so that a concurrent reader never sees partial content.
         let temporary = self.dir.path().join("aside");
         fs::write(&temporary, format!("{days:+}d\n")).expect("a file can be written");
         fs::rename(temporary, self.file(member)).expect("a file can be renamed");
@@ -66,7 +66,7 @@ impl FakeClocks {
     /// Deletes the files that the library leaves behind for a killed process.
     pub(crate) fn clean_up(process: u32) {
         for name in ["faketime_shm_", "sem.faketime_sem_"] {
-            // Most processes did not have their own clock.
+            // Most processes did not use a fake clock and left no files, so errors are ignored.
             let _ = fs::remove_file(format!("/dev/shm/{name}{process}"));
         }
     }

@@ -179,7 +179,7 @@ impl Cluster {
     /// The leader.
     ///
     /// # Panics
-    /// If there is none in time.
+    /// If no leader is elected in time.
     pub async fn leader(&self) -> &Member {
         let index = self.leader_index().await;
         &self.members[index]

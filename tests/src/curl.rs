@@ -16,7 +16,7 @@ impl CurlResponse {
     /// The body as text.
     ///
     /// # Panics
-    /// If it is not UTF-8.
+    /// If the body is not UTF-8.
     pub fn text(&self) -> &str {
         std::str::from_utf8(&self.body).expect("text")
     }
@@ -24,7 +24,7 @@ impl CurlResponse {
     /// The body as JSON.
     ///
     /// # Panics
-    /// If it is not JSON.
+    /// If the body is not JSON.
     pub fn json(&self) -> serde_json::Value {
         let text = self.text();
         serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text:?}"))
@@ -73,7 +73,7 @@ pub fn try_curl(arguments: &[&str]) -> Option<CurlResponse> {
 /// Runs curl.
 ///
 /// # Panics
-/// If it receives no response.
+/// If curl receives no response.
 pub fn curl(arguments: &[&str]) -> CurlResponse {
     try_curl(arguments).unwrap_or_else(|| panic!("no response to {arguments:?}"))
 }

@@ -82,7 +82,7 @@ const PATHS: [(&str, &str); 48] = [
     ("v3electionpb.Election/Resign", "election/resign"),
 ];
 
-/// `service/method` of all methods.
+/// The names of all methods, in the form `service/method`.
 pub fn all_methods() -> BTreeSet<String> {
     let of_service = |service: prost_reflect::ServiceDescriptor| {
         let methods: Vec<_> = service.methods().collect();
@@ -325,7 +325,7 @@ impl DynamicClient {
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        // The server may have responded to the complete message already.
+        // The server may have responded to the complete message already, so a send error is ignored.
         drop(sending.send_data(Bytes::new(), true));
         response.await
     }
@@ -341,7 +341,7 @@ impl DynamicClient {
         V: Clone + TryInto<http::HeaderValue, Error: Into<http::Error>>,
     {
         let (response, mut sending) = self.open_stream(path, headers).await?;
-        // The server may reject the request before all of it is sent.
+        // The server may reject the request before all of it is sent, so a send error is ignored.
         drop(sending.send_data(body, ends));
         response.await
     }
@@ -373,7 +373,7 @@ pub async fn read_more(body: &mut RecvStream, into: &mut BytesMut) -> bool {
         return false;
     };
     let data = data.expect("the rest of the response");
-    // The stream may have ended.
+    // The stream may have ended, so the error is ignored.
     let _ = body.flow_control().release_capacity(data.len());
     into.extend_from_slice(&data);
     true

@@ -14,7 +14,7 @@ use crate::tools::{EtcdVersion, etcd_program};
 /// Runs `etcdctl` against an endpoint and returns its output.
 ///
 /// # Panics
-/// If it fails; the message contains the output.
+/// If `etcdctl` fails. The panic message contains the output.
 pub fn etcdctl<I, S>(version: EtcdVersion, endpoint: &str, arguments: I) -> String
 where
     I: IntoIterator<Item = S>,
@@ -79,7 +79,7 @@ impl EtcdctlProcess {
     /// Sends SIGINT, like Ctrl-C, and waits until the program exits.
     ///
     /// # Panics
-    /// If it has already exited.
+    /// If the program has already exited.
     pub fn interrupt(mut self) {
         let id = Pid::from_raw(self.child.id() as i32);
         kill(id, Signal::SIGINT).expect("it runs");
@@ -99,7 +99,7 @@ impl EtcdctlProcess {
 
 impl Drop for EtcdctlProcess {
     fn drop(&mut self) {
-        // It may have exited already.
+        // The process may have exited already, so the error is ignored.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -108,7 +108,7 @@ impl Drop for EtcdctlProcess {
 /// Runs `etcdutl` (3.5) and returns its output.
 ///
 /// # Panics
-/// If it fails; the message contains the output.
+/// If `etcdutl` fails. The panic message contains the output.
 pub fn etcdutl<I, S>(arguments: I) -> String
 where
     I: IntoIterator<Item = S>,

@@ -43,7 +43,7 @@ impl FileSystem {
     /// Mounts a tmpfs of `mebibytes` MiB.
     ///
     /// # Errors
-    /// The system's error message, if it cannot be mounted.
+    /// The system's error message, if the file system cannot be mounted.
     pub fn in_memory(mebibytes: u64) -> Result<FileSystem, String> {
         let mut created = FileSystem::new(Source::Memory);
         let size = format!("size={mebibytes}m");
@@ -68,10 +68,10 @@ impl FileSystem {
         Ok(created)
     }
 
-    /// Unwraps `created`. If this machine could not create it, prints that the test is skipped and returns `None`.
+    /// Unwraps `created`. If `created` is an error, prints that the test is skipped and returns `None`.
     ///
     /// # Panics
-    /// If it could not be created and this is CI.
+    /// If `created` is an error and the test runs in CI.
     pub fn or_skip<T>(created: Result<T, String>, test: &str) -> Option<T> {
         match created {
             Ok(created) => Some(created),
@@ -79,7 +79,8 @@ impl FileSystem {
                 let message =
                     format!("SKIPPED {test}: this machine cannot mount a file system: {why}\n");
                 assert!(std::env::var_os("CI").is_none(), "{message}");
-                // Written directly, because the test runner captures the output of passing tests.
+                // The message is written directly to stderr, because the test runner captures the output of passing
+                // tests.
                 let _ = std::io::stderr().write_all(message.as_bytes());
                 None
             }
@@ -95,7 +96,7 @@ impl FileSystem {
     /// again.
     ///
     /// # Panics
-    /// If less space is free already.
+    /// If less than `bytes_left` bytes are free to begin with.
     pub fn fill_up_to(&self, bytes_left: u64) -> PathBuf {
         let filler = self.path().join("filler");
         let file = File::create_new(&filler).expect("a file can be made");
@@ -109,7 +110,7 @@ impl FileSystem {
     /// Resizes a tmpfs.
     ///
     /// # Panics
-    /// If the system refuses.
+    /// If the remount fails.
     pub fn resize(&self, mebibytes: u64) {
         let options = format!("remount,size={mebibytes}m");
         let arguments = ["-o".as_ref(), options.as_ref(), self.path().as_os_str()];
@@ -119,7 +120,7 @@ impl FileSystem {
     /// Simulates a power loss: synced data stays, unsynced data is lost, and every later call fails.
     ///
     /// # Panics
-    /// If the system refuses.
+    /// If the file system cannot be shut down.
     pub fn lose_power(&self) {
         let arguments = ["-c".as_ref(), SHUT_DOWN.as_ref(), self.path().as_os_str()];
         run("python3", &arguments).expect("ext4 can be shut down");
@@ -128,7 +129,7 @@ impl FileSystem {
     /// Unmounts the file system, which must no longer be in use.
     ///
     /// # Panics
-    /// If the system refuses.
+    /// If unmounting fails.
     pub fn unmount(&mut self) {
         unmount(self.path());
         self.mounted = false;
@@ -137,7 +138,7 @@ impl FileSystem {
     /// Mounts an unmounted image again.
     ///
     /// # Panics
-    /// If the system refuses.
+    /// If mounting fails.
     pub fn remount(&mut self) {
         self.mount_image().expect("it was mounted before");
     }
@@ -188,7 +189,7 @@ impl Drop for FileSystem {
 /// files, so a failed attempt is retried.
 ///
 /// # Panics
-/// If the system refuses for seconds.
+/// If unmounting still fails after several seconds.
 pub(crate) fn unmount(mount_point: &Path) {
     for _ in 0..UNMOUNT_TRIES {
         if run("umount", &[mount_point.as_os_str()]).is_ok() {

@@ -15,7 +15,7 @@ const FIRST_REVISION: i64 = 1;
 pub struct Call {
     /// When the call began.
     pub begin: Duration,
-    /// When the response arrived; `None` without one, so that the outcome is unknown.
+    /// When the response arrived. `None` if no response arrived, in which case the outcome is unknown.
     pub end: Option<Duration>,
     /// The request.
     pub action: Action,
@@ -164,7 +164,8 @@ impl CallResult {
             CallResult::Written { revision, .. }
             | CallResult::Pairs { revision, .. }
             | CallResult::Done { revision } => Some(*revision),
-            // These headers contain the member's own revision, which may be old.
+            // The headers of these responses contain the member's local revision, which may be stale, so that revision
+            // is not used.
             CallResult::Compacted | CallResult::LeaseAlive { .. } | CallResult::LeaseNotFound => {
                 None
             }
@@ -200,7 +201,7 @@ pub struct Change {
     pub pair: Option<Pair>,
 }
 
-/// What a watcher received without a gap.
+/// A gapless sequence of events that a watcher received.
 #[derive(Debug, Clone)]
 pub struct WatchRecord {
     /// The start revision.
@@ -238,7 +239,7 @@ impl WatchRecord {
 pub struct History<'h> {
     /// The changes of each revision, starting after [`FIRST_REVISION`].
     revisions: Vec<&'h [Change]>,
-    /// For each key, its pair from a revision on.
+    /// For each key, maps the revision of each change to the pair after that change.
     keys: BTreeMap<&'h str, BTreeMap<i64, Option<&'h Pair>>>,
     /// The revision at which each value was put.
     values: HashMap<&'h str, i64>,
@@ -248,7 +249,7 @@ impl<'h> History<'h> {
     /// Builds the history from all changes that a cluster reports.
     ///
     /// # Errors
-    /// If no store can have produced them.
+    /// If no correct store could have produced these changes.
     pub fn from_changes(changes: &'h [Change]) -> Result<History<'h>, String> {
         let mut history = History {
             revisions: changes.chunk_by(|a, b| a.revision == b.revision).collect(),
@@ -411,7 +412,7 @@ struct Checker<'h> {
 struct Lease {
     /// The lease was certainly alive until this time.
     until: Duration,
-    /// The earliest attempt to revoke it.
+    /// The time of the earliest attempt to revoke the lease.
     revoked: Option<Duration>,
 }
 
@@ -467,7 +468,7 @@ impl<'h> Checker<'h> {
         Ok(())
     }
 
-    /// The changes of a write, if it creates `revision`.
+    /// The changes that a write would make if it created `revision`.
     fn effect(&self, call: &'h Call, revision: i64) -> Vec<(&'h str, Option<(&'h str, i64)>)> {
         let mut effect = Vec::new();
         for step in call.action.steps() {
@@ -643,7 +644,8 @@ impl<'h> Checker<'h> {
         self.check_unattributed_deletions(&unattributed)
     }
 
-    /// Whether a client's call created a revision. If so, all of its changes must be there.
+    /// Whether a client's call created the revision of these changes. If so, the revision must contain all changes of
+    /// that call.
     fn check_author(&self, changes: &[Change]) -> Result<bool, String> {
         let revision = changes[0].revision;
         let put = changes.iter().find_map(|change| change.pair.as_ref());
@@ -701,7 +703,8 @@ impl<'h> Checker<'h> {
         })
     }
 
-    /// Checks deletions without a response: each needs a call of its own whose response was lost.
+    /// Checks the deletions that no acknowledged call explains. Each must match a separate call whose response was
+    /// lost.
     fn check_unattributed_deletions(&self, unattributed: &[&Change]) -> Result<(), String> {
         let mut unknown = self.unknown_deletions.clone();
         for change in unattributed {

@@ -14,7 +14,8 @@ use crate::history::{Action, Call, CallResult, Keys, Step};
 pub struct Operation {
     /// When the call began.
     pub begin: Duration,
-    /// When the response arrived; `None` without one: the call may take effect at any later time or never.
+    /// When the response arrived. `None` if no response arrived, in which case the call may take effect at any later
+    /// time or never.
     pub end: Option<Duration>,
     /// The effect of the call.
     pub effect: Effect,
@@ -28,12 +29,12 @@ pub enum Effect {
     /// Compare and swap: if the key has the first value, it gets the second. The last field is whether it succeeded, if
     /// there was a response.
     Swap(Option<String>, String, Option<bool>),
-    /// Returned this value.
+    /// A read that returned this value.
     Read(Option<String>),
 }
 
 impl Effect {
-    /// The new value, if the effect is possible with the current one.
+    /// Returns the key's new value, or `None` if the effect is impossible with the current value `now`.
     fn apply(&self, now: &Option<String>) -> Option<Option<String>> {
         match self {
             Effect::Write(value) => Some(value.clone()),

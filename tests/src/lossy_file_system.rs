@@ -24,7 +24,8 @@ use tempfile::TempDir;
 use crate::file_system::unmount;
 use crate::lossy_disk::{Dir, Disk, File, Kind, Loss, LossStats, PAGE_BYTES, Power};
 
-/// The lifetime of cached entries: nothing changes here without the kernel's knowledge.
+/// How long the kernel may cache entries. The time can be long, because the file system never changes without the
+/// kernel's knowledge.
 const CACHE_TTL: Duration = Duration::from_secs(86_400);
 const BLOCK_BYTES: u64 = 512;
 /// The reported size of the disk; it is not enforced.
@@ -42,7 +43,7 @@ impl LossyFileSystem {
     /// Mounts an empty file system.
     ///
     /// # Errors
-    /// The system's error message, if it cannot be mounted.
+    /// The system's error message, if the file system cannot be mounted.
     ///
     /// # Panics
     /// If a temporary directory cannot be created.
@@ -73,10 +74,10 @@ impl LossyFileSystem {
         lock(&self.disk).sync_delay = sync;
     }
 
-    /// Loses unsynced data and mounts the file system again with the rest. It must not be in use.
+    /// Discards unsynced data and remounts the file system with the remaining data. The file system must not be in use.
     ///
     /// # Panics
-    /// If it is in use.
+    /// If the file system is in use.
     pub fn crash_and_remount(&mut self, loss: Loss) -> LossStats {
         let session = self.session.take().expect("it is mounted");
         unmount(self.path());
@@ -104,7 +105,8 @@ impl LossyFileSystem {
 impl Drop for LossyFileSystem {
     fn drop(&mut self) {
         if self.session.is_some() {
-            // Like `FileSystem`: it may still be in use, and nothing more can be done.
+            // As in `FileSystem`, the unmount is lazy because the file system may still be in use, and a failure is
+            // ignored.
             let _ = Command::new("umount").arg("-l").arg(self.path()).status();
         }
     }
@@ -132,7 +134,7 @@ impl FuseHandler {
         number.map(INodeNo).ok_or(Errno::ENOENT)
     }
 
-    /// Checked by every request that changes something.
+    /// Fails if the power is off. Every request that changes something calls this.
     fn check_power(&self) -> Result<(), Errno> {
         match lock(&self.0).power {
             Power::Off => Err(Errno::EIO),

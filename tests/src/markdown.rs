@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 /// A page.
 #[derive(Debug)]
 pub struct Page {
-    /// Relative to the root of the checkout.
+    /// The page's path, relative to the root of the checkout.
     pub path: PathBuf,
     /// Fenced blocks.
     pub blocks: Vec<Block>,
@@ -33,7 +33,7 @@ impl Page {
     /// Reads the page at `path` below `top`.
     ///
     /// # Panics
-    /// If it cannot be read, or a block is not closed.
+    /// If the file cannot be read, or a block is not closed.
     pub fn read(top: &Path, path: &Path) -> Page {
         let text = fs::read_to_string(top.join(path));
         let text = text.unwrap_or_else(|error| panic!("{}: {error}", path.display()));

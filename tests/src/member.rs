@@ -24,7 +24,7 @@ const STOP_SECONDS_MAX: u64 = 10;
 /// The time limit for a shutdown while other members are failing. It is longer because a leader first tries to transfer
 /// its leadership, and connections do not close by themselves.
 const STOP_UNDER_FAULTS_SECONDS_MAX: u64 = 30;
-/// Writing a line of the log takes less than this, whatever else the machine does.
+/// The time limit for an expected log line to appear, even on a loaded machine.
 const LOG_SECONDS_MAX: u64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Lines of a server's log that are printed when a test fails.
@@ -60,7 +60,7 @@ impl Product {
     /// The path of the program.
     ///
     /// # Panics
-    /// If it is missing.
+    /// If the program is missing.
     pub fn program(self) -> PathBuf {
         match self {
             Product::Holdfast => tools::holdfast(),
@@ -101,7 +101,7 @@ impl Member {
     /// Starts a member on a data directory, with additional flags, and waits until it is ready.
     ///
     /// # Panics
-    /// If it exits or is not ready in time.
+    /// If the member exits or is not ready in time.
     pub async fn start_on(product: Product, dir: MemberDir, flags: &[&str]) -> Member {
         let mut member = Member::spawn(product, dir, flags);
         member.wait_until_ready().await;
@@ -158,7 +158,7 @@ impl Member {
         member
     }
 
-    /// Starts the member, again if it has stopped, without waiting until it is ready.
+    /// Starts the member, or restarts it after it has stopped, without waiting until it is ready.
     ///
     /// # Panics
     /// If the program cannot be run.
@@ -227,10 +227,10 @@ impl Member {
         command
     }
 
-    /// Waits until it serves linearizable reads.
+    /// Waits until the member serves linearizable reads.
     ///
     /// # Panics
-    /// If it exits or is not ready in time.
+    /// If the member exits or is not ready in time.
     pub async fn wait_until_ready(&mut self) {
         if let Some(status) = self.wait_until_ready_or_exit().await {
             panic!(
@@ -240,7 +240,7 @@ impl Member {
         }
     }
 
-    /// Waits until it serves linearizable reads or exits; in the latter case returns the exit status.
+    /// Waits until the member serves linearizable reads or exits. Returns the exit status if the member exited.
     ///
     /// # Panics
     /// If neither happens in time.
@@ -298,7 +298,7 @@ impl Member {
         }
     }
 
-    /// The flags that it was started with, followed by `more`.
+    /// The flags that the member was started with, followed by `more`.
     pub fn flags_with(&self, more: &[&str]) -> Vec<String> {
         let more = more.iter().map(ToString::to_string);
         self.flags.iter().cloned().chain(more).collect()
@@ -309,14 +309,14 @@ impl Member {
         self.product
     }
 
-    /// Its data directory.
+    /// The member's data directory.
     pub fn dir(&self) -> &MemberDir {
         self.dir
             .as_ref()
             .expect("a member has its directory until it is taken")
     }
 
-    /// The content of its log.
+    /// The content of the member's log.
     ///
     /// # Panics
     /// If the file cannot be read.
@@ -324,11 +324,11 @@ impl Member {
         String::from_utf8_lossy(&fs::read(&self.log).expect("there is a log")).into_owned()
     }
 
-    /// The first line with this text after the first `from` bytes of its log. Members may write a line after the response
-    /// that it describes.
+    /// Waits for the first line that contains `text` after the first `from` bytes of the member's log. Waiting is
+    /// necessary because a member may write a line after the response that the line describes.
     ///
     /// # Panics
-    /// If there is none in time.
+    /// If no such line appears in time.
     pub async fn wait_for_log_line(&self, text: &str, from: usize) -> String {
         let deadline = deadline(LOG_SECONDS_MAX);
         loop {
@@ -343,18 +343,18 @@ impl Member {
         }
     }
 
-    /// The id of its process.
+    /// The id of the member's process.
     ///
     /// # Panics
-    /// If it is not running.
+    /// If the member is not running.
     pub fn pid(&self) -> u32 {
         self.child.as_ref().expect("the server runs").id()
     }
 
-    /// The CPU time that it has used so far.
+    /// The CPU time that the member has used so far.
     ///
     /// # Panics
-    /// If it is not running.
+    /// If the member is not running.
     pub fn cpu_time(&self) -> Duration {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid()));
         let stat = stat.expect("a running process has statistics");
@@ -374,10 +374,10 @@ impl Member {
         Duration::from_nanos(ticks * (1_000_000_000 / per_second))
     }
 
-    /// Its resident memory in bytes, including mapped files.
+    /// The member's resident memory in bytes, including mapped files.
     ///
     /// # Panics
-    /// If it is not running.
+    /// If the member is not running.
     pub fn resident_bytes(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid()));
         let status = status.expect("a running process has a status");
@@ -389,10 +389,10 @@ impl Member {
         kibibytes << 10
     }
 
-    /// Stops it as systemd would, and returns its data directory.
+    /// Stops the member as systemd would, and returns its data directory.
     ///
     /// # Panics
-    /// If it does not exit in time, or fails.
+    /// If the member does not exit in time, or exits with an error.
     pub fn stop(mut self) -> MemberDir {
         let status = self.terminate();
         // etcd exits by re-raising the signal.
@@ -410,19 +410,19 @@ impl Member {
         self.take_dir()
     }
 
-    /// Sends SIGTERM and waits until it exits.
+    /// Sends SIGTERM and waits until the member exits.
     ///
     /// # Panics
-    /// If it does not exit in time.
+    /// If the member does not exit in time.
     pub fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::SIGTERM);
         self.wait_for_exit(STOP_SECONDS_MAX)
     }
 
-    /// Like [`Member::terminate`], for a cluster with faults; other tasks of the thread continue.
+    /// Like [`Member::terminate`], but for a cluster with faults. The wait does not block other tasks on this thread.
     ///
     /// # Panics
-    /// If it does not exit in time.
+    /// If the member does not exit in time.
     pub async fn terminate_async(&mut self) -> ExitStatus {
         self.signal(Signal::SIGTERM);
         let deadline = deadline(STOP_UNDER_FAULTS_SECONDS_MAX);
@@ -455,24 +455,24 @@ impl Member {
         }
     }
 
-    /// Kills it with SIGKILL and returns its data directory.
+    /// Kills the member with SIGKILL and returns its data directory.
     pub fn kill(mut self) -> MemberDir {
         self.kill_process();
         self.take_dir()
     }
 
-    /// Kills it with SIGKILL, so that [`Member::launch`] can start it again.
+    /// Kills the member's process with SIGKILL. [`Member::launch`] can start the member again.
     pub fn kill_process(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // It may have exited already.
+            // The process may have exited already, so the error is ignored.
             let _ = child.kill();
             let _ = child.wait();
             FakeClocks::clean_up(child.id());
         }
     }
 
-    /// Starts with another data directory and other flags, on the same host and address, without waiting. The log is
-    /// continued.
+    /// Restarts the member with another data directory and other flags, on the same host and address, without waiting
+    /// until it is ready. The new process appends to the same log.
     ///
     /// # Panics
     /// If the program cannot be run.
@@ -494,7 +494,7 @@ impl Member {
     /// Sends a signal.
     ///
     /// # Panics
-    /// If it is not running.
+    /// If the member is not running.
     pub fn signal(&self, signal: Signal) {
         kill(Pid::from_raw(self.pid() as i32), signal).expect("a child process accepts signals");
     }
@@ -531,7 +531,7 @@ impl Drop for Member {
 /// A loopback port that is free now and that this process has not used before.
 ///
 /// # Panics
-/// If there is none.
+/// If no such port is found.
 pub fn free_port() -> u16 {
     static GIVEN: Mutex<Option<HashSet<u16>>> = Mutex::new(None);
     let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use nix::sched::{CloneFlags, setns};
 
-/// The MAC address of no network interface: packets to it are lost.
+/// A MAC address that no network interface has, so packets sent to it are lost.
 const BLACKHOLE_MAC: &str = "02:de:ad:be:ef:00";
 /// The switch is the last host of the network.
 const SWITCH_HOST: usize = 254;
@@ -26,7 +26,7 @@ impl Network {
     /// Creates `hosts` hosts.
     ///
     /// # Errors
-    /// The system's error message, if they cannot be created.
+    /// The system's error message, if the hosts cannot be created.
     pub fn new(hosts: usize) -> Result<Network, String> {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -83,10 +83,10 @@ impl Network {
         address(SWITCH_HOST)
     }
 
-    /// Moves this thread to the switch: its new connections start there.
+    /// Moves this thread into the switch's network namespace, so that the thread's new connections originate there.
     ///
     /// # Panics
-    /// If the system refuses.
+    /// If the namespace cannot be entered.
     pub fn enter(&self) {
         let path = format!("/run/netns/{}", self.switch());
         let namespace = File::open(path).expect("the namespace is there");
@@ -96,7 +96,7 @@ impl Network {
     /// Drops all packets from `from` to `to`.
     ///
     /// # Panics
-    /// If the system refuses.
+    /// If the link cannot be cut.
     pub fn cut(&self, from: usize, to: usize) {
         let (name, to) = (self.namespace(from), address(to));
         ip(&[
@@ -118,7 +118,7 @@ impl Network {
     /// Isolates `host` from all other hosts; clients can still reach every host.
     ///
     /// # Panics
-    /// If the system refuses.
+    /// If a link cannot be cut.
     pub fn isolate(&self, host: usize) {
         for other in (0..self.hosts).filter(|other| *other != host) {
             self.cut(host, other);
@@ -155,7 +155,7 @@ impl Drop for Network {
             .map(|host| self.namespace(host))
             .chain([self.switch()])
         {
-            // Its creation may have failed.
+            // The namespace may never have been created, so the error is ignored.
             let _ = ip(&["netns", "del", &name]);
         }
     }

@@ -8,7 +8,7 @@ use crate::tools;
 /// The result of a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandOutput {
-    /// Its exit code.
+    /// The tool's exit code.
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
@@ -54,7 +54,7 @@ where
 /// Runs a tool until it exits.
 ///
 /// # Panics
-/// If it cannot be run, or was killed by a signal.
+/// If the tool cannot be run, or is killed by a signal.
 pub fn run<I, S>(arguments: I) -> CommandOutput
 where
     I: IntoIterator<Item = S>,

@@ -45,7 +45,7 @@ pub struct LinkQuality {
     pub is_cut: bool,
 }
 
-/// The only connection between the hosts. Its tasks end with the runtime.
+/// The proxy that carries all traffic between the hosts. Its tasks end when the runtime shuts down.
 #[derive(Debug)]
 pub struct Proxy {
     address: String,
@@ -203,7 +203,7 @@ struct Direction {
 }
 
 impl Direction {
-    /// The time at which a chunk is due; `None` if the connection is reset instead.
+    /// Returns the time at which a chunk is to be delivered, or `None` if the chunk triggers a connection reset.
     fn delivery_time(&mut self, bytes: usize) -> Option<Instant> {
         let quality = *self.quality.borrow();
         let mut hits = |odds: u64| odds > 0 && self.rng.one_in(odds);

@@ -28,21 +28,21 @@ struct Entry {
 
 /// The type of a message with which a member forwards a proposal to the leader.
 const PROPOSAL: i32 = 2;
-/// The id of no member.
+/// A sender id that belongs to no member.
 const FROM: u64 = 77;
 
-/// Writes a request to a leader's log. It may not be applied yet when this returns.
+/// Writes a request to a leader's log. The request may not be applied yet when this function returns.
 ///
 /// # Panics
-/// If the member rejects it.
+/// If the member rejects the proposal.
 pub async fn propose_request(member: &Member, data: &[u8]) {
     propose(member, 0, data).await;
 }
 
-/// Writes a membership change to a leader's log. It may not be applied yet when this returns.
+/// Writes a membership change to a leader's log. The change may not be applied yet when this function returns.
 ///
 /// # Panics
-/// If the member rejects it.
+/// If the member rejects the proposal.
 pub async fn propose_change(member: &Member, data: &[u8]) {
     propose(member, 1, data).await;
 }

@@ -19,7 +19,7 @@ const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
-/// A read that takes longer means that the server hangs.
+/// If a read takes longer than this, the server is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A frame of a response.
@@ -27,11 +27,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Frame {
     /// [`DATA`], [`HEADERS`] or [`RESET`].
     pub kind: u8,
-    /// Its stream.
+    /// The id of the frame's stream.
     pub stream: u32,
-    /// Whether the response ends with it.
+    /// Whether this frame ends the response.
     pub is_last: bool,
-    /// Its content.
+    /// The payload of the frame.
     pub payload: Vec<u8>,
 }
 
@@ -42,12 +42,12 @@ pub struct RawGrpc {
     /// Frames that are written together before the next read.
     output: Vec<u8>,
     next_stream: u32,
-    /// The `:authority` of its calls.
+    /// The `:authority` header that calls on this connection send.
     pub authority: String,
 }
 
 impl RawGrpc {
-    /// Connects to `host:port`. Each response may send `window` bytes, and no more.
+    /// Connects to `host:port`. The server may send at most `window` bytes of each response.
     pub fn connect(endpoint: &str, window: u32) -> RawGrpc {
         let socket = TcpStream::connect(endpoint).expect("the server listens");
         socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");

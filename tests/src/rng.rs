@@ -33,7 +33,7 @@ impl Rng {
         self.below(odds) == 0
     }
 
-    /// One of the values.
+    /// Picks one of the values at random.
     pub fn pick<T: Clone>(&mut self, from: &[T]) -> T {
         from[self.below(from.len() as u64) as usize].clone()
     }

@@ -33,11 +33,11 @@ impl EtcdVersion {
         EtcdVersion::V3_8,
     ];
 
-    /// The releases that a test compares with: those named in `TEST_ETCD`, such as `3.6,3.7`, or else `defaults`,
-    /// without the ones that are missing.
+    /// The releases that a test compares with: those named in `TEST_ETCD`, such as `3.6,3.7`, or else `defaults`.
+    /// Releases that are not installed are left out.
     ///
     /// # Panics
-    /// If the variable has an unknown value, or one is missing in CI.
+    /// If the variable has an unknown value, or a selected release is not installed in CI.
     pub fn selected(defaults: &[EtcdVersion]) -> Vec<EtcdVersion> {
         let named = env::var("TEST_ETCD").ok();
         let selected = match &named {
@@ -72,7 +72,7 @@ impl EtcdVersion {
         }
     }
 
-    /// Its major and minor number.
+    /// The major and minor version number of the release.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -84,11 +84,11 @@ impl EtcdVersion {
         }
     }
 
-    /// Whether it is installed. Without Go to build a release from source, tests that compare with that release are
-    /// skipped with a message.
+    /// Whether this release is installed. Without Go to build a release from source, tests that compare with that
+    /// release are skipped with a message.
     ///
     /// # Panics
-    /// If it is missing in CI.
+    /// If the release is missing in CI.
     pub fn is_installed(self) -> bool {
         let is_installed = tools_dir().join(self.name()).join("etcd").is_file();
         if !is_installed {
@@ -97,7 +97,7 @@ impl EtcdVersion {
                 "NOT TESTED against etcd {version}, which is missing: run `tests/tools/install-etcd {version}`\n"
             );
             assert!(env::var_os("CI").is_none(), "{message}");
-            // Written directly, because the test runner captures the output of passing tests.
+            // The message is written directly to stderr, because the test runner captures the output of passing tests.
             let _ = std::io::stderr().write_all(message.as_bytes());
         }
         is_installed
@@ -114,7 +114,7 @@ fn tools_dir() -> PathBuf {
 /// The path of one of etcd's programs (`etcd`, `etcdctl`, `etcdutl`).
 ///
 /// # Panics
-/// If it is missing; the message names the command that installs it.
+/// If the program is missing. The panic message names the command that installs it.
 pub fn etcd_program(version: EtcdVersion, name: &str) -> PathBuf {
     let program = tools_dir().join(version.name()).join(name);
     let fetch = format!("run `tests/tools/install-etcd {}` first", version.name());
@@ -129,7 +129,7 @@ pub fn etcd_program(version: EtcdVersion, name: &str) -> PathBuf {
 /// A file or directory that `make grpc-clients` builds.
 ///
 /// # Panics
-/// If it is missing.
+/// If the file or directory is missing.
 pub fn grpc_client(name: &str) -> PathBuf {
     let path = checkout().join("target/grpc-clients").join(name);
     assert!(
@@ -143,7 +143,7 @@ pub fn grpc_client(name: &str) -> PathBuf {
 /// The server under test: `HOLDFAST_BIN`, or the binary built next to this test.
 ///
 /// # Panics
-/// If it is missing; the message names the command that builds it.
+/// If the binary is missing. The panic message names the command that builds it.
 pub fn holdfast() -> PathBuf {
     built_binary("holdfast", "HOLDFAST_BIN")
 }
@@ -151,7 +151,7 @@ pub fn holdfast() -> PathBuf {
 /// The provisioner: `PROVISION_BIN`, or the binary built next to this test.
 ///
 /// # Panics
-/// If it is missing; the message names the command that builds it.
+/// If the binary is missing. The panic message names the command that builds it.
 pub fn provision() -> PathBuf {
     built_binary("provision", "PROVISION_BIN")
 }
@@ -187,7 +187,7 @@ fn built_binary(name: &str, variable: &str) -> PathBuf {
 /// The root of the checkout that contains the current directory.
 ///
 /// # Panics
-/// If there is none.
+/// If the current directory is not inside a checkout.
 pub fn checkout() -> PathBuf {
     let here = env::current_dir().expect("there is a current directory");
     let is_top = |dir: &&Path| dir.join("tests/tools/install-etcd").is_file();

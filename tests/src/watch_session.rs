@@ -13,7 +13,7 @@ use tonic::{Status, Streaming};
 
 use crate::client::Client;
 
-/// If a response takes longer than this, the server hangs.
+/// If a response takes longer than this, the server is considered hung.
 const RESPONSE_SECONDS_MAX: u64 = 30;
 
 /// An open stream.
@@ -26,18 +26,19 @@ pub struct WatchSession {
 }
 
 impl WatchSession {
-    /// Opens a stream with its first watcher: etcd sends no headers before its first response.
+    /// Opens a stream and requests its first watcher at the same time, because etcd sends no headers before its first
+    /// response.
     ///
     /// # Panics
-    /// If the server rejects it.
+    /// If the server rejects the stream.
     pub async fn open(client: &Client, first: WatchCreateRequest) -> WatchSession {
         WatchSession::open_with(client, "", first).await
     }
 
-    /// Like [`WatchSession::open`], with a token unless it is empty.
+    /// Like [`WatchSession::open`], but also sends `token` unless the token is empty.
     ///
     /// # Panics
-    /// If the server rejects it.
+    /// If the server rejects the stream.
     pub async fn open_with(
         client: &Client,
         token: &str,
@@ -96,7 +97,7 @@ impl WatchSession {
     /// Sends a request.
     ///
     /// # Panics
-    /// After [`WatchSession::half_close`].
+    /// If called after [`WatchSession::half_close`].
     pub fn send(&self, request: Option<RequestUnion>) {
         let requests = self.requests.as_ref().expect("not closed");
         let request = WatchRequest {
@@ -133,7 +134,7 @@ impl WatchSession {
     /// The error that ended the stream.
     ///
     /// # Panics
-    /// If there is none in time, or the stream ended without an error.
+    /// If no response arrives in time, or the stream ended without an error.
     pub async fn try_next(&mut self) -> Result<WatchResponse, Status> {
         if let Some(buffered) = self.buffered.pop_front() {
             return Ok(buffered);
@@ -147,7 +148,7 @@ impl WatchSession {
     /// The next response.
     ///
     /// # Panics
-    /// If there is none in time, or the stream has ended.
+    /// If no response arrives in time, or the stream has ended.
     pub async fn next(&mut self) -> WatchResponse {
         self.try_next().await.expect("no error")
     }
@@ -155,7 +156,7 @@ impl WatchSession {
     /// The next response that confirms or rejects the creation of a watcher.
     ///
     /// # Panics
-    /// If there is none in time.
+    /// If no such response arrives in time.
     pub async fn created(&mut self) -> WatchResponse {
         let mut buffered = VecDeque::new();
         loop {

@@ -618,7 +618,7 @@ fn kill_after(arguments: &[&str], time: Duration) {
     command.stdout(Stdio::null()).stderr(Stdio::null());
     let mut child = command.spawn().expect("it can be run");
     std::thread::sleep(time);
-    // It may have exited already.
+    // The process may have exited already, so the error is ignored.
     let _ = child.kill();
     child.wait().expect("the exit status of a child");
 }

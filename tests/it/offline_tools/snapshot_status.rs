@@ -16,7 +16,7 @@ async fn snapshot_status_matches_etcdutl_in_all_formats() {
     let etcd = Member::start(ETCD_3_5).await;
     write(&etcd.client(), 9).await;
     let theirs = save(&etcd).await;
-    // Columns with even and odd widths.
+    // Bumped revisions change the width of a column, so that the table layout is tested with both even and odd widths.
     let bumped = |amount: &str| {
         let flags = ["--mark-compacted", "--bump-revision", amount];
         restore(&backup, &flags).keep_database()
@@ -34,7 +34,8 @@ async fn snapshot_status_matches_etcdutl_in_all_formats() {
     }
 }
 
-/// etcd draws tables with lines since 3.7, as Holdfast does, and with plain characters before.
+/// Since 3.7, etcd draws tables with box-drawing characters, as Holdfast does. This converts them to the plain
+/// characters of earlier releases.
 fn with_plain_lines(text: &str) -> String {
     let plain = |letter| match letter {
         '─' => '-',

@@ -25,7 +25,7 @@ use holdfast_tests::tools::{EtcdVersion, checkout};
 const TOKEN: &str = "token-of-the-test";
 /// Lines of the apiserver's log that are printed after a failure.
 const LINES_SHOWN: usize = 30;
-/// After its last write, the program needs this long at most to compare everything.
+/// The maximum time that the load program needs after its last write to verify all results.
 const LOAD_SECONDS_MORE: u64 = 420;
 
 /// Run a kube-apiserver on holdfast while members fail and are replaced
@@ -75,7 +75,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Returns whether nothing was lost.
+/// Runs the test for one Kubernetes release and cluster size. Returns true if nothing was lost.
 #[expect(clippy::print_stdout, reason = "a program that reports")]
 async fn run(release: &str, members: usize, options: &Options) -> bool {
     let mut cluster = Cluster::start(&vec![Product::Holdfast; members], &[]).await;
@@ -145,7 +145,7 @@ async fn compare(release: &str, rounds: usize, options: &Options) {
     }
 }
 
-/// What the load prints.
+/// The report that the load program prints.
 #[derive(serde::Deserialize)]
 struct Report {
     acknowledged: u32,
@@ -238,7 +238,7 @@ fn start_server(programs: &Path, dir: &Path, etcd: &str, port: u16) -> Child {
 struct KillOnDrop(Child);
 
 impl KillOnDrop {
-    /// Waits until it exits, and returns its standard output.
+    /// Waits until the process exits, and returns its standard output.
     fn output(mut self) -> Vec<u8> {
         let mut stdout = Vec::new();
         let mut output = self.0.stdout.take().expect("a pipe");
@@ -251,7 +251,7 @@ impl KillOnDrop {
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // It may have exited already.
+        // The process may have exited already, so the error is ignored.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -55,7 +55,7 @@ pub(crate) enum Call {
     List { keys: i64 },
     /// Reads the pods of a namespace.
     ListPods,
-    /// Reads one key four times in five, or else puts it.
+    /// Reads one key in four of five calls, and puts the key otherwise.
     Mixed,
     /// Creates a key if it does not exist, as Kubernetes creates an object.
     Create,
@@ -180,7 +180,7 @@ enum Step {
     Swap(Write, i64),
     /// Grants a lease for the key with this number.
     Grant(u64),
-    /// Attaches that key to the lease.
+    /// Attaches the key with this number to the lease.
     Attach(u64, i64),
     Revoke(i64),
     Renew(i64),
@@ -195,7 +195,7 @@ impl RepeatingCaller {
                 self.written
                     .push((header.expect("a header").revision, write));
             }
-            // Decoding each response would cost more than the calls.
+            // Only the size is checked, because decoding each response would cost more than making the calls.
             Step::Get { .. } => assert!(response.len() > READ_BYTES, "the key exists"),
             Step::List { bytes, .. } => assert!(response.len() > bytes, "all keys exist"),
             Step::ReadForUpdate(write) => {

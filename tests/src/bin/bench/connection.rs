@@ -328,7 +328,7 @@ struct Frame<'b> {
 }
 
 impl Frame<'_> {
-    /// `None` if bytes are missing.
+    /// Parses the frame at the start of `bytes`. Returns `None` if the frame is incomplete.
     fn read(bytes: &[u8]) -> Option<Frame<'_>> {
         let [a, b, c, kind, flags, stream @ ..] = *bytes.first_chunk::<HEAD_BYTES>()?;
         let length = u32::from_be_bytes([0, a, b, c]) as usize;

@@ -19,7 +19,7 @@ const VALUE_BYTES: usize = 100;
 pub(crate) struct FanOut {
     watchers: usize,
     events: Streaming<WatchResponse>,
-    /// Dropping the sender would end the stream.
+    /// The sender is kept only because dropping it would end the stream.
     _requests: mpsc::UnboundedSender<WatchRequest>,
 }
 

@@ -130,7 +130,7 @@ async fn fill_by_transactions(client: &Client, records: u64) {
         };
         let client = client.clone();
         running.spawn(async move {
-            // Both servers reject requests while too many are waiting.
+            // Holdfast and etcd both reject requests while too many are waiting, so the transaction is retried.
             while let Err(status) = client.kv.clone().txn(transaction.clone()).await {
                 assert!(status.message().contains("too many"), "{status}");
                 tokio::time::sleep(Duration::from_millis(20)).await;

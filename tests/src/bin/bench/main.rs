@@ -32,7 +32,7 @@ use crate::prefixes::WatchLayout;
 /// Calls share at most this many connections, as in real clients.
 const CONNECTIONS_MAX: usize = 4;
 
-/// A load that runs on both servers.
+/// A load that runs on both Holdfast and etcd.
 enum Load {
     /// Calls, with this many in flight.
     Calls(&'static str, usize, Call),
@@ -186,7 +186,7 @@ async fn main() {
     }
 }
 
-/// A member, and its address for TLS.
+/// Starts a member, and returns it with the address of its TLS listener.
 async fn start(product: Product) -> (Member, String) {
     let flags = ["--quota-backend-bytes", "8589934592", "--log-level", "warn"];
     let mut member = Member::spawn(product, MemberDir::new(), &flags);

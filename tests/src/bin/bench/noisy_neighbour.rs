@@ -167,14 +167,14 @@ async fn wait_for_all(cluster: &Cluster, number: u64, exists: bool) {
     }
 }
 
-/// Returns whether the lease still exists.
+/// Renews a lease, and returns whether the lease still exists.
 async fn renew(client: &Client, id: i64) -> Result<bool, Status> {
     let request = tokio_stream::once(LeaseKeepAliveRequest { id });
     let responses = client.lease.clone().lease_keep_alive(request).await?;
     let mut responses = responses.into_inner();
     let response = responses.message().await?;
     let response = response.ok_or_else(|| Status::unavailable("no response"))?;
-    // A stream that is dropped before its end would be reset.
+    // The stream is read to its end, because dropping it earlier would reset it.
     while let Ok(Some(_)) = responses.message().await {}
     Ok(response.ttl > 0)
 }
@@ -214,7 +214,7 @@ impl Caller for List {
     fn next(&mut self) -> (&'static str, Vec<u8>) {
         let mut request = RangeRequest {
             range_end: PREFIX_END.into(),
-            // A linearizable read would fail during an election.
+            // The read is serializable, because a linearizable read would fail during an election.
             ..get(PREFIX.to_owned(), true)
         };
         if self.is_sorted {

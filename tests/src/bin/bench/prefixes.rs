@@ -135,7 +135,7 @@ impl Caller for Writer {
             value: value.into(),
             ..Default::default()
         };
-        // Prime, so that each writer gets to all prefixes.
+        // The step is a prime number, so that each writer reaches all prefixes.
         self.next += 7_919;
         (PUT, request.encode_to_vec())
     }

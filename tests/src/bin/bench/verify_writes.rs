@@ -38,7 +38,7 @@ pub(crate) fn key((prefix, number): (&str, u64)) -> Bytes {
 /// Reads back the keys of these writes, which were acknowledged with these revisions.
 ///
 /// # Panics
-/// If one is lost.
+/// If a write was lost.
 pub(crate) async fn check(client: &Client, written: Vec<(i64, Write)>) {
     let mut unverified = UnverifiedWrites::new(written);
     while let Some(request) = unverified.next_page() {

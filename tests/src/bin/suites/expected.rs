@@ -15,7 +15,7 @@ pub(crate) struct ExpectedFailures {
 pub(crate) struct ExpectedFailure {
     test: Test,
     pub(crate) reason: String,
-    /// Whether timing decides if it fails: `?` after its name.
+    /// Whether the test fails only with certain timing. In the file, a `?` after the test's name marks this.
     pub(crate) may_pass: bool,
 }
 
@@ -65,7 +65,7 @@ impl ExpectedFailures {
         )
     }
 
-    /// Runs each listed subtest separately, so that the rest of its test must pass.
+    /// Splits each listed subtest off into a separate run, so that the rest of its parent test must still pass.
     pub(crate) fn split(&self, all: Vec<Test>) -> Vec<Test> {
         let mut split = Vec::new();
         for mut test in all {

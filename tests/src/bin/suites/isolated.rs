@@ -29,7 +29,7 @@ const NAMESPACE_SETUP: &str = "ip link set lo up && ip link add own type veth pe
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Passed,
-    /// The test cannot run here.
+    /// The test cannot run in this environment.
     Skipped,
     Failed,
 }
@@ -103,7 +103,7 @@ impl TestEnvironment {
             Err("there was no time left to run it".to_owned())
         };
         let outcome = outcome.unwrap_or_else(|error| {
-            // The log is only for diagnosis; the outcome counts without it, too.
+            // The log is only for diagnosis, so a failure to write it is ignored.
             let _ = fs::write(&log, error);
             Outcome::Failed
         });
@@ -146,7 +146,7 @@ impl TestEnvironment {
             }
             thread::sleep(POLL_INTERVAL);
         };
-        // Leftovers of the test do not affect the outcome.
+        // Leftover files do not affect the outcome, so a failure to delete them is ignored.
         let _ = fs::remove_dir_all(dir);
         let output_bytes = fs::read(log).map_err(text)?;
         Ok(outcome(
@@ -156,7 +156,8 @@ impl TestEnvironment {
         ))
     }
 
-    /// Tests look for files in and next to their directory, and some write there.
+    /// Links the test's fixtures into `here`. Tests look for files in and next to their directory, and some tests write
+    /// there.
     fn link_fixtures(&self, here: &Path, test: &Test) -> std::io::Result<()> {
         let source = self.work.join("built").join(&test.package).canonicalize()?;
         let beside = source.parent().unwrap_or(&source).join("fixtures");
@@ -169,8 +170,8 @@ impl TestEnvironment {
         Ok(())
     }
 
-    /// All processes of the test end with it: they share a process namespace, whose first process is killed with
-    /// `unshare`.
+    /// Builds the command that runs a test. All processes of the test end together, because they share a PID namespace
+    /// whose first process is killed when `unshare` is killed.
     fn command(&self, test: &Test) -> Command {
         let mut command = Command::new("unshare");
         if !nix::unistd::geteuid().is_root() {

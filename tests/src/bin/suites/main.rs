@@ -68,7 +68,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns whether all results are as expected.
+/// Runs the selected tests, and returns whether all results are as expected.
 #[expect(clippy::print_stdout, reason = "a program that reports")]
 fn run(options: &Options) -> Result<bool, String> {
     let top = checkout();
@@ -140,7 +140,7 @@ fn run_parallel(
             let sender = sender.clone();
             scope.spawn(move || {
                 while let Some(test) = next() {
-                    // The receiver outlives this scope.
+                    // The receiver outlives this scope, so the send cannot fail.
                     let _ = sender.send(environment.run(test, until));
                 }
             });
