@@ -50,7 +50,7 @@ pub(crate) struct RemoteBackups<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct RemoteBackupInfo {
     pub(crate) cluster: String,
-    /// The backup's storage key: the cluster ID, followed by the incarnation if the member had one.
+    /// The backup's storage prefix: the cluster ID, followed by the incarnation if the member had one.
     pub(crate) directory: String,
     pub(crate) name: String,
     /// The time of the backup, in RFC 3339 format and UTC.
@@ -223,7 +223,7 @@ impl<'a> RemoteBackups<'a> {
         }
     }
 
-    /// The storage keys of all clusters with backups in the bucket.
+    /// The storage prefixs of all clusters with backups in the bucket.
     pub(crate) fn clusters(&self) -> Result<Vec<String>, MaintenanceError> {
         Ok(self.store.hex_named_dirs(&self.remote.prefix)?)
     }

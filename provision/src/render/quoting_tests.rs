@@ -7,7 +7,7 @@ use super::{DesiredState, desired};
 use crate::paths;
 use crate::spec;
 
-/// The words of a unit's setting as systemd parses them: quotes, C escapes, specifiers.
+/// Splits a setting of a unit into words as systemd does, resolving quotes, C escapes and specifiers.
 pub(super) fn unit_words(unit: &str, key: &str) -> Vec<String> {
     unit.lines()
         .filter_map(|line| line.strip_prefix(key)?.strip_prefix('='))

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! member/times        records of 48 bytes, in the order of the log; numbers of 8 bytes, little endian:
-//!                     second since 1970, clock, last index, revision before, last revision, CRC-32C of those
-//! member/times.old    the ones before them
+//!                     Unix time in seconds, clock ID, index of the last entry, revision before the first entry,
+//!                     revision after the last entry, CRC-32C of these five
+//! member/times.old    older records, after rotation
 //! ```
 //!
 //! A record's timestamp comes from the leader's stamps. A leader that runs etcd or an earlier Holdfast release writes
@@ -247,8 +248,9 @@ impl TimeFiles {
             for record in self.table.read(index..end)? {
                 let pair = before.zip(record);
                 if pair.is_none_or(|(before, record)| {
-                    // A new incarnation may have lost changes, so it interrupts the timeline. The first incarnation
-                    // after an upgrade is an exception.
+                    // A new incarnation may have lost writes, so mark a gap in the timeline. Do not if the previous
+                    // record used the local clock: then this is only an upgrade from a version that wrote no
+                    // timestamps.
                     let is_forced = record.time.clock == NEW_INCARNATION && !before.is_local();
                     is_forced || before.last_revision != record.revision_before
                 }) {

@@ -51,7 +51,7 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let second = parse_time("--to", &arguments.to)?;
-    // Take the maintenance lock, because the drill uses the same scratch directory.
+    // Take the maintenance lock, because the restore drill (`provision backup drill`) uses the same scratch directory.
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
     let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
     let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;

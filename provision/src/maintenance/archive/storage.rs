@@ -38,7 +38,7 @@ struct Bucket<'s> {
     prefix: String,
 }
 
-/// Opens the segments with the storage key `cluster`. `directory` is the backup directory.
+/// Opens the segments with the storage prefix `cluster`. `directory` is the backup directory.
 ///
 /// # Errors
 /// When the credentials of the remote cannot be read.

@@ -57,7 +57,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<BackupInfo>, MaintenanceError> {
     Ok(names.into_iter().map(|name| info(dir, name)).collect())
 }
 
-/// The storage key of the newest verified backup in `dir`.
+/// The storage prefix of the newest verified backup in `dir`.
 pub(crate) fn cluster_of_newest(dir: &Path) -> Result<Option<String>, MaintenanceError> {
     let backups = list(dir)?;
     let newest = backups.iter().rev().find_map(BackupInfo::verified_meta);

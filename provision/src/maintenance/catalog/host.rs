@@ -15,11 +15,11 @@ const RECORDED_MAX: usize = 16;
 /// What a host knows about its cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HostIdentity {
-    /// The storage key of the running member's backups.
+    /// The storage prefix of the running member's backups.
     pub(crate) running: Option<String>,
     /// The incarnation of the member, running or not.
     pub(crate) incarnation: Option<u64>,
-    /// The storage keys of the incarnations that this host has been part of earlier.
+    /// The storage prefixs of the incarnations that this host has been part of earlier.
     pub(super) recorded: Vec<String>,
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn recorded_incarnations(state: &Path) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Adds the storage key `id` to [`recorded_incarnations`].
+/// Adds the storage prefix `id` to [`recorded_incarnations`].
 pub(crate) fn record_incarnation(state: &Path, id: &str) -> Result<(), MaintenanceError> {
     let mut ids = recorded_incarnations(state);
     if ids.iter().any(|known| known == id) {

@@ -25,7 +25,7 @@ pub(crate) struct BaseBackup {
 /// such event.
 #[derive(Debug)]
 pub(crate) struct Incarnation {
-    /// The incarnation's storage key.
+    /// The incarnation's storage prefix.
     pub(crate) id: String,
     /// The verified backups, oldest first. Future-dated backups sort before all others. If a backup has a remote and a
     /// local copy, the local copy comes last.

@@ -1,6 +1,6 @@
 //! Determines what can be restored, for `backup list`, `restore`, retention, `status`, the drill and the archiver.
 //!
-//! Backups and the log archive are stored per incarnation, under the *storage key* `CLUSTER-INCARNATION`, or `CLUSTER`
+//! Backups and the log archive are stored per incarnation, under the *storage prefix* `CLUSTER-INCARNATION`, or `CLUSTER`
 //! if the member had no incarnation. A host's *lineage* is its current incarnation and that incarnation's predecessors.
 //! Other incarnations in the same bucket are never selected automatically, unless the host has no data and there is
 //! only one incarnation to choose from.
@@ -69,7 +69,7 @@ impl<'a> BackupRepository<'a> {
         backups.map(super::BackupMeta::storage_key)
     }
 
-    /// The storage keys of the incarnations that have backups in this repository.
+    /// The storage prefixs of the incarnations that have backups in this repository.
     pub(crate) fn ids(&self) -> Result<BTreeSet<String>, MaintenanceError> {
         let remote = self.remote.as_ref().map(RemoteBackups::clusters);
         let remote = remote.transpose()?.unwrap_or_default();

@@ -29,7 +29,7 @@ pub(crate) struct LogPosition {
 }
 
 impl LogPosition {
-    /// The storage key, which names the directories of this log's backups and archive.
+    /// The storage prefix, which names the directories of this log's backups and archive.
     pub(crate) fn storage_key(&self) -> String {
         match self.incarnation {
             Some(incarnation) => format!("{:x}-{incarnation:016x}", self.cluster_id),

@@ -95,8 +95,8 @@ enum Outcome {
     TooManyOperations,
 }
 
-/// Maps the status of a request that the server refused without applying it to an outcome. Any other status is returned
-/// as an error.
+/// Returns the outcome if the status shows that the server rejected the request and did not apply it. Any other status
+/// is returned as an error.
 fn outcome_of(status: Status) -> Result<Outcome, Status> {
     let outcomes = [
         ("requested lease not found", Outcome::LeaseNotFound),

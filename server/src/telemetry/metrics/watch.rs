@@ -7,7 +7,7 @@ use prometheus_client::registry::Registry;
 use super::catalog::{counter, gauge, register};
 use super::sharded::Counter;
 
-/// `etcd_debugging_mvcc_*watch*` and the events.
+/// Metrics for watch streams, watchers and the events sent to them, under etcd's metric names.
 #[derive(Debug)]
 pub(crate) struct WatchMetrics {
     /// Open streams.

@@ -42,7 +42,7 @@ const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// An election starts within this many ticks after the leader's process is considered dead.
 const DEAD_LEADER_JITTER_TICKS: usize = 3;
-/// A leader that was reported dead is considered dead after this many ticks without a message from it.
+/// A leader that is suspected to be down is treated as dead after this many ticks without a message from it.
 const DEAD_LEADER_SILENCE_TICKS: usize = 3;
 /// Maximum number of deferred configuration changes. The limit is far above the number of members that could propose a
 /// change at the same time.
@@ -692,10 +692,9 @@ impl Node {
         raft.state == StateRole::Leader && raft.prs().iter().nth(1).is_none()
     }
 
-    /// The commit index if no other member can commit or acknowledge anything, otherwise `None`. This member must be
-    /// the leader and the only member, must have committed an entry of its term, and must have no unapplied
-    /// configuration change in its log. The last condition matters because another member may apply such a change, and
-    /// act on it, long before this member does.
+    /// Returns the commit index if this member is the leader and the only member, has committed an entry in its term,
+    /// and has no unapplied configuration change; otherwise `None`. Such a change could add a member, which might apply
+    /// it and act on it before this one does.
     pub fn sole_leader_commit(&self) -> Option<Index> {
         let raft = &self.raw.raft;
         let is_sole =
