@@ -47,7 +47,7 @@ async fn incarnation(client: Client) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revision_times_and_incarnation_survive_replacing_all_members() {
+async fn revision_timestamps_and_cluster_incarnation_id_survive_replacing_all_members() {
     let flags = [
         "--snapshot-count=1",
         "--snapshot-catchup-entries=1",
@@ -83,7 +83,7 @@ async fn revision_times_and_incarnation_survive_replacing_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn running_etcd_leaves_timestamp_gap_and_force_new_cluster_changes_incarnation() {
+async fn timestamps_lapse_under_etcd_and_incarnation_id_changes_on_force_new_cluster() {
     let member = Member::start(Product::Holdfast).await;
     let first = incarnation(member.client()).await;
     let (before, revision) = write_and_wait(&member).await;
@@ -123,7 +123,7 @@ async fn revision_at_time_under_etcd_leader_comes_from_most_up_to_date_member() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clock_step_invalidates_only_the_affected_times() {
+async fn revision_lookup_by_time_fails_only_for_times_when_the_clock_was_wrong() {
     let Some(clocks) = FileSystem::or_skip(FakeClocks::new(1), "a clock that is stepped") else {
         return;
     };

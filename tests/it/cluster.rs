@@ -180,7 +180,7 @@ async fn etcdctl_cluster_commands_work() {
 
 /// Commands of etcdctl that consist of several calls, some of which block.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcdctl_locks_elects_and_mirrors_with_a_cluster() {
+async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
     const VERSION: EtcdVersion = EtcdVersion::V3_5;
     let cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster.members.iter().map(Member::endpoint).collect();

@@ -133,7 +133,7 @@ async fn config_file_is_interpreted_like_etcd() {
 
 /// Files from guides, charts and templates, on which at least one supported release of etcd starts.
 #[tokio::test]
-async fn published_configurations_start() {
+async fn member_starts_with_config_files_from_public_guides_and_charts() {
     let zoned = "http://[fe80::1%25lo]:$PEER";
     let zoned =
         format!("initial-advertise-peer-urls: '{zoned}'\ninitial-cluster: 'default={zoned}'");

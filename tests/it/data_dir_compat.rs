@@ -103,7 +103,7 @@ async fn data_dir_survives_alternating_servers() {
 
 /// One server is killed during a compaction, and the other one completes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_server_finishes_interrupted_compaction() {
+async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
     for (from, to) in [
         (Product::subject(), ETCD_3_5),
         (ETCD_3_5, Product::subject()),

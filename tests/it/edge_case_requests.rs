@@ -82,7 +82,7 @@ async fn check_extreme_numbers(release: EtcdVersion) {
 
 /// etcd 3.5 logs these requests, which Holdfast does not accept from clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unusual_requests_via_etcd_apply_without_crash() {
+async fn requests_that_only_etcd_accepts_apply_identically_in_mixed_cluster() {
     let etcd = Product::Etcd(EtcdVersion::V3_5);
     let mut cluster = Cluster::start(&[HOLDFAST, etcd, HOLDFAST], &[]).await;
     let endpoint = cluster.members[1].endpoint();

@@ -186,7 +186,7 @@ async fn write_responses_wait_for_memory_budget() {
 
 /// [X4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unread_small_responses_are_refused_past_the_limit() {
+async fn calls_fail_once_a_clients_unread_small_responses_exceed_the_memory_budget() {
     let (member, client) = member_with(1, 15_000, &["--answer-memory-bytes=1048576"]).await;
     // The second kind of call has a task of its own.
     for metadata in [&[][..], &[("grpc-encoding", "gzip")]] {

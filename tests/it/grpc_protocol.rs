@@ -207,7 +207,7 @@ async fn oversized_metadata_fails_only_its_own_call() {
 
 /// [X6]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn log_request_with_max_after_index_does_not_panic() {
+async fn raft_log_stream_starting_after_index_u64_max_does_not_panic() {
     let member = Member::start(Product::Holdfast).await;
     let connection = DynamicClient::connect(&member.endpoint()).await;
     let request = PastLogRequest {

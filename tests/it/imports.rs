@@ -113,7 +113,7 @@ fn import_parser_recognizes_every_use_syntax() {
 }
 
 #[test]
-fn relative_prefix_depends_on_the_depth_of_the_file() {
+fn import_prefix_has_one_super_per_level_of_module_nesting() {
     let prefixes = |below: &str| import_prefixes("provision/src/commands", Path::new(below));
     assert_eq!(prefixes("pki/mod.rs"), ["crate::commands::", "super::"]);
     assert_eq!(

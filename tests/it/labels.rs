@@ -51,7 +51,7 @@ fn every_rule_label_in_tests_is_documented() {
 }
 
 #[test]
-fn rule_labels_are_unique_and_parsed_in_any_position() {
+fn compatibility_rule_labels_are_unique_and_found_in_comments_and_strings() {
     let rules = rules();
     let labels: BTreeSet<&str> = rules.iter().map(|rule| &rule.label[..]).collect();
     assert_eq!(labels.len(), rules.len(), "{PAGE} contains a label twice");

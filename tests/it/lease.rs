@@ -290,7 +290,7 @@ async fn leases_expire_in_order_unless_renewed() {
 
 /// A new leader adds the election timeout to existing leases, but not to leases that it grants itself. [LE-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lease_granted_after_start_is_not_extended() {
+async fn election_timeout_is_not_added_to_ttl_of_lease_granted_by_current_leader() {
     let flags = ["--heartbeat-interval=100", "--election-timeout=3000"];
     for product in both_products() {
         let member = Member::start_on(product, MemberDir::new(), &flags).await;

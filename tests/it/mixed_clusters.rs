@@ -114,7 +114,7 @@ async fn check_consistency(products: [Product; 3]) {
 /// [D18] etcd #20995, #19563: when another version started on the directories, removed members returned and promotions
 /// were lost. Here each member switches to the other product.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn membership_survives_switching_product() {
+async fn membership_changes_survive_switching_members_between_etcd_and_holdfast() {
     for etcd in etcd_releases_and_next() {
         switch_each_member(etcd).await;
     }

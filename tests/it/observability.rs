@@ -189,7 +189,7 @@ fn normalize(value: &Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stage_histograms_cover_writes() {
+async fn each_put_is_counted_in_the_duration_histogram_of_every_request_stage() {
     let flags = ["--metrics=extensive"];
     let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     let before = Scrape::fetch(&member);
@@ -419,7 +419,7 @@ async fn prefix_metrics_need_a_flag_once_authentication_is_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn prefix_labels_are_printable_and_distinct() {
+async fn key_prefixes_are_escaped_into_printable_and_distinct_metric_labels() {
     let member = Member::start(Product::Holdfast).await;
     let cases: [(&[u8], &str); 6] = [
         (b"\xfe/k", r"\\xfe/"),

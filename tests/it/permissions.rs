@@ -532,7 +532,7 @@ fn covers(held: KeyRange, requested: KeyRange) -> bool {
 
 /// [A4]: includes the empty key, which is either rejected or stands for the first possible key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn range_must_be_fully_covered_by_grant() {
+async fn key_range_is_denied_unless_a_role_permission_covers_all_of_it() {
     let mut fixture = Fixture::new(&[Product::Holdfast; 3]).await;
     let grants = [Some(SINGLE), Some(PREFIX), Some(FROM), Some(ALL), None];
     let requested = [

@@ -166,7 +166,7 @@ fn unsafe_code_is_confined_to_one_file() {
 
 /// `make test` excludes long tests by name, so a renamed one would run twice.
 #[test]
-fn long_test_list_names_existing_tests() {
+fn every_entry_in_the_list_of_long_running_tests_exists() {
     let lines = rust_lines();
     let list = read(&checkout().join("tests/long"));
     let names = list

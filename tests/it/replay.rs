@@ -235,7 +235,7 @@ async fn replay_rejects_log_gap_and_too_new_backup() {
 
 /// A client gets an error if its copy of the log has diverged, or if it requests compacted entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn log_stream_detects_diverged_history() {
+async fn raft_log_stream_is_refused_if_the_clients_last_entry_has_another_term() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     client.put("a", "1").await.expect("a put");

@@ -253,7 +253,7 @@ async fn leadership_stays_with_the_only_voter() {
 
 /// [MT-14], [ERR-4], with the error texts of etcd 3.6.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn downgrade_validate_enable_and_cancel() {
+async fn downgrade_rejects_bad_targets_and_stays_enabled_across_restart_until_cancelled() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     let downgrade = async |action: i32, version: &str| {

@@ -194,7 +194,7 @@ async fn half_empty_pages_are_packed_automatically() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nospace_alarm_triggers_packing_below_the_usual_threshold() {
+async fn nospace_alarm_triggers_page_packing_even_at_low_fragmentation() {
     const SMALL_KEYS: u32 = 119_000;
     // Including the unusable rest of each page, 22 % of the space is then free; automatic packing starts at 25 %.
     const ONE_IN: u32 = 7;

@@ -367,7 +367,7 @@ fn overwrite(path: &Path, offset: usize, bytes: &[u8]) {
 }
 
 #[test]
-fn failed_start_names_unknown_and_misplaced_keys() {
+fn startup_error_lists_unknown_and_misplaced_config_file_settings() {
     let misplaced = "listen-peer-urls: https://127.0.0.1:1\n\
                      peer-transport-security: {peer-cert-file: a, peer-key-file: b}";
     // The first configuration fails while the settings are validated, the second later in startup.
@@ -416,7 +416,7 @@ async fn changed_peer_url_is_logged_with_or_without_quorum() {
 }
 
 #[tokio::test]
-async fn slow_membership_change_is_not_logged_as_unreadable() {
+async fn slow_apply_warning_shows_the_decoded_membership_change() {
     let flags = ["--warning-apply-duration=1ns"];
     let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     member

@@ -256,7 +256,7 @@ async fn undo_never_restores_a_leased_key_without_its_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_respects_request_limits_and_skips_busy_key() {
+async fn undo_respects_request_limits_and_skips_a_concurrently_written_key() {
     for product in PRODUCTS {
         let flags = ["--max-txn-ops=7", "--max-request-bytes=4000"];
         let member = Member::start_on(product, MemberDir::new(), &flags).await;

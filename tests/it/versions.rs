@@ -247,7 +247,7 @@ async fn etcd_in_mixed_cluster_downgrades_and_upgrades() {
 
 /// After a trial of holdfast on the directory of an older etcd, that etcd can be started again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn older_cluster_version_is_kept_until_raised() {
+async fn cluster_version_of_older_etcd_data_is_kept_until_the_level_command_raises_it() {
     if !EtcdVersion::V3_6.is_installed() || !EtcdVersion::V3_7.is_installed() {
         return;
     }

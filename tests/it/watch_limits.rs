@@ -77,7 +77,7 @@ async fn catch_up_responses_fit_the_default_message_limit() {
 
 /// [X4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_history_replays_respect_memory_limit_and_do_not_block_others() {
+async fn stalled_unsynced_watchers_respect_memory_limit_and_do_not_block_others() {
     const REVISIONS: usize = 300;
     let member = member_with_history(&["--answer-memory-bytes=8388608"], REVISIONS, 10_000).await;
     let before = member.resident_bytes();
@@ -98,7 +98,7 @@ async fn stalled_history_replays_respect_memory_limit_and_do_not_block_others() 
 
 /// [X4] A stream with gzip runs in a task of its own, as the gateway's streams do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_history_replay_releases_memory_budget_to_waiting_replay() {
+async fn stalled_unsynced_watcher_releases_memory_budget_to_a_waiting_watcher() {
     let check = async |encoding| {
         let flags = [
             "--answer-memory-bytes=1048576",

@@ -123,7 +123,7 @@ fn invariants_hold_under_random_faults() {
 
 /// With `SIM_SEED=n`, and `SIM_BUG=name` for a planted bug, prints every step.
 #[test]
-fn replay_one_seed() {
+fn prints_simulation_trace_if_sim_seed_is_set() {
     if let Some(seed) = env_number("SIM_SEED") {
         print_trace(&Scenario::from_seed(seed, requested_bug()), usize::MAX);
     }

@@ -939,7 +939,7 @@ mod tests {
     }
 
     #[test]
-    fn ignored_condition_is_detected() {
+    fn txn_outcome_that_contradicts_its_compare_is_rejected() {
         let a = change(pair("k", "a", 2, 2, 1));
         let swap = |seen: Option<(String, i64)>, done| {
             let put = Action::put("k", "b");
@@ -972,7 +972,7 @@ mod tests {
     }
 
     #[test]
-    fn every_deletion_needs_a_cause() {
+    fn history_is_rejected_if_deletions_do_not_match_delete_calls() {
         let put = put(1, Some(2), "a", 2);
         let changes = [change(pair("k", "a", 2, 2, 1)), deletion(3)];
         let with = |deletions: &[Call]| [std::slice::from_ref(&put), deletions].concat();

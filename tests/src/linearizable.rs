@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn response_after_the_cutoff_counts_as_unknown() {
+    fn truncating_a_history_makes_calls_that_end_after_the_cut_unfinished() {
         let call = |begin, end, text: &str| {
             let response = CallResult::Written {
                 revision: begin as i64,

@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn page_is_parsed_into_parts() {
+    fn markdown_page_is_parsed_into_anchors_code_spans_links_and_commands() {
         let text =
             "# A b-c: `d`\nSee [e](f.md#g) and `h i`.\n```sh\nx \\\n  --y  # z\nw '# v'\n```\n";
         let page = Page::parse(Path::new("p.md"), text);

@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_across_a_second_boundary_narrow_the_bounds() {
+    fn clock_offset_bounds_narrow_when_peer_clock_ticks_between_samples() {
         let sample = |before: u64, seconds, after: u64| ClockSample {
             before: Duration::from_millis(before),
             seconds,

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn established_counts_server_side_connections() {
+    fn established_connection_is_counted_once_on_the_server_port() {
         let counted = || {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("listen");
             let address = listener.local_addr().expect("address");

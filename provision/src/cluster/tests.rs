@@ -127,7 +127,7 @@ fn bootstrap_waits_for_a_quorum_of_empty_hosts() {
 }
 
 #[test]
-fn single_member_data_does_not_match_listed_cluster() {
+fn configured_members_missing_from_member_list_are_reported_as_unknown() {
     let spec = spec::parse(&config("a"), None).expect("good");
     let entry = |name: &str, peer: String| PeerMember {
         id: 1,

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_in_the_list_is_explained() {
+    fn every_listed_explain_topic_has_a_description_and_text() {
         let names = names().expect("names");
         assert!(names.len() > 60, "{}", names.len());
         for (name, words) in names {

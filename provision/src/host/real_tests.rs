@@ -57,7 +57,7 @@ fn apply(root: &Path, config: &str) -> Plan {
 }
 
 #[test]
-fn apply_to_tree_installs_everything_and_is_idempotent() {
+fn apply_to_offline_root_dir_installs_everything_and_is_idempotent() {
     let tree = tree();
     assert!(!apply(tree.path(), "").is_empty());
     let read = |path: &str| {
@@ -88,7 +88,7 @@ fn apply_to_tree_installs_everything_and_is_idempotent() {
 }
 
 #[test]
-fn edited_file_in_tree_is_a_conflict() {
+fn apply_to_offline_root_dir_reports_edited_file_as_conflict_and_keeps_it() {
     let tree = tree();
     apply(tree.path(), "");
     let path = tree.path().join("etc/systemd/system/holdfast.service");
@@ -100,7 +100,7 @@ fn edited_file_in_tree_is_a_conflict() {
 }
 
 #[test]
-fn a_link_that_leads_out_of_the_tree_is_refused() {
+fn write_through_symlink_that_leaves_offline_root_dir_is_refused() {
     let outside = tempfile::tempdir().expect("temporary directory");
     let tree = tree();
     std::fs::remove_dir_all(tree.path().join("var/lib")).expect("remove");
@@ -122,7 +122,7 @@ fn a_link_that_leads_out_of_the_tree_is_refused() {
 }
 
 #[test]
-fn disabling_in_a_tree_removes_the_link() {
+fn unit_can_be_disabled_in_offline_root_dir() {
     let tree = tree();
     apply(tree.path(), "");
     let mut host = RealHost::open(Some(tree.path())).expect("tree");

@@ -469,7 +469,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn parse_check_accepts_only_well_formed_output() {
+    fn database_check_output_yields_key_count_and_revision_unless_malformed() {
         let text = "/x is sound\npages      3 in use and 1 free, of 4096 bytes; 12 pairs in all buckets\nkeys       7 exist, in 9 records; revision 12, never compacted\nleases     0, with 0 keys\n";
         let expected = CheckSummary {
             keys: 7,

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sysprep_refuses_to_run_outside_a_bake() {
+    fn sysprep_refuses_to_run_outside_an_image_build() {
         assert!(
             !Path::new(BAKE_MARKER).exists(),
             "tests do not run in a guest that is being baked"

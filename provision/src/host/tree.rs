@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copy_is_complete_and_exchange_swaps_or_renames() {
+    fn copied_dir_is_swapped_with_target_or_renamed_if_target_is_missing() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let at = |name: &str| dir.path().join(name);
         std::fs::create_dir_all(at("old/snap")).expect("directory");

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn long_pause_defers_defrag_unless_near_quota() {
+    fn defrag_forecast_to_block_member_too_long_is_deferred_unless_near_quota() {
         // 600 MiB at 100 MiB/s, plus 20 percent.
         check(
             status(1200, 600),

@@ -127,7 +127,7 @@ fn renewed(node: &Node) -> Vec<IssuedCertificate> {
 }
 
 #[test]
-fn token_restricts_names_and_pins_ca() {
+fn join_token_pins_the_ca_and_limits_certificate_names_and_host_count() {
     let root = temp_dir();
     let [n1, n2, n3] = nodes(root.path());
     let good = token(&n1, "127.0.0.0/8", 1);

@@ -548,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_new_pair_keeps_old_pair() {
+    fn certificate_from_untrusted_ca_does_not_replace_installed_certificate_and_key() {
         let fixture = fixture();
         fixture.issue_missing(NOW);
         let before = ["server.crt", "server.key"].map(|name| fixture.content(name));

@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_bound_to_token_connection_and_message() {
+    fn join_proof_is_rejected_for_another_token_or_connection_or_message() {
         let (mut tokens, token) = created(&["*"], 1);
         let (_, other) = created(&["*"], 1);
         let right = token.proof(b"binding", "message");

@@ -199,7 +199,7 @@ fn config_drop_ins_only_get_owner_and_mode_fixed() {
 }
 
 #[test]
-fn pki_unit_is_enabled_and_may_be_inactive() {
+fn apply_enables_pki_unit_and_neither_starts_nor_stops_it() {
     let config = "[tls]\nmode = \"cluster-ca\"\n";
     let mut host = serving(config);
     assert!(host.enabled.contains(PKI_UNIT) && !host.active.contains(PKI_UNIT));
@@ -306,7 +306,7 @@ fn disabled_timer_is_stopped() {
 }
 
 #[test]
-fn edited_file_is_kept_without_overwrite_drift() {
+fn edited_file_is_a_conflict_unless_overwrite_drift_is_set_which_backs_it_up() {
     let mut host = serving(DEFAULT_CONFIG);
     edit(&mut host, paths::ENVIRONMENT_FILE, "ETCD_NAME=mine\n");
     let plan = plan_for(&host, DEFAULT_CONFIG, Goal::Configured);

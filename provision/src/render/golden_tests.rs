@@ -135,7 +135,7 @@ fn rendered_trees_match_golden() {
 }
 
 #[test]
-fn rendered_flags_cannot_be_set_in_server_section() {
+fn flags_that_provision_renders_are_reserved_in_server_config_section() {
     for case in all_cases() {
         let rendered = render(case);
         let files = rendered.files.iter();
@@ -289,7 +289,7 @@ fn units_pass_systemd_analyze_verify() {
 }
 
 #[test]
-fn services_meet_exposure_threshold() {
+fn services_stay_within_systemd_analyze_security_exposure_limit() {
     for case in CASES {
         let (_dir, paths) = units(case);
         for path in paths
@@ -314,7 +314,7 @@ fn services_meet_exposure_threshold() {
 
 /// If the server of an image started automatically, two hosts would create two clusters.
 #[test]
-fn image_without_identity_starts_no_server() {
+fn cluster_image_enables_no_unit_and_sets_no_initial_cluster() {
     let text = std::fs::read_to_string(golden().join("../../../images/cluster/provision.toml"));
     let text = text.expect("the image's configuration");
     let desired = desired(&spec::parse(&text, None).expect("good"), &text).expect("rendered");

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn only_host_name_specifier_is_left_unescaped() {
+    fn percent_h_is_escaped_in_literal_text_but_not_as_host_name_specifier() {
         let text = HostNamedText::default().host_name().text("=http://%H:1");
         assert_eq!(text.to_string(), "%H=http://%%H:1");
     }

@@ -335,7 +335,7 @@ fn defrag_stops_at_first_failure_and_resumes() {
 }
 
 #[test]
-fn lost_member_or_lock_stops_defrag() {
+fn defrag_stops_when_a_member_goes_down_or_the_cluster_lock_is_lost() {
     for changes in 1..ALL.len() {
         let mut cluster = FakeCluster::new();
         cluster.loses_a_member_after = Some(changes);

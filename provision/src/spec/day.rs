@@ -39,7 +39,7 @@ impl fmt::Display for Day {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn date_expires_at_end_of_day() {
+    fn preflight_skip_lasts_through_the_end_of_its_until_date() {
         let skip = |until: &str| {
             let text = format!(
                 "[preflight]\nskip = [{{ name = \"quota\", reason = \"r\", until = {until} }}]\n"

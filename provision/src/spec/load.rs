@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_unit_reports_line() {
+    fn size_without_unit_is_rejected_with_line_number() {
         let found = issues("[storage]\nquota = \"2\"\n");
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].0, Some(2));

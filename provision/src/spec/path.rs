@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_must_be_absolute_normalized_and_unquoted() {
+    fn paths_must_be_absolute_normalized_and_free_of_characters_that_need_escaping() {
         for good in ["/data", "/srv/100% sure/x", "/a b/ü"] {
             assert!(
                 AbsolutePath::try_from(good.to_owned()).is_ok(),

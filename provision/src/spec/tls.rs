@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn files_mode_connects_to_advertised_url() {
+    fn local_client_uses_advertised_url_in_files_mode_and_loopback_with_cluster_ca() {
         let text = "[listen]\nclient = [\"https://0.0.0.0:2379\"]\nadvertise_client = [\"https://a.example:2379\"]\n[tls]\nmode = \"MODE\"\n";
         for (mode, url) in [
             ("files", "https://a.example:2379"),

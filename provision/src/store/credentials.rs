@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn first_profile_is_used_without_default() {
+    fn first_aws_profile_is_used_when_none_is_named_default() {
         let other = MANY.replace("[default]", "[other]");
         assert_eq!(key(&other, None).as_deref(), Ok("A1"));
         let bare = "\u{feff}AWS_ACCESS_KEY_ID = AK\nAWS_SECRET_ACCESS_KEY = x\n";

@@ -66,7 +66,7 @@ fn breaking_after(bytes: usize) -> S3Options {
 }
 
 #[test]
-fn download_is_resumed_after_the_library_has_used_its_retries() {
+fn download_resumes_after_repeated_connection_breaks() {
     let (server, store) = open(breaking_after(100));
     let content: Vec<u8> = (0..=250).cycle().take(450).collect();
     store.put("a", content.clone().into()).expect("stored");

@@ -83,7 +83,7 @@ fn remote_backup_can_be_uploaded_verified_drilled_and_pruned() {
 }
 
 #[test]
-fn wrong_key_or_bucket_fails_but_keeps_local_backup() {
+fn upload_with_wrong_secret_key_or_bucket_fails_but_keeps_local_backup() {
     let (dir, member) = member(5, 10);
     let store = S3Server::plain();
     let good = store.section(&credentials(dir.path(), SECRET), "");

@@ -304,7 +304,7 @@ mod tests {
     /// Each list may reach the operator's limit, however high that limit is. Conditions do not reduce the number of
     /// operations allowed.
     #[test]
-    fn each_list_may_reach_max_txn_ops() {
+    fn compare_success_and_failure_lists_may_each_hold_max_txn_ops_items() {
         let puts = |count: usize| (0..count).map(|n| put_op(&n.to_string())).collect();
         let request = |count| TxnRequest {
             compare: vec![

@@ -335,7 +335,7 @@ mod tests {
 
     /// [LO-1]
     #[test]
-    fn ownership_key_has_hex_lease_id() {
+    fn lock_or_election_key_is_the_name_followed_by_the_hex_lease_id() {
         assert_eq!(ownership_key(b"name", 0x1f), "name/1f");
         assert_eq!(ownership_key(b"name", -0x1f), "name/-1f");
         let (key, end) = keys_under(b"name");

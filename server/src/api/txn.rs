@@ -104,7 +104,7 @@ mod tests {
 
     /// [X5]
     #[test]
-    fn operation_limit_counts_all_txn_lists_together() {
+    fn operation_limit_counts_compares_and_both_branches_including_nested_txns() {
         let txn = |compares, inside, behind| TxnRequest {
             compare: vec![Compare::default(); compares],
             success: vec![operation(Operation::RequestTxn(TxnRequest {

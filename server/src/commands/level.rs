@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn highest_level_is_limited_by_oldest_member() {
+    fn highest_data_format_level_is_limited_by_the_member_with_the_oldest_version() {
         let highest_supported =
             |level, versions: &[&str]| highest_supported(&response(level, versions));
         assert_eq!(
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn output_names_compatible_etcd_versions() {
+    fn text_output_says_which_etcd_versions_can_open_the_data() {
         let text = format_text(&response("3.6", &["3.7.4", ""]));
         let expected = "level 3.6: etcd 3.6 and later can open the data\n\
                         \x20 n0  supports up to 3.7\n\

@@ -56,7 +56,7 @@ mod tests {
 
     /// [CL-3]
     #[test]
-    fn ids_match_etcd() {
+    fn derived_member_and_cluster_ids_match_etcd() {
         let member = member_id(&["http://127.0.0.1:21002".to_owned()], "tok1");
         assert_eq!(member.to_string(), "2361f4b98672e2cb");
         assert_eq!(cluster_id(&[member]), ClusterId(0x2d73_8815_55f9_6ed9));

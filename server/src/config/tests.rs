@@ -1484,7 +1484,7 @@ fn unknown_flag_is_rejected_with_suggestion() {
 }
 
 #[test]
-fn only_unknown_etcd_variables_cause_warnings() {
+fn unused_env_variables_cause_warnings_only_with_the_etcd_prefix() {
     let environment = [
         ("ETCD_FROBNICATE", "1"),
         ("ETCDCTL_API", "3"),

@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn join_error_distinguishes_shutdown_from_panic() {
+    async fn aborted_task_maps_to_unavailable_and_panicked_task_to_internal() {
         let stopped = tokio::spawn(std::future::pending::<()>());
         stopped.abort();
         let stopped = from_join_error(&stopped.await.expect_err("aborted"));

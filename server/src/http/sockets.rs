@@ -94,7 +94,7 @@ mod tests {
     use crate::config::ClientUrl;
 
     #[test]
-    fn urls_share_sockets_and_wildcards_come_last() {
+    fn urls_with_same_address_share_a_socket_and_wildcard_addresses_are_bound_last() {
         let check = |urls: &[&str], expected: &[(&str, usize)]| {
             let urls = urls.iter().map(|url| ClientUrl::to_listen(url));
             let urls: Vec<ClientUrl> = urls.collect::<Result<_, _>>().expect("valid");

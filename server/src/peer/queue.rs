@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn limit_counts_messages_not_batches() {
+    async fn queue_capacity_counts_messages_not_batches() {
         let (sender, mut receiver) = queue(3);
         assert_eq!(sender.send(vec![]), 0);
         assert_eq!(receiver.try_recv(), None);

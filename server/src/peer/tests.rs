@@ -822,7 +822,7 @@ async fn incoming_stream_triggers_immediate_redial() {
 
 /// [GR-9] The listener has 100 slots, yet each of 150 connections that stay idle after a lease call gets its response.
 #[tokio::test]
-async fn idle_connections_for_lease_calls_leave_slots_free() {
+async fn connections_idle_after_a_lease_call_do_not_exhaust_the_peer_connection_limit() {
     let peer = TestPeer::start(1).await;
     let mut idle = Vec::new();
     for _ in 0..150 {

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn authors_survive_restart() {
+    fn user_recorded_for_each_revision_survives_restart() {
         let disk = SimulatedDisk::new();
         let authors = open_on(&disk);
         assert_eq!(initials(&authors, 2), "..");

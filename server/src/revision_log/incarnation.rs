@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn first_proposal_wins_until_incarnation_ends() {
+    fn first_incarnation_id_in_the_log_is_kept_until_a_new_cluster_is_forced() {
         let disk = SimulatedDisk::new();
         let open = |last| Incarnation::open(Arc::new(disk.clone()), Path::new("/"), last);
         let first = open(0);

@@ -90,7 +90,7 @@ mod tests {
     use crate::sys::clock;
 
     #[test]
-    fn clock_steps_are_counted_but_pauses_are_not() {
+    fn wall_clock_jumps_count_as_clock_steps_but_idle_time_does_not() {
         let mut stamper = Stamper::new(7);
         let start = clock::monotonic();
         let mut update = |wall: u64, elapsed: u64| {

@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_overdue_connections_are_notified() {
+    async fn connection_is_notified_only_when_its_response_is_unread_past_its_deadline() {
         let memory = ResponseMemory::new(30 * MIB);
         let (small, large) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         let first = memory.acquire(MIB).await.expect("room");
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn overdue_connection_is_closed_only_if_slow() {
+    async fn connection_with_overdue_response_is_closed_only_if_the_client_reads_slowly() {
         for (bytes_per_second, late_seconds, is_closed) in
             [(2 * MIB, 60, false), (MIB / 2, 60, true), (0, 1, false)]
         {

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn round_robin_survives_canceled_and_panicked_jobs() {
+    async fn clients_still_take_turns_after_a_job_is_canceled_or_panics() {
         let pool = ReadPool::new(1);
         let (release, released) = mpsc::channel::<()>();
         let blocker = pool.submit(None, move || released.recv().expect("panics"));

@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_ahead_or_with_different_hash_are_suspects() {
+    fn members_ahead_in_revision_or_with_a_different_hash_are_suspected_of_corruption() {
         let hash = |hash, compact_revision| HashKv {
             current: Revision(100),
             revision: Revision(100),

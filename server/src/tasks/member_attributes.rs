@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn v2_and_v3_forms_decode_to_same_request() {
+    fn attribute_and_version_updates_decode_the_same_from_v2_and_v3_requests() {
         let attributes = ClusterUpdate::Attributes {
             id: MemberId(0xabc),
             name: "a<b>".to_owned(),

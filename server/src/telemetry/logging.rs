@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn json_line_starts_with_etcd_keys() {
+    fn json_log_line_starts_with_level_and_ts_fields_as_in_etcd() {
         let text = logged(LogLevel::Info, LogFormat::Json, false, || {
             tracing::warn!(
                 "took-ms" = 7u64,

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn dominant_prefixes_are_split() {
+    fn key_prefix_holding_most_of_the_bytes_is_reported_by_its_subprefixes() {
         let of = |keys: &[&str]| prefixes(&keys.iter().map(|key| (*key, 1)).collect::<Vec<_>>());
         let (pods, secrets) = ("/registry/pods/", "/registry/secrets/");
         let keys = [
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn fixed_depth_prefixes_do_not_depend_on_sizes() {
+    fn usage_at_a_fixed_depth_groups_keys_by_leading_path_segments_regardless_of_size() {
         let mut dirs = UsageByDir::default();
         for (key, bytes) in [
             ("k", 1),
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn stray_key_does_not_prevent_splitting() {
+    fn small_key_outside_the_largest_prefix_does_not_stop_its_split_into_subprefixes() {
         let keys = [
             ("k", 20),
             ("/registry/pods/a/x", 600),

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_only_for_returning_clients() {
+    fn log_sync_is_delayed_only_for_clients_expected_to_propose_again() {
         let mut group_commit = GroupCommit::default();
         group_commit.record_sync(Duration::from_micros(400));
         // A single client waits only in probing rounds.

@@ -618,7 +618,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_above_the_limit_is_not_proposed() {
+    async fn a_request_above_the_size_limit_is_not_proposed() {
         let (requests, mut raft) = requests(1, Duration::from_secs(60));
         let put = proto::etcdserverpb::PutRequest {
             key: Bytes::from(vec![1; 200]),
@@ -636,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn request_ids_hold_member_start_and_count() {
+    fn first_request_id_packs_member_id_start_time_and_counter() {
         assert_eq!(first_request_id(0x1_ABCD, 0x1_2345), 0xABCD_0000_0123_4501);
     }
 }

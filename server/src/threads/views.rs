@@ -221,7 +221,7 @@ mod tests {
     /// [L5] In a cluster of two, the other member has acknowledged a write and is then removed. Both entries are in one
     /// batch, which this member is still applying.
     #[test]
-    fn local_reads_wait_for_earlier_commits() {
+    fn reads_skip_read_index_only_after_earlier_committed_entries_are_applied() {
         let at = |index| LogPosition { index, term: 3 };
         let state = ConsensusState::default();
         assert!(!state.can_read_locally(at(9)));

@@ -247,7 +247,7 @@ async fn etcd_cluster_starts_from_our_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bumped_revision_cancels_old_watches() {
+async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     write(&client, 5).await;

@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn sealed_section_accepts_only_path_checks() {
+    fn check_that_needs_a_running_system_is_rejected_in_sealed_section() {
         let message = Checks::parse("\n\n[[sealed]]\nport = 1\n").expect_err("refused");
         assert_eq!(
             message,

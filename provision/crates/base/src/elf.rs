@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_compared_as_numbers() {
+    fn required_glibc_version_is_the_numerically_highest_in_the_binary() {
         let found = libc_version(b"GLIBC_2.9\0GLIBC_2.34\0GLIBC_2.4\0GLIBC_2.x GLIBC_2.");
         assert_eq!(found, Some((2, 34)));
         assert_eq!(libc_version(b"static"), None);

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn file_size_limit_is_exact() {
+    fn image_file_at_size_limit_passes_and_one_byte_more_fails() {
         let budget = budget("file = '2MiB'");
         let usage = budget.check_file_size("x", 2 << 20).expect("it is within");
         assert_eq!(usage, "2.0 MiB of 2.0 MiB");

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn export_matches_sources_and_keeps_modified_files() {
+    fn export_writes_built_in_files_and_refuses_to_overwrite_edited_ones() {
         let into = tempfile::tempdir().expect("a temporary directory");
         let written = export(into.path()).expect("an empty directory");
         assert!(written > 20, "{written}");

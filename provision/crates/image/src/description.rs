@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_glibc_selects_the_newer_system() {
+    fn newer_debian_release_is_selected_if_binaries_need_newer_glibc() {
         let single = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images/single");
         let fit = |needed| {
             let description = ImageDescription::read(&single).expect("it is right");
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn image_inherits_system_budget_and_checks() {
+    fn like_key_inherits_base_system_and_budget_and_checks_from_another_image() {
         let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images");
         let read = |name: &str| ImageDescription::read(&images.join(name)).expect("it is right");
         let (single, cluster) = (read("single"), read("cluster"));

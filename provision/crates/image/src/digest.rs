@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn part_boundaries_affect_the_digest() {
+    fn same_bytes_split_differently_give_different_digests() {
         assert_ne!(of_parts(["ab", "c"]), of_parts(["a", "bc"]));
         assert_eq!(of_parts(["ab", "c"]), of_parts(["ab", "c"]));
     }

@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn uefi_and_kvm_set_their_arguments() {
+    fn qemu_gets_bios_and_accel_arguments_for_uefi_guest_with_kvm() {
         let mut changed = plan();
         changed.firmware = Firmware::Uefi(PathBuf::from("/firmware.fd"));
         changed.accelerator = Accelerator::Kvm;

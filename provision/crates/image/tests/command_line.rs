@@ -11,7 +11,7 @@ fn run_builder(arguments: &[&str], dir: &Path) -> Output {
 }
 
 #[test]
-fn accepts_direct_and_forwarded_arguments() {
+fn builder_accepts_arguments_given_directly_or_forwarded_by_provision_image() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let into = |name: &str| dir.path().join(name).display().to_string();
     let (own, passed_on) = (into("own"), into("passed-on"));
@@ -31,7 +31,7 @@ fn accepts_direct_and_forwarded_arguments() {
 }
 
 #[test]
-fn exit_codes_match_provision() {
+fn builder_exits_0_on_help_3_on_usage_error_and_1_on_failure() {
     for (arguments, code, expected) in [
         (&["--help"][..], 0, "Build an image"),
         (&["bake"], 3, "unrecognized subcommand"),

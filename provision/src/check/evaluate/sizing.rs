@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn largest_load_dimension_decides_the_class() {
+    fn load_class_is_the_highest_that_any_load_metric_reaches() {
         let class = |load: Option<MemberLoad>| load_class(&load.expect("load"));
         assert_eq!(class(load(100, 200.0, 100)), LoadClass::Small);
         assert_eq!(class(load(101, 1.0, 1)), LoadClass::Medium);

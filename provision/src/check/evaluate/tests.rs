@@ -361,7 +361,7 @@ fn space_and_memory_thresholds_scale_with_quota() {
 }
 
 #[test]
-fn quota_is_checked_against_8_gib_memory_and_disk() {
+fn quota_warns_above_8_gib_and_fails_if_too_large_for_memory_or_disk() {
     let id = CheckId::Quota;
     let quota = |text: &str| format!("[storage]\nquota = \"{text}\"\n");
     let with = |gib: u64| {

@@ -272,7 +272,7 @@ mod tests {
     use crate::member::test_server::{TestServer, free_ports};
 
     #[test]
-    fn holdfast_member_is_none_only_if_all_respond_as_etcd() {
+    fn search_for_holdfast_member_finds_it_among_etcd_and_fails_if_it_is_down() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let urls = free_ports::<6>().map(|port| format!("http://127.0.0.1:{port}"));
         let initial = [0, 1, 2].map(|at| format!("n{at}={}", urls[3 + at]));

@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn more_trusted_source_sets_the_name() {
+    fn node_name_prefers_credential_then_user_data_then_kernel_command_line() {
         let mut inputs = kernel_inputs();
         let named = |name: &str, source| (Some(name.to_owned()), source);
         assert_eq!(
@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn seed_disk_name_sources_apply_in_order() {
+    fn node_name_from_seed_prefers_provision_config_then_meta_data_then_cloud_config() {
         let seeded = |user_data: &str, meta_data: &str| {
             let seed = Seed {
                 user_data: Some(user_data.to_owned()),

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn host_drop_ins_suffice_but_image_drop_ins_do_not() {
+    fn missing_config_file_is_accepted_with_host_drop_in_but_not_image_drop_in() {
         let root = tempfile::tempdir().expect("temporary directory");
         let (root, global) = (root.path(), global(root.path()));
         let text = "[node]\nname = \"n7\"\n";

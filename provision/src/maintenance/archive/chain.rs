@@ -230,7 +230,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn idle_branch_beside_growing_chain_is_detected_as_divergence() {
+    fn chain_diverges_if_one_segment_has_writes_while_another_records_idle_time() {
         let one = after(Segment::default(), 10, (100, 110));
         let idle = Segment {
             until: 130,
@@ -242,7 +242,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn longest_branch_wins() {
+    fn forked_segment_chain_follows_its_longest_branch() {
         let one = after(Segment::default(), 10, (100, 110));
         let abandoned = after(one, 25, (111, 126));
         let two = after(one, 20, (111, 120));

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_record_idle_time_clock_steps_and_untimed_entries() {
+    fn restorable_times_include_idle_time_but_skip_clock_jumps_and_untimed_entries() {
         let directory = tempfile::tempdir().expect("a directory");
         let storage = ArchiveStore::local(directory.path(), "c-1");
         let mut writer = SegmentWriter::start_chain(&storage, 4, 100).expect("stored");

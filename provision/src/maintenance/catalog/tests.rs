@@ -48,7 +48,7 @@ fn incarnation(start: u64, bases: Vec<BaseBackup>, segments: &[Segment]) -> Inca
 }
 
 #[test]
-fn restore_plan_exists_only_for_times_within_listed_spans() {
+fn restore_plan_exists_exactly_for_times_listed_as_restorable() {
     let mut log = segments(1010..=1200);
     log.retain(|segment| segment.last != 1100);
     let bases = [900, 1005, 1045, 1150].map(|at| base(at, at, &[]));
@@ -93,13 +93,13 @@ fn pruning_keeps_retention_window_restorable() {
 }
 
 #[test]
-fn pre_rollback_backup_is_not_a_base_for_later_log() {
+fn archived_log_is_not_replayed_onto_backup_taken_before_a_rollback() {
     let own = incarnation(800, vec![base(1050, 900, &[])], &segments(1010..=1100));
     assert_eq!(own.spans(), []);
 }
 
 #[test]
-fn cluster_that_keeps_running_is_not_replaced_by_its_copy() {
+fn catalog_does_not_treat_running_cluster_as_replaced_by_its_restored_copy() {
     let both = |original_ends| {
         let original = [1005, original_ends].map(|at| base(at, at, &[])).to_vec();
         let copy = vec![base(5, 1105, &[&id(800)])];
@@ -119,7 +119,7 @@ fn cluster_that_keeps_running_is_not_replaced_by_its_copy() {
 }
 
 #[test]
-fn v2_archive_is_not_restorable_past_a_repeated_restore() {
+fn legacy_format_archive_is_not_restorable_past_a_repeated_restore() {
     let legacy = |segment: Segment| Segment {
         legacy_term: Some(2),
         clock: Some(ClockId::LOCAL),

@@ -92,7 +92,7 @@ impl Fixture {
 }
 
 #[test]
-fn renewal_preserves_key_names_and_mode() {
+fn renewal_keeps_private_key_and_subject_names_and_file_mode() {
     let host = Fixture::adopted();
     let before = ALL.map(|name| host.pair(name));
     std::fs::set_permissions(&before[3].path, PermissionsExt::from_mode(0o604)).expect("mode");
@@ -129,7 +129,7 @@ fn renewal_preserves_key_names_and_mode() {
 }
 
 #[test]
-fn only_valid_pairs_are_copied_and_renewal_needs_ca_key() {
+fn certificates_are_copied_only_if_trusted_and_renewed_only_with_ca_key() {
     let host = Fixture::adopted();
     host.issue("etcd/peer");
     assert_eq!(host.renew_after(0).changed.len(), 1);

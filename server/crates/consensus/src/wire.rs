@@ -660,7 +660,7 @@ mod tests {
 
     /// Bytes that etcd 3.5.30 sent after a full message at index 9 with entry 10.
     #[test]
-    fn etcd_entries_frame_continues_previous_message() {
+    fn etcd_msgappv2_entries_frame_takes_index_and_term_from_previous_message() {
         let mut first = eraftpb::Message {
             msg_type: MessageType::MsgAppend,
             from: 2,

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn same_leader_returning_loses_no_proposals() {
+    fn proposals_are_not_reported_lost_when_leader_returns_in_the_same_term() {
         let mut in_flight = InFlightProposals::default();
         in_flight.leader_changed(Term(2));
         in_flight.record(RequestId(1), |_| true);

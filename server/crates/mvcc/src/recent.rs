@@ -151,7 +151,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn snapshots_are_unaffected_by_later_changes(
+        fn clone_of_recent_records_is_unaffected_by_later_pushes_and_drops(
             rounds in prop::collection::vec((0_usize..1500, 0_usize..4000), 1..8)
         ) {
             let mut recent = RecentRecords::default();

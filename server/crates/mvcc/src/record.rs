@@ -585,7 +585,7 @@ mod tests {
         }
 
         #[test]
-        fn check_agrees_with_decode_on_damaged_records(
+        fn record_validation_accepts_exactly_the_records_that_decode(
             key in prop::collection::vec(any::<u8>(), 0..20),
             numbers in any::<(i64, i64, i64, i64)>(),
             shifts in prop::collection::vec(0..64, 4),

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn other_entries_are_left_to_the_general_decoder() {
+    fn fast_decoder_declines_entries_with_unsupported_or_missing_fields() {
         let others = [
             entry(),
             wire::InternalRaftRequest {

@@ -829,7 +829,7 @@ fn nospace_alarm_rejects_puts_until_cleared() {
 
 /// [D18]
 #[test]
-fn members_and_configuration_are_committed_together() {
+fn members_and_conf_state_are_persisted_in_the_same_backend_commit() {
     let mut fixture = Fixture::new();
     let member = Member {
         id: MemberId(5),
@@ -1068,7 +1068,7 @@ fn non_utf8_names_are_stored_unchanged() {
 }
 
 #[test]
-fn invalid_base64_hash_is_rejected_like_etcd() {
+fn user_add_with_non_base64_password_hash_is_rejected_like_etcd() {
     let mut fixture = Fixture::new();
     let added = fixture.apply(InternalRaftRequest {
         auth_user_add: Some(AuthUserAddRequest {

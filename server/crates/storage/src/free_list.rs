@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn allocates_below_limit_and_truncates_tail() {
+    fn allocation_stays_below_page_limit_and_trailing_free_pages_are_truncated() {
         let mut list = FreeList::default();
         for (first, count) in [(10, 3), (20, 2), (40, 4), (90, 10)] {
             list.defer_free(1, PageNumber(first), count);

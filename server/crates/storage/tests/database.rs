@@ -430,7 +430,7 @@ fn vacuum_shrinks_file_to_size_in_use() {
 }
 
 #[test]
-fn dense_vacuum_is_nearly_as_compact_as_a_rewrite() {
+fn vacuum_that_merges_sparse_leaves_is_nearly_as_compact_as_a_rewrite() {
     let fixture = Fixture::new();
     let mut store = fixture.create();
     // One key in three stays. The leaves are a third full, and no ordinary commit merges them.
@@ -570,7 +570,7 @@ fn read_copy(committed: &Committed) -> Vec<u8> {
 /// A backup must start without walking all pages. For a large file, the walk would make the client wait too long for
 /// the first bytes.
 #[test]
-fn backup_from_recorded_free_pages_skips_tree_walk_and_is_identical() {
+fn recording_free_pages_lets_backup_skip_the_tree_walk_and_yield_the_same_bytes() {
     let fixture = Fixture::new();
     let mut store = fixture.create();
     let reader = store.committed().clone();

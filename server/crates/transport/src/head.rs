@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_or_oversized_heads_are_rejected() {
+    fn malformed_or_oversized_request_headers_are_rejected() {
         const GOOD: [(&str, &str); 3] = [(":method", "GET"), (":scheme", "http"), (":path", "/")];
         let (head, length) =
             build(&[&GOOD[..], &[("content-length", "7")]].concat()).expect("good");

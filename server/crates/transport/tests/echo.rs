@@ -252,7 +252,7 @@ fn frames_after_early_response_are_validated() {
 /// Sending a unary response is equivalent to sending headers, data and trailers separately, even while the client
 /// resizes its HPACK table and when its windows are smaller than a response.
 #[test]
-fn unary_response_equals_headers_data_and_trailers() {
+fn send_unary_response_writes_same_bytes_as_separate_headers_data_and_trailers() {
     const CALL: (&[u8], &[u8]) = (b"content-type", b"application/grpc");
     const SUCCESS: (&[u8], &[u8]) = (b"grpc-status", b"0");
     let table_size = |size: u8| frame(4, 0, 0, &[0, 1, 0, 0, 0, size]);

@@ -199,7 +199,7 @@ mod tests {
 
     /// [WA-16]
     #[test]
-    fn revision_is_queued_atomically() {
+    fn full_queue_keeps_or_drops_all_events_of_a_revision_together() {
         let limits = Limits {
             queued_deliveries: 10,
             ..Limits::default()

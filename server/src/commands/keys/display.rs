@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn long_value_versions_are_shown_from_first_difference() {
+    fn long_old_and_new_values_are_shown_from_just_before_their_first_difference() {
         let [old, new] = ["old", "new"].map(|end| "x".repeat(500) + end);
         let expected = |end| format!("...{}{end}", "x".repeat(20));
         let shown = versions(old.as_bytes(), new.as_bytes());

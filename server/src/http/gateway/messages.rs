@@ -212,7 +212,7 @@ mod tests {
 
     /// [X5]
     #[test]
-    fn too_many_values_are_rejected_before_allocation() {
+    fn request_with_too_many_json_values_is_rejected() {
         let txn = method("etcdserverpb.KV", "Txn").input();
         let of = |count: usize| format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(count));
         to_frame(of(VALUES_MAX / 2 - 3).as_bytes(), true, &txn).expect("few enough");

@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn backpressured_messages_and_end_are_delivered() {
+    async fn stream_with_slow_handler_answers_every_message_in_order_before_it_ends() {
         let mut connection = connection();
         let mailbox = Arc::new(Mailbox::default());
         let setup = StreamSetup {

@@ -58,7 +58,7 @@ fn replayed_entries_keep_their_timestamps() {
 }
 
 #[test]
-fn import_fills_gap_left_by_snapshot() {
+fn timestamps_imported_from_a_peer_fill_the_gap_left_by_a_snapshot() {
     let entries = [
         (2, 10),
         (3, 12),

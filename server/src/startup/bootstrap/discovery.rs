@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn size_key_is_required_and_failures_are_retried() {
+    fn discovery_needs_a_valid_cluster_size_and_retries_failed_calls_with_backoff() {
         let reason = |size: &str| discover(&FakeDiscovery::new(size, &[])).unwrap_err();
         assert!(reason("").contains("size key not found"));
         assert!(reason("0").contains("size key is bad"));

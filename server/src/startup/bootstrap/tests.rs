@@ -627,7 +627,7 @@ fn force_new_cluster_leaves_self_as_only_voter() {
 }
 
 #[test]
-fn force_new_cluster_changes_can_be_applied() {
+fn state_machine_accepts_the_conf_changes_that_force_new_cluster_writes() {
     let promotion =
         state_machine::decode_member_change(0, 5, br#"{"id":5,"peerURLs":null,"isPromote":true}"#);
     assert_eq!(

@@ -235,7 +235,7 @@ fn restart_after_killed_startup_makes_dir_durable() {
 }
 
 #[test]
-fn joined_member_restarts_before_applying_own_addition() {
+fn joined_member_can_restart_before_it_has_applied_the_entry_that_adds_it() {
     let disk = SimulatedDisk::new();
     let mut opened = open_on(&disk, &[EXISTING], &FakeQuerier::running_cluster()).unwrap();
     let first = Member {

@@ -171,7 +171,7 @@ impl Fixture {
 /// A stopping member stops consensus first. If consensus has not yet reported the configuration that results from an
 /// entry, later entries must not become durable: the next start would treat the old membership as current.
 #[test]
-fn conf_change_is_not_committed_without_conf_state() {
+fn conf_change_is_not_persisted_if_raft_stops_before_reporting_the_conf_state() {
     let disk = SimulatedDisk::new();
     drop(open(&disk));
     let fixture = Fixture::new(&disk);

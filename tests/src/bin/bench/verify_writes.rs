@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn check_requires_the_last_write_of_each_key() {
+    fn verification_fails_unless_each_key_holds_its_last_write() {
         let [last, earlier, second, third] = WRITTEN;
         assert!(passes(&WRITTEN, &[last, second, (1, 3, 10), third]));
         assert!(!passes(&WRITTEN, &[earlier, second, third]));

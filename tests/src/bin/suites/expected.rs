@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn listed_subtest_runs_separately() {
+    fn subtest_listed_as_expected_failure_runs_separately_from_its_parent() {
         let text = "# why\ne2e TestA/b: no such thing: here\n\ne2e TestB?: never\n";
         let expected = ExpectedFailures::parse("list".into(), text).expect("a list");
         let all = vec![test("e2e TestA"), test("e2e TestAb"), test("e2e TestB")];

@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pattern_matches_exactly_one_name() {
+    fn go_test_name_pattern_is_anchored_and_escaped_per_subtest_level() {
         assert_eq!(pattern("TestA/b=c_(1)"), "^TestA$/^b\\=c_\\(1\\)$");
     }
 

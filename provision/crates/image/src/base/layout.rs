@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn sfdisk_script_for_1_gib_disk() {
+    fn sfdisk_script_lays_out_bios_esp_and_root_partitions_on_1_gib_disk() {
         let script = Layout::for_disk_size(1 << 30).sfdisk_script();
         let expected = "label: gpt\nunit: sectors\n\
             start=2048, size=2048, type=21686148-6449-6E6F-744E-656564454649, name=bios\n\

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn builder_recommends_match_install_script() {
+    fn packages_recommended_by_builder_deb_match_install_packages_script() {
         let script = include_str!("../../../../../packaging/tools/install-packages");
         let (_, list) = script.split_once("\nbake=(\n").expect("a list");
         let (list, _) = list.split_once("\n)").expect("its end");

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 /// The expected bytes were written by etcd 3.5.30: the first entry of a new cluster, and the addition of a learner.
 #[test]
-fn changes_are_encoded_byte_for_byte_as_etcd_does() {
+fn conf_change_encoding_matches_etcd_byte_for_byte() {
     let first = [
         &b"\x08\x00\x10\x00\x18\xce\xc4\xbf\x9b\xe6\x93\xa7\x99\xee\x01\x22\x4d"[..],
         br#"{"id":17163953333949424206,"peerURLs":["http://127.0.0.1:31002"],"name":"n1"}"#,
@@ -39,7 +39,7 @@ fn changes_are_encoded_byte_for_byte_as_etcd_does() {
 }
 
 #[test]
-fn an_unknown_type_is_an_error_and_an_unknown_field_is_not() {
+fn conf_change_decoding_rejects_unknown_type_but_skips_unknown_fields() {
     let unknown = Bytes::from_static(&[0x10, 4]);
     assert_eq!(
         ConfigurationChange::decode(&unknown),

@@ -99,7 +99,7 @@ fn follower_gets_read_index_from_leader() {
 
 /// [L2] A late response to the first use of a context must not confirm a read requested between its two uses.
 #[test]
-fn reused_read_context_confirms_no_stale_read() {
+fn deposed_leader_confirms_no_read_when_a_read_index_context_is_reused() {
     let mut members = three_members();
     let again = ReadContext(0xA);
     let is_from_3 = |envelope: &Envelope| envelope.from() == NodeId(3);

@@ -9,7 +9,7 @@ use consensus::{
 use crate::member::{Disk, Member, change, options, text};
 
 #[test]
-fn nothing_is_delivered_before_it_is_durable() {
+fn entries_are_not_committed_before_they_are_durable() {
     let mut member = Member::single_leader();
     member.node.propose(text("a")).unwrap();
     member.node.propose(text("b")).unwrap();
@@ -82,7 +82,7 @@ fn invalid_proposals_are_rejected_immediately() {
 }
 
 #[test]
-fn apply_backlog_rejects_proposals() {
+fn proposals_are_rejected_while_too_many_entries_are_unapplied() {
     let mut member = Member::single_leader();
     let mut last = Index(0);
     for round in 0..=UNAPPLIED_ENTRIES_MAX {

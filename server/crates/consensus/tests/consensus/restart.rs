@@ -10,7 +10,7 @@ const SEEDS: u64 = 300;
 const STEPS: u64 = 200;
 
 #[test]
-fn delivered_entries_survive_crashes() {
+fn committed_entries_survive_crashes() {
     let mut crashes = 0;
     for seed in 0..SEEDS {
         crashes += run_with_crashes(seed);

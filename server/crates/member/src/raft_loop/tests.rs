@@ -118,7 +118,7 @@ fn sole_voter_leads_and_proposes_held_requests() {
 /// The second read arrived while the first read's ReadIndex request was in flight, so it needs its own request. That
 /// request must be sent at once, without waiting for the next input.
 #[test]
-fn late_read_triggers_next_read_index_immediately() {
+fn read_arriving_during_a_read_index_gets_its_own_without_further_input() {
     let mut raft = member(&[1]);
     drain_work(&mut raft);
     raft.read(1);
@@ -146,7 +146,7 @@ fn local_reads(effects: &Effects<u32, &'static str>) -> Vec<Option<Index>> {
 
 /// [L6]
 #[test]
-fn local_reads_end_when_a_membership_change_enters_the_log() {
+fn sole_member_stops_skipping_read_index_once_a_conf_change_is_proposed() {
     let mut raft = member(&[1]);
     assert_eq!(local_reads(&drain_work(&mut raft)), [Some(Index(2))]);
     let change = |kind| ConfigurationChange {

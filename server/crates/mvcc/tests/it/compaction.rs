@@ -128,7 +128,7 @@ fn compaction_rejects_old_revisions_except_in_existing_views() {
 /// [D5] etcd #17780: the last batch of a compaction was empty, the server crashed before the finished mark was stored,
 /// and the current revision fell below the compacted one.
 #[test]
-fn d5_the_revision_never_falls_below_a_compaction() {
+fn current_revision_never_falls_below_compacted_revision_after_a_crash() {
     for crash_after in 0..40 {
         let mut member = Fixture::new();
         for key in 0..12 {
@@ -177,7 +177,7 @@ fn d5_the_revision_never_falls_below_a_compaction() {
 /// [D5] An earlier release deleted the tombstones at exactly the compacted revision. In a file from that release, only
 /// the compaction marks contain that revision. The store's revision must still not fall below it.
 #[test]
-fn d5_compaction_marks_alone_preserve_revision() {
+fn revision_is_restored_from_compact_revision_when_no_records_remain() {
     for finished in [false, true] {
         let mut member = Fixture::new();
         member.put("a", "1"); // 2
@@ -214,7 +214,7 @@ fn d5_compaction_marks_alone_preserve_revision() {
 /// [D6] etcd #18667, #18799, #21432: a transaction with a read at a compacted or future revision must fail before it
 /// has any effect, regardless of how far the compaction has got.
 #[test]
-fn d6_txn_reads_are_independent_of_compaction_progress() {
+fn txn_reads_are_independent_of_compaction_progress() {
     let mut member = Fixture::new();
     for value in 0..30 {
         member.put(&format!("key-{:02}", value % 7), &value.to_string());
@@ -254,7 +254,7 @@ fn d6_txn_reads_are_independent_of_compaction_progress() {
 
 /// [W4] etcd #18089: watchers did not receive a deletion of exactly the compacted revision.
 #[test]
-fn w4_watch_at_compacted_revision_gets_delete_event() {
+fn watch_at_compacted_revision_gets_delete_event() {
     let mut member = Fixture::new();
     for value in ["1", "2", "3"] {
         member.put("k", value);
@@ -285,7 +285,7 @@ fn w4_watch_at_compacted_revision_gets_delete_event() {
 /// [W5] etcd #19179: watchers missed a deletion at the compacted revision if the record of the key's creation was
 /// deleted in an earlier batch and the process crashed before the compaction ended.
 #[test]
-fn w5_boundary_tombstone_survives_crash_mid_compaction() {
+fn tombstone_at_compacted_revision_survives_crash_mid_compaction() {
     for crash_after in 0..40 {
         let mut member = Fixture::new();
         for key in 0..60 {

@@ -144,7 +144,7 @@ fn an_inverted_range_selects_nothing() {
 /// [D21] etcd #17230, #17247: reads returned a deleted key from the write buffer, or an event twice. Reads and history
 /// must be the same at any point between commits.
 #[test]
-fn d21_reads_are_independent_of_commit_timing() {
+fn reads_are_independent_of_backend_commit_timing() {
     for commit_at in 0..=12 {
         let mut member = Fixture::new();
         let mut views: Vec<View> = Vec::new();
@@ -242,7 +242,7 @@ fn views_are_consistent_under_concurrent_writes() {
 
 /// `etcdutl snapshot restore --bump-revision` writes an empty record.
 #[test]
-fn empty_record_bumps_revision_and_is_hidden() {
+fn empty_record_from_etcdutl_bump_revision_raises_revision_but_adds_no_key() {
     let mut member = Fixture::new();
     member.put("a", "1");
     let key = b"\0\0\0\0\0\0\x03\xe8_\0\0\0\0\0\0\0\0";
@@ -377,7 +377,7 @@ fn revision_errors_use_etcd_messages() {
 
 #[test]
 #[should_panic(expected = "dropped before it was finished")]
-fn a_transaction_with_changes_must_be_finished() {
+fn dropping_an_unfinished_write_txn_with_changes_panics() {
     let mut member = Fixture::new();
     member.store.write_txn().put(b"k", b"v", None);
 }

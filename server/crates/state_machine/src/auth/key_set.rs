@@ -129,7 +129,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn covers_all_matches_model_with_one_seek_per_interval(
+        fn covers_all_agrees_with_per_key_checks_and_seeks_once_per_interval(
             ranges in prop::collection::vec(range(), 0..8),
             attached in prop::collection::btree_set(prop::sample::select(keys()), 0..8),
         ) {

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn oversized_map_covers_later_writes() {
+    fn mmap_larger_than_its_file_sees_data_appended_later() {
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(b"abc", 0).unwrap();
         let map = Map::from_file(&file, 1 << 30).unwrap();

@@ -287,7 +287,7 @@ fn map_sees_writes_after_the_file_grows() {
 }
 
 #[test]
-fn locks_of_one_kind_exclude_each_other() {
+fn file_locks_conflict_within_ofd_or_flock_but_not_between_the_two() {
     let (disk, file) = disk_with_file();
     let other = disk.open(Path::new(FILE), OpenMode::Write).unwrap();
     assert!(file.lock(LockKind::OpenFileDescription).unwrap());

@@ -258,7 +258,7 @@ fn synced_records_survive_a_crash_at_every_call() {
 
 /// After the process is killed, recovery finds all its writes, synced or not, and no batch is torn.
 #[test]
-fn appended_records_survive_a_kill_at_every_call() {
+fn appended_records_survive_a_process_kill_at_any_disk_operation() {
     let disk = new_disk();
     let before = disk.calls();
     run_workload(&disk, 3, &mut LogModel::default()).unwrap();
@@ -278,7 +278,7 @@ fn appended_records_survive_a_kill_at_every_call() {
 
 /// [D14]: after a failed sync the log refuses further writes, and all data that a restart recovers is durable.
 #[test]
-fn failed_sync_stops_log_and_recovery_is_durable() {
+fn failed_sync_is_reported_and_entries_recovered_afterwards_survive_power_loss() {
     let disk = new_disk();
     let before = disk.syncs();
     run_workload(&disk, 1, &mut LogModel::default()).unwrap();

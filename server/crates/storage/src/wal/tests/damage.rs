@@ -120,7 +120,7 @@ fn zeroed_sector_is_repaired_only_in_the_newest_batch() {
 /// If a record starts at a sector boundary and that sector is lost, the zeroed sector looks like the end of the log.
 /// Only the data after the sector reveals the damage.
 #[test]
-fn lost_sector_at_record_start_is_not_a_clean_end() {
+fn zeroed_sector_at_record_start_is_not_mistaken_for_end_of_log() {
     let starts_a_sector = |size: &usize| log_of(&[*size], |_| 1).0.len().is_multiple_of(512);
     let first = (300..900)
         .find(starts_a_sector)
@@ -320,7 +320,7 @@ fn record_with_out_of_range_number_is_refused() {
 }
 
 #[test]
-fn snapshot_at_max_index_is_not_found() {
+fn reading_from_snapshot_index_u64_max_fails_with_snapshot_not_found() {
     let disk = first_segment(log_of(&[3, 40], |_| 0).0);
     let start = SnapshotPoint {
         index: Index(u64::MAX),
