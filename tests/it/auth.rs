@@ -859,7 +859,8 @@ async fn wait_for_expiry(product: Product, client: &Client, root: &str, name: &s
     }
 }
 
-/// [E5] etcd #13205: after a restore, a member's own revocations were rejected.
+/// [E5] Regression test for etcd #13205: after a restore, authentication rejected the server's own requests to revoke
+/// expired leases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_expire_after_restore_with_auth_enabled() {
     let ours = Product::Holdfast;

@@ -179,7 +179,7 @@ async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_with_plan_revision_skips_later_writes_and_is_idempotent() {
+async fn undo_skips_writes_made_after_the_preview_and_is_idempotent() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     for key in ["/a", "/b", "/c", "/d"] {

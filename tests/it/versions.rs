@@ -78,8 +78,8 @@ async fn write_through_all_members(cluster: &Cluster, round: &str) {
     cluster.wait_for_same_hash().await;
 }
 
-/// An upgrade from etcd 3.4: one holdfast member joins, then holdfast replaces the others on their directories. No
-/// member of 3.4 may crash before that, whichever member leads.
+/// Upgrades from etcd 3.4: one Holdfast member joins, then each etcd member is restarted as Holdfast with the same data
+/// directory. Checks that no etcd 3.4 member crashes in the mixed cluster, whichever member is the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_upgrade_from_etcd_3_4() {
     let mut cluster = Cluster::start(&[ETCD_3_4, ETCD_3_4], &[]).await;
@@ -183,7 +183,7 @@ async fn downgrade_lowers_cluster_version_and_completes() {
     client.put("k", "v").await.expect("a put");
     wait_for_version(member, "3.7.0").await;
 
-    // The downgrade is cancelled before another version starts.
+    // Enable a downgrade, then cancel it before any member restarts with another binary.
     downgrade(&client, DowngradeAction::Validate, "3.6").await;
     downgrade(&client, DowngradeAction::Enable, "3.6").await;
     assert_eq!(cluster_version(member), "3.6.0", "at once");

@@ -1,4 +1,4 @@
-//! Operations on a live machine or a directory tree. A tree uses the same operations below a different root directory.
+//! Operations on the running machine, or on a root file system in a directory, such as an image that is being built.
 
 use std::io::Read;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};

@@ -85,7 +85,7 @@ impl SimpleTokens {
         }
     }
 
-    /// Whether the token's login entry may come after the index `applied`.
+    /// Whether this member may not yet have applied the login that issued the token. `applied` is its applied index.
     pub(super) fn is_ahead(&self, token: &str, applied: u64) -> bool {
         let index = token
             .rsplit_once('.')

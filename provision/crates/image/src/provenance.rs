@@ -2,10 +2,10 @@
 //! signature over the checksums.
 //!
 //! ```text
-//! NAME.qcow2 NAME.raw    the image; raw where it was asked for
+//! NAME.qcow2 NAME.raw    the image; raw only if requested
 //! NAME.manifest.json     what it is and which programs and packages are in it
-//! NAME.cdx.json          the same and the crates as a CycloneDX SBOM, for scanners
-//! NAME.SHA256SUMS        digests of all of these, for sha256sum too
+//! NAME.cdx.json          the manifest and the Rust crates as a CycloneDX SBOM
+//! NAME.SHA256SUMS        checksums of the files above, in sha256sum format
 //! NAME.SHA256SUMS.sig    signature over the digests, by a key of whoever released the image
 //! ```
 

@@ -148,7 +148,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn find_matches_linear_scan(
+        fn index_lookup_returns_same_watchers_as_linear_scan(
             ranges in prop::collection::vec(range(), 0..40),
             removed in prop::collection::vec(any::<prop::sample::Index>(), 0..20),
             keys in prop::collection::vec(key(), 1..10),

@@ -608,7 +608,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn store_matches_map_per_revision_model(
+    fn store_matches_a_model_with_one_map_per_revision(
         steps in prop::collection::vec(step(), 1..80)
     ) {
         run(steps);

@@ -22,8 +22,8 @@ use crate::disk::{Disk, File, OpenMode};
 pub enum ZeroFillMode {
     /// A background thread does the work. The thread ends when the log is dropped.
     Background,
-    /// The log's own calls do the work. The same calls then always produce the same disk content, which simulations
-    /// need.
+    /// The work runs synchronously inside the WAL's methods. This makes the disk content deterministic, which
+    /// simulations need.
     Inline,
 }
 
