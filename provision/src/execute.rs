@@ -7,15 +7,11 @@ use crate::facts::{FactsError, recorded_state};
 use crate::host::{Entry, FileAttributes, Host, HostError, UnitAction};
 use crate::paths;
 use crate::plan::{Phase, Plan, Step, WriteReason};
-use crate::render::{Access, Account, DesiredState};
+use crate::render::{Access, DesiredState};
 use crate::state::{ClusterRecord, Sha256Hex, State, UnfinishedRun};
 
 /// Only root can read the state file.
-const STATE_ACCESS: Access = Access {
-    owner: Account::Root,
-    group: Account::Root,
-    mode: 0o640,
-};
+const STATE_ACCESS: Access = Access::root(0o640);
 
 /// The outcome of one step.
 #[derive(Debug)]
@@ -143,11 +139,8 @@ pub(crate) fn execute(
 
 /// Records the files to be written, so that the next run recognises them after an interruption.
 fn record_intent(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(), FactsError> {
-    let mut files = before
-        .unfinished
-        .as_ref()
-        .map(|run| run.files.clone())
-        .unwrap_or_default();
+    let unfinished = before.unfinished.clone();
+    let mut files = unfinished.map(|run| run.files).unwrap_or_default();
     for step in &plan.steps {
         if let Step::WriteFile { file, .. } = step {
             files.insert(file.path.clone(), Sha256Hex::of(file.content.as_bytes()));
@@ -174,13 +167,7 @@ fn make_state_dir(host: &mut dyn Host, undos: &mut Vec<Undo>) -> Result<(), Host
         undos.push(Undo::RemoveDir {
             path: paths::PROVISION_DIR.to_owned(),
         });
-        host.make_dir(
-            paths::PROVISION_DIR,
-            Access {
-                mode: 0o750,
-                ..STATE_ACCESS
-            },
-        )?;
+        host.make_dir(paths::PROVISION_DIR, Access::root(0o750))?;
     }
     Ok(())
 }
@@ -298,26 +285,18 @@ fn execute_step(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Resu
             }
             Ok(())
         }
-        Step::WaitUntilServing {
-            client,
-            timeout: limit,
-        } => host.wait_until_serving(client, *limit),
+        Step::WaitUntilServing { client, timeout } => host.wait_until_serving(client, *timeout),
     }
 }
 
 /// Creates the missing directories above `path`, with the usual owner and mode of system directories.
 fn make_parents(host: &mut dyn Host, path: &str, undos: &mut Vec<Undo>) -> Result<(), HostError> {
-    let parent = Access {
-        owner: Account::Root,
-        group: Account::Root,
-        mode: 0o755,
-    };
     for (end, _) in path.match_indices('/').filter(|(index, _)| *index > 0) {
         if host.entry(&path[..end])? == Entry::Missing {
             undos.push(Undo::RemoveDir {
                 path: path[..end].to_owned(),
             });
-            host.make_dir(&path[..end], parent)?;
+            host.make_dir(&path[..end], Access::root(0o755))?;
         }
     }
     Ok(())
@@ -442,11 +421,7 @@ fn restore(host: &mut dyn Host, path: &str, before: &Entry) -> Result<(), HostEr
             content,
             attributes,
         } => {
-            let access = Access {
-                mode: attributes.mode,
-                ..STATE_ACCESS
-            };
-            host.replace_file(path, content, access)?;
+            host.replace_file(path, content, Access::root(attributes.mode))?;
             host.restore_attributes(path, *attributes)
         }
         _ => host.remove_file(path),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, ToSocketAddrs};
 
-use nix::sys::socket::SockaddrLike;
+use nix::sys::socket::{AddressFamily, SockaddrLike};
 
 use crate::spec::{AdvertisedUrl, HttpUrl, Spec};
 
@@ -64,12 +64,8 @@ pub(crate) fn own_addresses() -> BTreeSet<IpAddr> {
     let address = |interface: nix::ifaddrs::InterfaceAddress| {
         let address = interface.address?;
         match address.family()? {
-            nix::sys::socket::AddressFamily::Inet => {
-                Some(IpAddr::V4(address.as_sockaddr_in()?.ip()))
-            }
-            nix::sys::socket::AddressFamily::Inet6 => {
-                Some(IpAddr::V6(address.as_sockaddr_in6()?.ip()))
-            }
+            AddressFamily::Inet => Some(IpAddr::V4(address.as_sockaddr_in()?.ip())),
+            AddressFamily::Inet6 => Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())),
             _ => None,
         }
     };
@@ -85,12 +81,8 @@ mod tests {
         let own = own_addresses();
         let loopback = IpAddr::from([127, 0, 0, 1]);
         assert!(own.contains(&loopback), "{own:?}");
-        assert!(
-            resolve("localhost")
-                .expect("resolved")
-                .iter()
-                .any(IpAddr::is_loopback)
-        );
+        let localhost = resolve("localhost").expect("resolved");
+        assert!(localhost.iter().any(IpAddr::is_loopback));
         assert!(resolve("no-such-host.invalid").is_err());
     }
 

@@ -28,19 +28,17 @@ pub(crate) fn clock_sync() -> ClockSync {
     if Path::new("/run/systemd/timesync/synchronized").exists() {
         return ClockSync::Synchronised;
     }
-    let query = ChildCommand::new("chronyc")
-        .args(["-n", "tracking"])
-        .run_checked();
-    query.map_or(ClockSync::Unknown, |result| from_chrony(&result.stdout))
+    chrony_tracking().map_or(ClockSync::Unknown, |output| from_chrony(&output))
 }
 
 /// How far the clock is ahead of its source in seconds; unknown without chrony.
 pub(crate) fn clock_offset() -> Option<f64> {
-    let query = ChildCommand::new("chronyc")
-        .args(["-n", "tracking"])
-        .run_checked()
-        .ok()?;
-    offset_from_chrony(&query.stdout)
+    offset_from_chrony(&chrony_tracking()?)
+}
+
+fn chrony_tracking() -> Option<String> {
+    let query = ChildCommand::new("chronyc").args(["-n", "tracking"]);
+    Some(query.run_checked().ok()?.stdout)
 }
 
 /// Parses the clock offset from a line of chronyc's output such as `System time     : 0.000012 seconds slow of NTP

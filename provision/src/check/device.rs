@@ -107,14 +107,8 @@ impl LeafKind {
 
 /// `path`, or the deepest existing directory above it.
 pub(crate) fn existing_ancestor(path: &Path) -> PathBuf {
-    let mut dir = path;
-    while !dir.exists() {
-        match dir.parent() {
-            Some(parent) => dir = parent,
-            None => return PathBuf::from("/"),
-        }
-    }
-    dir.to_owned()
+    let existing = path.ancestors().find(|dir| dir.exists());
+    existing.unwrap_or(Path::new("/")).to_owned()
 }
 
 /// The storage of `path`, or of the directory that it will be created in. `proc`, `sys` and `dev` are `/proc`, `/sys` and
@@ -302,11 +296,7 @@ fn backing_device(disk: &Path) -> Option<(u64, u64)> {
 }
 
 fn leaf(disk: &Path, layer: Option<&'static str>, stack: &DeviceStack) -> LeafDevice {
-    let name = disk
-        .file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned();
+    let name = disk.file_name().unwrap_or_default().display().to_string();
     let (kind, mut evidence) = match layer {
         Some(MULTIPATH) => (
             LeafKind::Remote,
@@ -441,12 +431,7 @@ mod tests {
     /// A sysfs in which `8:1` is the partition `NAME1` of a disk with these attributes.
     fn sysfs(bus: &str, name: &str, files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().expect("temporary directory");
-        let disk = root
-            .path()
-            .join("devices")
-            .join(bus)
-            .join("block")
-            .join(name);
+        let disk = root.path().join(format!("devices/{bus}/block/{name}"));
         let partition = disk.join(format!("{name}1"));
         std::fs::create_dir_all(&partition).expect("partition");
         std::fs::write(partition.join("partition"), "1\n").expect("partition number");
@@ -479,75 +464,40 @@ mod tests {
         check("pci0/host0/session1", "sda", &rotational("0"), Remote);
         check("pci0/rport-0:0-1", "sda", &rotational("0"), Remote);
         check("virtual", "rbd0", &rotational("0"), Remote);
-        check(
-            "pci0/nvme/nvme0",
-            "nvme0n1",
-            &[("device/transport", "tcp")],
-            Remote,
-        );
-        check(
-            "pci0/nvme/nvme0",
-            "nvme0n1",
-            &[("device/transport", "pcie")],
-            LocalSsd,
-        );
+        let nvme = |files: &[(&str, &str)], kind| check("pci0/nvme/nvme0", "nvme0n1", files, kind);
+        nvme(&[("device/transport", "tcp")], Remote);
+        nvme(&[("device/transport", "pcie")], LocalSsd);
         let model = |model| [("device/model", model), ("queue/rotational", "0")];
-        check(
-            "pci0/nvme/nvme0",
-            "nvme0n1",
-            &model("Amazon Elastic Block Store"),
-            Remote,
-        );
-        check("pci0/nvme/nvme0", "nvme0n1", &model("nvme_card-pd"), Remote);
-        check(
-            "pci0/nvme/nvme0",
-            "nvme0n1",
-            &model("nvme_card0"),
-            LocalEphemeral,
-        );
         check("pci0/host0", "sda", &model("PersistentDisk"), Remote);
         for (named, kind) in [
+            ("Amazon Elastic Block Store", Remote),
+            ("nvme_card-pd", Remote),
+            ("nvme_card0", LocalEphemeral),
             ("Amazon EC2 NVMe Instance Storage", LocalEphemeral),
             ("MSFT NVMe Accelerator v1.0", Remote),
             ("Microsoft NVMe Direct Disk v2", LocalEphemeral),
             ("QEMU NVMe Ctrl", Unknown),
             ("SAMSUNG MZVL2512", LocalSsd),
         ] {
-            check("pci0/nvme/nvme0", "nvme0n1", &model(named), kind);
+            nvme(&model(named), kind);
         }
-        let vendor = |vendor, model| {
-            [
-                ("device/vendor", vendor),
-                ("device/model", model),
-                ("queue/rotational", "0"),
-            ]
-        };
-        check("pci0/host0", "sda", &vendor("HC", "Volume"), Remote);
-        check(
-            "pci0/host0",
-            "sda",
-            &vendor("Google", "EphemeralDisk"),
-            LocalEphemeral,
-        );
-        check(
-            "pci0/host0",
-            "sda",
-            &vendor("Msft", "Virtual Disk"),
-            Unknown,
-        );
-        check(
-            "pci0/host0",
-            "sda",
-            &vendor("VMware", "Virtual disk"),
-            Unknown,
-        );
+        for (vendor, named, kind) in [
+            ("HC", "Volume", Remote),
+            ("Google", "EphemeralDisk", LocalEphemeral),
+            ("Msft", "Virtual Disk", Unknown),
+            ("VMware", "Virtual disk", Unknown),
+        ] {
+            let mut files = model(named).to_vec();
+            files.push(("device/vendor", vendor));
+            check("pci0/host0", "sda", &files, kind);
+        }
     }
 
     #[test]
     fn azure_temporary_disk_is_detected_by_symlink() {
         let root = sysfs("pci0/host0", "sdb", &[("device/model", "Virtual Disk")]);
         let mut found = leaves(root.path(), (8, 1));
-        let dev = root.path().join("dev-folder");
+        let dev = root.path().join("nodes");
         std::fs::create_dir_all(dev.join("disk/azure")).expect("directory");
         std::fs::write(dev.join("sdb"), "").expect("node");
         std::os::unix::fs::symlink("../../sdb", dev.join("disk/azure/resource")).expect("link");
@@ -630,15 +580,8 @@ mod tests {
 
     #[test]
     fn missing_path_uses_nearest_existing_ancestor() {
-        let found = inspect_storage(
-            Path::new("/proc/no/such"),
-            Path::new("/proc"),
-            Path::new("/sys"),
-            Path::new("/dev"),
-        );
-        assert!(matches!(
-            found.expect("proc").filesystem,
-            Filesystem::Other(0x9fa0)
-        ));
+        let [path, proc, sys, dev] = ["/proc/no/such", "/proc", "/sys", "/dev"].map(Path::new);
+        let found = inspect_storage(path, proc, sys, dev).expect("proc");
+        assert_eq!(found.filesystem, Filesystem::Other(0x9fa0));
     }
 }

@@ -14,7 +14,9 @@ use super::clock_sync::ClockSync;
 use super::evaluate::{LOW_LATENCY_SCHEDULERS, SLOW_GOVERNORS};
 use super::finding::{Finding, Verdict};
 use super::measure::Measurements;
-use crate::host::{ChildCommand, HostError, Ownership, file_error, replace_file};
+use crate::host::{
+    ChildCommand, HostError, Ownership, file_error, remove_if_present, replace_file,
+};
 use crate::paths;
 use crate::spec::{CheckId, Spec};
 
@@ -82,7 +84,7 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
         let leaves = measured
             .wal_storage
             .as_ref()
-            .map_or(&[][..], |place| &place.leaves);
+            .map_or(&[][..], |storage| &storage.leaves);
         for leaf in leaves {
             let Some(scheduler) = &leaf.scheduler else {
                 continue;
@@ -105,12 +107,8 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
     if is_bad(CheckId::MemoryHugePages)
         && let Some(value) = &machine.huge_pages
     {
-        fixes.push(setting(
-            CheckId::MemoryHugePages,
-            HUGE_PAGES,
-            value,
-            "madvise",
-        ));
+        let id = CheckId::MemoryHugePages;
+        fixes.push(setting(id, HUGE_PAGES, value, "madvise"));
     }
     if is_bad(CheckId::CpuGovernor) {
         let slow = machine.governors.iter();
@@ -123,13 +121,8 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
         && let Some(kernel) = machine.nofile_max
         && kernel < spec.resources.nofile
     {
-        let wanted = spec.resources.nofile.to_string();
-        fixes.push(setting(
-            CheckId::LimitNofile,
-            FILES_MAX,
-            &kernel.to_string(),
-            &wanted,
-        ));
+        let (from, to) = (kernel.to_string(), spec.resources.nofile.to_string());
+        fixes.push(setting(CheckId::LimitNofile, FILES_MAX, &from, &to));
     }
     let can_keep_time = machine
         .time_service
@@ -209,12 +202,7 @@ pub(crate) fn undo_fixes(root: &Path) -> Result<Vec<Fix>, HostError> {
     }
     for path in [paths::FIXES_TMPFILES, paths::FIXES_STATE] {
         let path = under_root(root, path);
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(file_error("remove", path.display())(error));
-            }
-            _ => {}
-        }
+        remove_if_present(&path)?;
     }
     Ok(left_alone)
 }
@@ -274,11 +262,7 @@ fn write(root: &Path, path: &str, content: &[u8]) -> Result<(), HostError> {
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     }
-    let access = Ownership {
-        ids: None,
-        mode: 0o644,
-    };
-    replace_file(&path, content, access)
+    replace_file(&path, content, Ownership::current_user(0o644))
 }
 
 fn under_root(root: &Path, path: &str) -> PathBuf {
@@ -308,7 +292,7 @@ mod tests {
     fn with_scheduler(offered: &[&str]) -> impl FnOnce(&mut Measurements) {
         let offered = offered.iter().map(|value| (*value).to_owned()).collect();
         move |measured| {
-            measured.wal_storage.as_mut().expect("place").leaves = vec![LeafDevice {
+            measured.wal_storage.as_mut().expect("storage").leaves = vec![LeafDevice {
                 name: "sda".to_owned(),
                 kind: LeafKind::LocalSsd,
                 evidence: String::new(),
@@ -336,53 +320,37 @@ mod tests {
 
     #[test]
     fn every_fixable_check_gets_a_fix() {
-        let fix = |check: &str, fixes: Vec<String>| {
-            assert_eq!(fixes.len(), 1, "{check}: {fixes:?}");
-            fixes[0].clone()
+        let assert_one_fix = |fixes: Vec<String>, start: &str| {
+            assert_eq!(fixes.len(), 1, "{fixes:?}");
+            assert!(fixes[0].starts_with(start), "{fixes:?}");
         };
-        let description = fix(
-            "scheduler",
+        assert_one_fix(
             proposed_fixes("", with_scheduler(&["none", "mq-deadline", "bfq"])),
+            "/sys/block/sda/queue/scheduler: mq-deadline instead of bfq",
         );
-        assert!(
-            description.starts_with("/sys/block/sda/queue/scheduler: mq-deadline instead of bfq")
-        );
-        assert_eq!(
-            proposed_fixes("", with_scheduler(&["none", "bfq"])),
-            [""; 0]
-        );
-        let description = fix(
-            "governor",
-            proposed_fixes("", |m| {
-                let one = |name: &str, value: &str| (format!("/sys/{name}"), value.to_owned());
-                m.machine.governors =
-                    BTreeMap::from([one("a", "powersave"), one("b", "performance")]);
-            }),
-        );
-        assert!(
-            description.starts_with("/sys/a: performance instead of powersave"),
-            "{description}"
-        );
-        let description = fix(
-            "files",
-            proposed_fixes("", |m| m.machine.nofile_max = Some(65_000)),
-        );
-        assert!(
-            description.starts_with("/proc/sys/fs/nr_open: 1048576 instead of 65000"),
-            "{description}"
-        );
+        let no_deadline = with_scheduler(&["none", "bfq"]);
+        assert_eq!(proposed_fixes("", no_deadline), [""; 0]);
+
+        let fixes = proposed_fixes("", |m| {
+            let one = |name: &str, value: &str| (format!("/sys/{name}"), value.to_owned());
+            m.machine.governors = BTreeMap::from([one("a", "powersave"), one("b", "performance")]);
+        });
+        assert_one_fix(fixes, "/sys/a: performance instead of powersave");
+
+        let fixes = proposed_fixes("", |m| m.machine.nofile_max = Some(65_000));
+        assert_one_fix(fixes, "/proc/sys/fs/nr_open: 1048576 instead of 65000");
         let few = "[resources]\nnofile = 4000\n";
         assert_eq!(
             proposed_fixes(few, |_| {}),
             [""; 0],
             "the configuration requires no more"
         );
-        let clock = |is_there, is_on| {
+        let clock = |is_installed, is_enabled| {
             move |m: &mut Measurements| {
                 m.clock = ClockSync::NotSynchronised;
                 m.machine.time_service = Some(TimeService {
-                    is_installed: is_there,
-                    is_enabled: is_on,
+                    is_installed,
+                    is_enabled,
                 });
             }
         };
@@ -419,11 +387,8 @@ mod tests {
             setting("/sys/a", "always", "madvise"),
             setting("/sys/b", "always", "madvise"),
         ];
-        apply_fixes(root, &both).expect("mended");
-        assert_eq!(
-            (read("a").as_str(), read("b").as_str()),
-            ("madvise", "madvise")
-        );
+        apply_fixes(root, &both).expect("applied");
+        assert_eq!([read("a"), read("b")], ["madvise", "madvise"]);
         let lines = std::fs::read_to_string(root.join("etc/tmpfiles.d/60-holdfast-fixes.conf"));
         let lines = lines.expect("boot lines");
         assert!(
@@ -432,16 +397,13 @@ mod tests {
         );
 
         // A second fix of the same setting keeps the originally recorded value for the undo.
-        apply_fixes(root, &[setting("/sys/a", "madvise", "never")]).expect("mended");
+        apply_fixes(root, &[setting("/sys/a", "madvise", "never")]).expect("applied");
         assert_eq!(read("a"), "never");
         // The operator changed the setting.
         std::fs::write(file("b"), "never").expect("setting");
-        let left_alone = undo_fixes(root).expect("taken back");
+        let left_alone = undo_fixes(root).expect("undone");
         assert_eq!(left_alone, [setting("/sys/b", "always", "madvise")]);
-        assert_eq!(
-            (read("a").as_str(), read("b").as_str()),
-            ("always", "never")
-        );
+        assert_eq!([read("a"), read("b")], ["always", "never"]);
         assert_eq!(recorded_fixes(root).expect("nothing"), []);
         assert!(!root.join("etc/tmpfiles.d/60-holdfast-fixes.conf").exists());
         assert_eq!(undo_fixes(root).expect("nothing to do"), []);
@@ -453,6 +415,6 @@ mod tests {
         let fix = setting("/sys/missing", "always", "madvise");
         let error = apply_fixes(root.path(), std::slice::from_ref(&fix)).expect_err("no file");
         assert!(error.to_string().contains("sys/missing"), "{error}");
-        assert_eq!(recorded_fixes(root.path()).expect("note"), [fix]);
+        assert_eq!(recorded_fixes(root.path()).expect("record"), [fix]);
     }
 }

@@ -201,11 +201,7 @@ mod tests {
     fn governor_is_read_for_each_cpu_that_has_one() {
         let sys = tempfile::tempdir().expect("temporary directory");
         for (cpu, word) in [("cpu0", Some("powersave")), ("cpuidle", None)] {
-            let dir = sys
-                .path()
-                .join("devices/system/cpu")
-                .join(cpu)
-                .join("cpufreq");
+            let dir = sys.path().join(format!("devices/system/cpu/{cpu}/cpufreq"));
             std::fs::create_dir_all(&dir).expect("directory");
             if let Some(word) = word {
                 std::fs::write(dir.join("scaling_governor"), format!("{word}\n")).expect("file");
@@ -217,7 +213,7 @@ mod tests {
 
     #[test]
     fn missing_proc_files_give_unknown_values() {
-        let nothing = Path::new("/no/such/folder");
+        let nothing = Path::new("/no/such/directory");
         let machine = machine(nothing, nothing);
         assert_eq!(machine.memory, None);
         assert_eq!(machine.swaps, None);

@@ -76,13 +76,8 @@ pub(crate) fn save_report(
     profile: Profile,
     baseline_choice: BaselineChoice,
 ) -> Result<PathBuf, HostError> {
-    save_report_in(
-        Path::new(paths::PREFLIGHT_DIR),
-        clock::unix_seconds(),
-        findings,
-        profile,
-        baseline_choice,
-    )
+    let (dir, now) = (Path::new(paths::PREFLIGHT_DIR), clock::unix_seconds());
+    save_report_in(dir, now, findings, profile, baseline_choice)
 }
 
 /// The path of the baseline, which is the report that later reports are compared with.
@@ -106,11 +101,7 @@ fn save_report_in(
     let text = format!("{report:#}\n");
     let write = |name: &str| {
         let path = dir.join(name);
-        let access = Ownership {
-            ids: None,
-            mode: 0o640,
-        };
-        replace_file(&path, text.as_bytes(), access).map(|()| path)
+        replace_file(&path, text.as_bytes(), Ownership::current_user(0o640)).map(|()| path)
     };
     let path = write(&format!("{now:012}.json"))?;
     // A damaged baseline is replaced.
@@ -129,12 +120,7 @@ fn reports(dir: &Path) -> Result<Vec<PathBuf>, HostError> {
     let mut reports: Vec<PathBuf> = std::fs::read_dir(dir)
         .map_err(file_error("read", dir.display()))?
         .filter_map(|entry| Some(entry.ok()?.path()))
-        .filter(|path| {
-            let is_json = path
-                .extension()
-                .is_some_and(|extension| extension == "json");
-            is_json && path.file_name().is_some_and(|name| name != BASELINE)
-        })
+        .filter(|path| path.extension() == Some("json".as_ref()) && !path.ends_with(BASELINE))
         .collect();
     reports.sort();
     Ok(reports)

@@ -5,8 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{ChildCommand, HostError, Ownership, file_error, replace_file, sync_parent, systemd};
-use crate::paths;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::state::Sha256Hex;
 
 /// This file exists if SELinux is enforcing or permissive.

@@ -46,10 +46,7 @@ pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
         format_blank_disk(disk)?;
     }
     let unit = Path::new(paths::UNIT_DIR).join(&name);
-    let ownership = Ownership {
-        ids: None,
-        mode: 0o644,
-    };
+    let ownership = Ownership::current_user(0o644);
     replace_file(&unit, text.as_bytes(), ownership)?;
     ChildCommand::new("systemctl")
         .arg("daemon-reload")
@@ -142,22 +139,22 @@ mod tests {
 
     #[test]
     fn only_a_zeroed_disk_is_blank() {
-        let dir = tempfile::tempdir().expect("a directory can be made");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let disk = dir.path().join("disk");
         let size = 16 << 20;
-        let file = File::create(&disk).expect("it can be made");
-        file.set_len(size).expect("it can grow");
-        assert!(is_blank(&disk).expect("it can be read"));
+        let file = File::create(&disk).expect("create");
+        file.set_len(size).expect("resize");
+        assert!(is_blank(&disk).expect("read"));
         // A disk with an unrecognised header is not blank.
-        std::fs::write(&disk, "secret").expect("it can be written");
-        assert!(!is_blank(&disk).expect("it can be read"));
-        let file = File::create(&disk).expect("it can be made anew");
-        file.set_len(size).expect("it can grow");
+        std::fs::write(&disk, "secret").expect("write");
+        assert!(!is_blank(&disk).expect("read"));
+        let file = File::create(&disk).expect("truncate");
+        file.set_len(size).expect("resize");
         ChildCommand::new("mkfs.ext4")
             .arg("-q")
             .arg(&disk)
             .run_checked()
             .expect("a file system");
-        assert!(!is_blank(&disk).expect("it can be read"));
+        assert!(!is_blank(&disk).expect("read"));
     }
 }

@@ -9,7 +9,8 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ChildCommand, HostError, Ownership, UnitAction, file_error, replace_file, sync_parent, systemd,
+    ChildCommand, HostError, Ownership, Target, UnitAction, file_error, remove_if_present,
+    replace_file, sync_parent, systemd,
 };
 use crate::adopt::EtcdProcess;
 use crate::clock;
@@ -149,8 +150,8 @@ impl Supervisor {
         match (self, pid) {
             (Supervisor::Unit(unit), _) => {
                 block_unit(unit)?;
-                systemd::run_unit_action(&super::Target::Live, unit, UnitAction::Stop)?;
-                systemd::run_unit_action(&super::Target::Live, unit, UnitAction::Disable)?;
+                systemd::run_unit_action(&Target::Live, unit, UnitAction::Stop)?;
+                systemd::run_unit_action(&Target::Live, unit, UnitAction::Disable)?;
                 systemd::reload()
             }
             (Supervisor::StaticPod, pid) => {
@@ -189,9 +190,9 @@ impl Supervisor {
         match self {
             Supervisor::Unit(unit) => {
                 unblock_unit(unit)?;
-                systemd::run_unit_action(&super::Target::Live, unit, UnitAction::Enable)?;
+                systemd::run_unit_action(&Target::Live, unit, UnitAction::Enable)?;
                 systemd::reload()?;
-                systemd::run_unit_action(&super::Target::Live, unit, UnitAction::Start)
+                systemd::run_unit_action(&Target::Live, unit, UnitAction::Start)
             }
             Supervisor::StaticPod => move_file(MANIFEST_ASIDE, MANIFEST),
             Supervisor::Hand(started) => started.restart(),
@@ -282,19 +283,13 @@ fn block_unit(unit: &str) -> Result<(), HostError> {
     let path = blocking_drop_in_path(unit);
     let dir = path.parent().expect("it is in the unit's directory");
     std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
-    let ownership = Ownership {
-        ids: None,
-        mode: 0o644,
-    };
+    let ownership = Ownership::current_user(0o644);
     replace_file(&path, BLOCKING_DROP_IN.as_bytes(), ownership)
 }
 
 fn unblock_unit(unit: &str) -> Result<(), HostError> {
     let path = blocking_drop_in_path(unit);
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        removed => removed.map_err(file_error("remove", path.display()))?,
-    }
+    remove_if_present(&path)?;
     // Removal fails if the directory contains other drop-ins, so the error is ignored.
     let _ = std::fs::remove_dir(path.parent().expect("it is in the unit's directory"));
     Ok(())
@@ -315,41 +310,20 @@ mod tests {
 
     #[test]
     fn supervisor_is_derived_from_cgroups() {
-        let unit = |name: &str| Ok(CgroupKind::Unit(name.to_owned()));
+        let etcd_unit = Ok(CgroupKind::Unit("etcd.service".to_owned()));
         let pod = "0::/kubepods.slice/kubepods-burstable.slice/cri-containerd-1f.scope\n";
-        for (groups, is_in_container, has_manifest, expected) in [
-            (
-                "0::/system.slice/etcd.service\n",
-                false,
-                false,
-                unit("etcd.service"),
-            ),
-            (
-                "5:cpu:/\n1:name=systemd:/system.slice/etcd.service\n",
-                false,
-                true,
-                unit("etcd.service"),
-            ),
-            (pod, true, true, Ok(CgroupKind::StaticPod)),
-            (
-                "0::/user.slice/user-0.slice/session-3.scope\n",
-                false,
-                false,
-                Ok(CgroupKind::Unmanaged),
-            ),
-            (
-                "0::/user.slice/user-1000.slice/user@1000.service/app.slice/etcd.service\n",
-                false,
-                false,
-                Ok(CgroupKind::Unmanaged),
-            ),
-            ("0::/\n", false, false, Ok(CgroupKind::Unmanaged)),
+        assert_eq!(classify_cgroup(pod, true, true), Ok(CgroupKind::StaticPod));
+        let version_1 = "5:cpu:/\n1:name=systemd:/system.slice/etcd.service\n";
+        let version_2 = "0::/system.slice/etcd.service\n";
+        assert_eq!(classify_cgroup(version_1, false, true), etcd_unit);
+        assert_eq!(classify_cgroup(version_2, false, false), etcd_unit);
+        for groups in [
+            "0::/user.slice/user-0.slice/session-3.scope\n",
+            "0::/user.slice/user-1000.slice/user@1000.service/app.slice/etcd.service\n",
+            "0::/\n",
         ] {
-            assert_eq!(
-                classify_cgroup(groups, is_in_container, has_manifest),
-                expected,
-                "{groups}"
-            );
+            let kind = classify_cgroup(groups, false, false);
+            assert_eq!(kind, Ok(CgroupKind::Unmanaged), "{groups}");
         }
         for groups in [
             "0::/system.slice/docker-1f.scope\n",

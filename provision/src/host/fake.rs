@@ -96,11 +96,8 @@ impl FakeHost {
             Some(left) => self.changes_until_power_cut.set(Some(left - 1)),
             None => {}
         }
-        if self
-            .failing_call
-            .as_ref()
-            .is_some_and(|broken| call.starts_with(broken.as_str()))
-        {
+        let failing = self.failing_call.as_deref();
+        if failing.is_some_and(|prefix| call.starts_with(prefix)) {
             return Err(HostError::UnitsRejected(format!("{call} is broken")));
         }
         self.calls.push(call);
@@ -113,19 +110,13 @@ impl FakeHost {
             !needs || self.has_accounts,
             "the service account is used before it exists"
         );
-        let user = if access.owner == Account::Root {
-            0
-        } else {
-            SERVICE.user
-        };
-        let group = if access.group == Account::Root {
-            0
-        } else {
-            SERVICE.group
+        let id = |account, service| match account {
+            Account::Root => 0,
+            Account::Service => service,
         };
         FileAttributes {
-            user,
-            group,
+            user: id(access.owner, SERVICE.user),
+            group: id(access.group, SERVICE.group),
             mode: access.mode,
         }
     }

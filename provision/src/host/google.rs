@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn reads_instance_name_and_user_data() {
-        let seed = read(("127.0.0.1", service("#provision\n"))).expect("an answer");
+        let seed = read(("127.0.0.1", service("#provision\n"))).expect("a response");
         let expected = GoogleSeed {
             name: Some("db-1".to_owned()),
             user_data: Some("#provision\n".to_owned()),
@@ -125,7 +125,7 @@ mod tests {
     fn unreachable_metadata_service_is_an_error() {
         let (_socket, port) = crate::net::refusing_port();
         let error = read(("127.0.0.1", port))
-            .expect_err("nobody is there")
+            .expect_err("connection refused")
             .to_string();
         assert!(error.contains("Google's metadata service"), "{error}");
     }

@@ -19,9 +19,6 @@ pub(crate) fn set_host_name(name: &str) -> Result<(), HostError> {
     }
     nix::unistd::sethostname(name)
         .map_err(|error| file_error("set the host's name to", name)(error.into()))?;
-    let ownership = Ownership {
-        ids: None,
-        mode: 0o644,
-    };
+    let ownership = Ownership::current_user(0o644);
     replace_file(FILE.as_ref(), format!("{name}\n").as_bytes(), ownership)
 }

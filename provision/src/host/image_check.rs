@@ -167,10 +167,10 @@ mod tests {
 
     #[test]
     fn file_checks_reflect_the_file_system() {
-        let dir = tempfile::tempdir().expect("a directory can be made");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("file");
-        fs::write(&path, "x").expect("it can be written");
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("it is ours");
+        fs::write(&path, "x").expect("write");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("chmod");
         let (dir, path) = (dir.path().display(), path.display());
         for (check, is_true) in [
             (

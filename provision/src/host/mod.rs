@@ -46,7 +46,7 @@ pub(crate) use google::read_google_seed;
 pub(crate) use hostname::set_host_name;
 pub(crate) use image_check::image_verdict;
 pub(crate) use real::RealHost;
-pub(crate) use replace::{Ownership, parent_dir, replace_file, sync_parent};
+pub(crate) use replace::{Ownership, parent_dir, remove_if_present, replace_file, sync_parent};
 pub(crate) use scratch_member::{ScratchMember, ScratchOptions};
 pub(crate) use secret::read_secret;
 pub(crate) use seed_disk::read_seed;

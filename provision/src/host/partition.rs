@@ -89,7 +89,7 @@ mod tests {
 
     /// A disk of 100 MiB in sysfs, with partitions given by number, start and size in MiB.
     fn disk(partitions: &[(u32, u64, u64)]) -> tempfile::TempDir {
-        let dir = tempfile::tempdir().expect("a directory can be made");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let disk = dir.path().join("vdb");
         let sectors = |mebibytes: u64| format!("{}\n", (mebibytes << 20) / SECTOR_BYTES);
         let write = |path: PathBuf, text: String| {

@@ -1,6 +1,6 @@
 //! Operations on the running machine, or on a root file system in a directory, such as an image that is being built.
 
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,8 +13,7 @@ use super::{
 use crate::clock;
 use crate::member::{self, MemberAddress, ProbeResult};
 use crate::output::Output;
-use crate::paths;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::render::{Access, Account};
 
 /// The size limit for files whose content is compared. The provisioner's own files are only a few KiB.
@@ -111,28 +110,20 @@ impl RealHost {
             return Ok(PathBuf::from(path));
         };
         let full = root.join(path.trim_start_matches('/'));
-        let mut above = full.parent();
-        while let Some(dir) = above {
+        let leaves_tree = || HostError::LeavesTree {
+            path: path.to_owned(),
+            root: root.display().to_string(),
+        };
+        for dir in full.ancestors().skip(1) {
             match dir.canonicalize() {
-                Ok(real) if real.starts_with(root) => return Ok(full),
-                Ok(_) => {
-                    let root = root.display().to_string();
-                    return Err(HostError::LeavesTree {
-                        path: path.to_owned(),
-                        root,
-                    });
-                }
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                Ok(real) if real.starts_with(root) => break,
+                Ok(_) => return Err(leaves_tree()),
+                Err(error) if error.kind() == ErrorKind::NotFound => {
                     // A write would follow a dangling link, so the link is rejected instead of being treated as a
                     // missing directory.
                     if dir.is_symlink() {
-                        let root = root.display().to_string();
-                        return Err(HostError::LeavesTree {
-                            path: path.to_owned(),
-                            root,
-                        });
+                        return Err(leaves_tree());
                     }
-                    above = dir.parent();
                 }
                 Err(error) => return Err(file_error("access", dir.display())(error)),
             }
@@ -142,10 +133,7 @@ impl RealHost {
 
     fn ownership(&self, access: Access) -> Result<Ownership, HostError> {
         if !self.can_set_owners() {
-            return Ok(Ownership {
-                ids: None,
-                mode: access.mode,
-            });
+            return Ok(Ownership::current_user(access.mode));
         }
         let needs_service = [access.owner, access.group].contains(&Account::Service);
         let service = if needs_service {
@@ -178,7 +166,7 @@ impl Host for RealHost {
         let full = self.locate(path)?;
         let metadata = match std::fs::symlink_metadata(&full) {
             Ok(metadata) => metadata,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
                 return Ok(Entry::Missing);
             }
             Err(error) => return Err(file_error("access", full.display())(error)),
@@ -249,7 +237,7 @@ impl Host for RealHost {
     fn make_dir(&mut self, path: &str, access: Access) -> Result<(), HostError> {
         let full = self.locate(path)?;
         match std::fs::create_dir(&full) {
-            Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 return Err(file_error("create", full.display())(error));
             }
             _ => {}
@@ -260,16 +248,10 @@ impl Host for RealHost {
 
     fn remove_empty_dir(&mut self, path: &str) -> Result<(), HostError> {
         let full = self.locate(path)?;
+        let ignored = [ErrorKind::NotFound, ErrorKind::DirectoryNotEmpty];
         match std::fs::remove_dir(&full) {
-            Err(error)
-                if !matches!(
-                    error.kind(),
-                    std::io::ErrorKind::NotFound | std::io::ErrorKind::DirectoryNotEmpty
-                ) =>
-            {
-                Err(file_error("remove", full.display())(error))
-            }
-            _ => Ok(()),
+            Err(error) if ignored.contains(&error.kind()) => Ok(()),
+            removed => removed.map_err(file_error("remove", full.display())),
         }
     }
 
@@ -285,13 +267,8 @@ impl Host for RealHost {
         let ids = self
             .can_set_owners()
             .then_some((attributes.user, attributes.group));
-        replace::set_ownership(
-            &self.locate(path)?,
-            Ownership {
-                ids,
-                mode: attributes.mode,
-            },
-        )
+        let mode = attributes.mode;
+        replace::set_ownership(&self.locate(path)?, Ownership { ids, mode })
     }
 
     fn create_accounts(&mut self, sysusers_file: &str) -> Result<(), HostError> {

@@ -5,18 +5,11 @@ use std::path::Path;
 use super::{Entry, Host, HostError, RealHost, UnitAction};
 use crate::execute::execute;
 use crate::facts::Facts;
-use crate::member::MemberAddress;
-use crate::paths;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::plan::{Goal, Plan, PlanOptions, plan};
-use crate::render::{Access, Account, DesiredState, desired};
-use crate::spec;
+use crate::render::{Access, desired_for};
 
-const PUBLIC: Access = Access {
-    owner: Account::Root,
-    group: Account::Root,
-    mode: 0o644,
-};
+const PUBLIC: Access = Access::root(0o644);
 
 /// The minimum of a Debian tree that systemd's tools need.
 fn tree() -> tempfile::TempDir {
@@ -34,22 +27,11 @@ fn tree() -> tempfile::TempDir {
     tree
 }
 
-fn desired_state(config: &str) -> DesiredState {
-    desired(&spec::parse(config, None).expect("configuration"), config).expect("rendered")
-}
-
 fn apply(root: &Path, config: &str) -> Plan {
     let mut host = RealHost::open(Some(root)).expect("tree");
-    let desired = desired_state(config);
+    let desired = desired_for(config);
     let facts = Facts::gather(&host, &desired).expect("facts");
-    let client = MemberAddress::local(&spec::parse("", None).expect("defaults"));
-    let options = PlanOptions {
-        goal: Goal::Configured,
-        overwrite_drift: false,
-        client,
-        certificates: None,
-    };
-    let plan = plan(&desired, &facts, &options);
+    let plan = plan(&desired, &facts, &PlanOptions::for_test(Goal::Configured));
     if plan.conflicts.is_empty() {
         execute(&mut host, &desired, &plan, &mut |_| {}).expect("apply");
     }
@@ -71,13 +53,13 @@ fn apply_to_offline_root_dir_installs_everything_and_is_idempotent() {
     assert!(link.is_symlink());
     let host = RealHost::open(Some(tree.path())).expect("tree");
     assert!(host.unit(SERVER_UNIT).expect("unit").enabled);
-    let Entry::Dir { attributes: held } = host.entry(paths::DATA_DIR).expect("data") else {
+    let Entry::Dir { attributes } = host.entry(paths::DATA_DIR).expect("data") else {
         panic!()
     };
-    assert_eq!(held.mode, 0o700);
+    assert_eq!(attributes.mode, 0o700);
     if host.can_set_owners() {
         let ids = host.service_ids().expect("ids").expect("an account");
-        assert_eq!((held.user, held.group), (ids.user, ids.group));
+        assert_eq!((attributes.user, attributes.group), (ids.user, ids.group));
     }
     assert!(apply(tree.path(), "").is_empty());
     // Another configuration changes only the affected files.

@@ -15,6 +15,11 @@ pub(crate) struct Ownership {
 }
 
 impl Ownership {
+    /// This mode, with the user and group of this process.
+    pub(crate) fn current_user(mode: u32) -> Ownership {
+        Ownership { ids: None, mode }
+    }
+
     /// Returns an ownership with the same owner as the parent directory of `path`. That owner, such as the user that
     /// the timers run as, must be able to replace files that root wrote in the directory.
     ///
@@ -42,12 +47,7 @@ pub(crate) fn replace_file(
     let temporary = temporary_path(path);
     let shown = path.display();
     // An interrupted run may have left the temporary file behind, so remove it first.
-    match std::fs::remove_file(&temporary) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(file_error("remove", temporary.display())(error));
-        }
-        _ => {}
-    }
+    remove_if_present(&temporary)?;
     let written = write_new(&temporary, content, ownership);
     if let Err(error) = written.and_then(|()| std::fs::rename(&temporary, path)) {
         // A failed cleanup is ignored in favour of the original error. The next run removes any leftover file.
@@ -55,6 +55,14 @@ pub(crate) fn replace_file(
         return Err(file_error("write", shown)(error));
     }
     sync_parent(path)
+}
+
+/// Removes a file; a missing file is not an error. Does not sync the directory.
+pub(crate) fn remove_if_present(path: &Path) -> Result<(), HostError> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(file_error("remove", path.display())),
+    }
 }
 
 fn write_new(path: &Path, content: &[u8], ownership: Ownership) -> std::io::Result<()> {
@@ -116,7 +124,7 @@ mod tests {
     fn replace_sets_content_and_mode_and_removes_temp_file() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("x.conf");
-        let ownership = |mode| Ownership { ids: None, mode };
+        let ownership = Ownership::current_user;
         replace_file(&path, b"old", ownership(0o644)).expect("first");
         std::fs::write(temporary_path(&path), b"cut off").expect("leftover");
         replace_file(&path, b"new", ownership(0o640)).expect("second");
@@ -149,7 +157,7 @@ mod tests {
         let root = nix::unistd::geteuid().is_root();
         let own = std::fs::metadata(dir.path()).expect("metadata").uid();
         if root {
-            std::os::unix::fs::chown(dir.path(), Some(OWNER), Some(OWNER)).expect("root may");
+            std::os::unix::fs::chown(dir.path(), Some(OWNER), Some(OWNER)).expect("chown");
         }
         let path = dir.path().join("history.json");
         let ownership = Ownership::from_parent_dir(&path, 0o640).expect("a directory");
@@ -166,19 +174,8 @@ mod tests {
     fn a_write_that_fails_names_the_file() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("missing/x.conf");
-        let error = replace_file(
-            &path,
-            b"x",
-            Ownership {
-                ids: None,
-                mode: 0o644,
-            },
-        );
-        assert!(
-            error
-                .expect_err("no directory")
-                .to_string()
-                .contains("missing/x.conf")
-        );
+        let result = replace_file(&path, b"x", Ownership::current_user(0o644));
+        let error = result.expect_err("no directory").to_string();
+        assert!(error.contains("missing/x.conf"), "{error}");
     }
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{ChildCommand, ChildError};
@@ -187,10 +188,7 @@ impl ServerTool {
             .args(&process.arguments)
             .run_checked()?
             .stdout;
-        serde_json::from_str(&printed).map_err(|_| ToolError::UnexpectedOutput {
-            command: "holdfast settings".to_owned(),
-            printed,
-        })
+        parse_json("holdfast settings", printed)
     }
 
     /// Reads every page, record and checksum of a stopped member's data.
@@ -203,11 +201,8 @@ impl ServerTool {
         wal_dir: Option<&Path>,
         timeout: Duration,
     ) -> Result<CheckSummary, ToolError> {
-        let mut child = self
-            .child(timeout)
-            .arg("check")
-            .arg("--data-dir")
-            .arg(data_dir);
+        let child = self.child(timeout).args(["check", "--data-dir"]);
+        let mut child = child.arg(data_dir);
         if let Some(wal_dir) = wal_dir {
             child = child.arg("--wal-dir").arg(wal_dir);
         }
@@ -236,12 +231,7 @@ impl ServerTool {
         let child = self.child(timeout).args(["level", "-w", "json"]);
         let child = child.args(connection_flags(endpoint));
         let printed = child.args(new).run_checked()?.stdout;
-        let parsed: Result<LevelOutput, _> = serde_json::from_str(&printed);
-        let parsed = parsed.map_err(|_| ToolError::UnexpectedOutput {
-            command: "holdfast level".to_owned(),
-            printed,
-        })?;
-        Ok(parsed.level)
+        Ok(parse_json::<LevelOutput>("holdfast level", printed)?.level)
     }
 
     /// Replays the log onto a backup, up to a given time or to the end of the log, and writes the resulting snapshot to
@@ -262,10 +252,7 @@ impl ServerTool {
         let until = until.map_or("latest".to_owned(), |second| format!("@{second}"));
         let child = child.args(["--until", &until, "--output"]).arg(output);
         let printed = child.args(sources.arguments()).run_checked()?.stdout;
-        serde_json::from_str(&printed).map_err(|_| ToolError::UnexpectedOutput {
-            command: "holdfast snapshot replay".to_owned(),
-            printed,
-        })
+        parse_json("holdfast snapshot replay", printed)
     }
 
     /// The changes of keys in the log after a backup, as the tool prints them.
@@ -366,22 +353,15 @@ impl ServerTool {
         Ok(())
     }
 
-    fn json<T: serde::de::DeserializeOwned>(
+    fn json<T: DeserializeOwned>(
         &self,
         arguments: &[&str],
         file: &Path,
         timeout: Duration,
     ) -> Result<T, ToolError> {
-        let printed = self
-            .child(timeout)
-            .args(arguments)
-            .arg(file)
-            .run_checked()?
-            .stdout;
-        serde_json::from_str(&printed).map_err(|_| ToolError::UnexpectedOutput {
-            command: format!("holdfast {}", arguments.join(" ")),
-            printed,
-        })
+        let child = self.child(timeout).args(arguments).arg(file);
+        let printed = child.run_checked()?.stdout;
+        parse_json(&format!("holdfast {}", arguments.join(" ")), printed)
     }
 
     fn child(&self, timeout: Duration) -> ChildCommand {
@@ -392,6 +372,13 @@ impl ServerTool {
             .without_variables("ETCD")
             .limit(timeout)
     }
+}
+
+fn parse_json<T: DeserializeOwned>(command: &str, printed: String) -> Result<T, ToolError> {
+    serde_json::from_str(&printed).map_err(|_| ToolError::UnexpectedOutput {
+        command: command.to_owned(),
+        printed,
+    })
 }
 
 fn connection_flags(member: &MemberAddress) -> Vec<OsString> {

@@ -12,7 +12,7 @@ pub(crate) fn is_set_aside(name: &str) -> bool {
     name.contains(SET_ASIDE_MARKER)
 }
 
-/// Renames `dir` to `FOLDER.removed-SECONDS`. A mount point cannot be renamed: then its contents are moved to
+/// Renames `dir` to `DIR.removed-SECONDS`. A mount point cannot be renamed: then its contents are moved to
 /// `INNER.removed-SECONDS` inside it. Returns the new path; `None` if there was nothing to move.
 pub(crate) fn set_aside(
     dir: &Path,

@@ -86,21 +86,13 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
     }
     for dir in TEMP_DIRS {
         for path in list_dir(Path::new(dir))? {
-            let name = path
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned();
-            if !name.starts_with(PRIVATE_TMP_PREFIX) {
+            if !name_starts_with(&path, PRIVATE_TMP_PREFIX) {
                 remove(&path)?;
             }
         }
     }
     for path in list_dir(Path::new("/etc/ssh"))? {
-        if path
-            .file_name()
-            .is_some_and(|name| name.to_string_lossy().starts_with("ssh_host_"))
-        {
+        if name_starts_with(&path, "ssh_host_") {
             remove(&path)?;
         }
     }
@@ -111,6 +103,11 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
     // Trim the file system, so that freed blocks become holes in the image file.
     ChildCommand::new("fstrim").arg("/").run_checked()?;
     Ok(())
+}
+
+fn name_starts_with(path: &Path, prefix: &str) -> bool {
+    let name = path.file_name().unwrap_or_default();
+    name.to_string_lossy().starts_with(prefix)
 }
 
 fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, HostError> {

@@ -14,7 +14,11 @@ pub(super) fn is_running() -> bool {
 }
 
 fn systemctl(target: &Target) -> ChildCommand {
-    let child = ChildCommand::new("systemctl").arg("--no-pager");
+    with_root(ChildCommand::new("systemctl").arg("--no-pager"), target)
+}
+
+/// Adds `--root` if the target is a directory tree.
+fn with_root(child: ChildCommand, target: &Target) -> ChildCommand {
     match target {
         Target::Live => child,
         Target::Tree(root) => {
@@ -37,23 +41,24 @@ pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> 
         }
         Target::Live => {
             let properties = "--property=ActiveState,UnitFileState,NeedDaemonReload";
-            let finished = systemctl(target)
-                .arg("show")
-                .arg(properties)
-                .arg(name)
-                .run_checked()?;
-            Ok(parse_unit(&finished.stdout))
+            Ok(parse_unit(&show(name, properties)?))
         }
     }
 }
 
+fn show(name: &str, properties: &str) -> Result<String, HostError> {
+    let child = systemctl(&Target::Live).args(["show", properties, name]);
+    Ok(child.run_checked()?.stdout)
+}
+
+/// A value in the output of `systemctl show`; empty if it is missing.
+fn property<'a>(output: &'a str, key: &str) -> &'a str {
+    let value = |line: &'a str| line.strip_prefix(key)?.strip_prefix('=');
+    output.lines().find_map(value).unwrap_or_default()
+}
+
 fn parse_unit(output: &str) -> UnitFacts {
-    let value = |key: &str| {
-        output
-            .lines()
-            .find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
-            .unwrap_or("")
-    };
+    let value = |key| property(output, key);
     UnitFacts {
         enabled: value("UnitFileState") == "enabled",
         active: matches!(value("ActiveState"), "active" | "activating" | "reloading"),
@@ -96,15 +101,7 @@ pub(super) fn reload() -> Result<(), HostError> {
 /// it up in the target's sysusers.d directories. A full path would be opened outside the target's tree.
 pub(super) fn create_accounts(target: &Target, sysusers_file: &str) -> Result<(), HostError> {
     let name = sysusers_file.rsplit('/').next().unwrap_or(sysusers_file);
-    let child = ChildCommand::new("systemd-sysusers");
-    let child = match target {
-        Target::Live => child,
-        Target::Tree(root) => {
-            let mut argument = std::ffi::OsString::from("--root=");
-            argument.push(root);
-            child.arg(argument)
-        }
-    };
+    let child = with_root(ChildCommand::new("systemd-sysusers"), target);
     child.arg(name).run_checked()?;
     Ok(())
 }
@@ -169,15 +166,8 @@ pub(super) struct ServerState {
 
 pub(super) fn server_state(name: &str) -> Result<ServerState, HostError> {
     let properties = "--property=ActiveState,Result,ExecMainStatus,StatusText";
-    let finished = systemctl(&Target::Live)
-        .arg("show")
-        .arg(properties)
-        .arg(name)
-        .run_checked()?;
-    let value = |key: &str| {
-        let find = |line: &str| Some(line.strip_prefix(key)?.strip_prefix('=')?.to_owned());
-        finished.stdout.lines().find_map(find).unwrap_or_default()
-    };
+    let output = show(name, properties)?;
+    let value = |key| property(&output, key).to_owned();
     Ok(ServerState {
         active_state: value("ActiveState"),
         result: value("Result"),

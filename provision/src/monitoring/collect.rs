@@ -77,7 +77,7 @@ pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> 
         page.set_labelled("holdfast_metrics_collected", &labels, flag(read.is_ok()));
         errors.extend(read.err().map(|why| CollectorError { part, why }));
     }
-    page.set("holdfast_metrics_written_seconds", number(sources.now));
+    page.set_integer("holdfast_metrics_written_seconds", sources.now);
     CollectedMetrics {
         text: page.text(),
         samples: page.samples(),
@@ -94,12 +94,8 @@ fn certificates(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Vec<Coll
         page.set_labelled("holdfast_cert_readable", &labels, flag(read.is_ok()));
         match read {
             Ok(validity) => {
-                let authority = if validity.is_authority {
-                    "true"
-                } else {
-                    "false"
-                };
-                let labels = [labels[0], labels[1], ("authority", authority)];
+                let authority = validity.is_authority.to_string();
+                let labels = [labels[0], labels[1], ("authority", &authority)];
                 let [begins, ends] = [validity.not_before, validity.not_after];
                 page.set_labelled("holdfast_cert_not_before_seconds", &labels, begins as f64);
                 page.set_labelled("holdfast_cert_not_after_seconds", &labels, ends as f64);
@@ -127,12 +123,12 @@ fn backups(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), St
         maintenance::list(sources.spec.backup.dir.as_path()).map_err(|error| error.to_string())?;
     page.set("holdfast_backups", backups.len() as f64);
     if let Some(newest) = backups.last() {
-        page.set(
+        page.set_integer(
             "holdfast_backup_last_success_seconds",
-            number(newest.unix_seconds()),
+            newest.unix_seconds(),
         );
-        page.set("holdfast_backup_size_bytes", number(newest.size));
-        page.set("holdfast_backup_revision", number(newest.revision));
+        page.set_integer("holdfast_backup_size_bytes", newest.size);
+        page.set_integer("holdfast_backup_revision", newest.revision);
         page.set("holdfast_backup_verified", flag(newest.verified));
     }
     Ok(())
@@ -149,14 +145,14 @@ fn defrag(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Str
     };
     let runs = runs(sources, paths::DEFRAG_RUNS, &names, page)?;
     if let Some(success) = runs.and_then(|runs| runs.last_success) {
-        page.set("holdfast_defrag_last_success_seconds", number(success));
+        page.set_integer("holdfast_defrag_last_success_seconds", success);
     }
     let last = maintenance::last_defrag(&relocate(sources.maintenance, paths::DEFRAG_HISTORY))
         .map_err(|error| error.to_string())?;
     if let Some(last) = last {
         let freed = last.size_before.saturating_sub(last.size_after);
-        let seconds = number(last.took_ms) / 1000.0;
-        page.set("holdfast_defrag_freed_bytes", number(freed));
+        let seconds = last.took_ms as f64 / 1000.0;
+        page.set_integer("holdfast_defrag_freed_bytes", freed);
         page.set("holdfast_defrag_last_duration_seconds", seconds);
     }
     Ok(())
@@ -178,7 +174,7 @@ fn runs(
     let runs = maintenance::last_runs(&relocate(sources.maintenance, path))
         .map_err(|error| error.to_string())?;
     if let Some(runs) = runs {
-        page.set(names.last_run, number(runs.last_run));
+        page.set_integer(names.last_run, runs.last_run);
         page.set(names.deferred, f64::from(runs.deferred));
         if let Some(result) = runs.result {
             page.set(names.result, f64::from(result));
@@ -194,14 +190,8 @@ fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), St
     let state = maintenance::archive_state(&relocate(sources.maintenance, paths::ARCHIVE_STATE));
     // An archiver that has never run is exported with timestamp 0, which fires the alert.
     let found = state.as_ref().ok().cloned().flatten().unwrap_or_default();
-    page.set(
-        "holdfast_archive_behind_seconds",
-        number(found.behind_seconds),
-    );
-    page.set(
-        "holdfast_archive_last_run_seconds",
-        number(found.unix_seconds),
-    );
+    page.set_integer("holdfast_archive_behind_seconds", found.behind_seconds);
+    page.set_integer("holdfast_archive_last_run_seconds", found.unix_seconds);
     state.map_err(|error| error.to_string())?;
     Ok(())
 }
@@ -219,10 +209,7 @@ fn drill(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Stri
         page.set_labelled("holdfast_drill_verdict", &labels, flag(verdict == found));
     }
     if let Some(drill) = last {
-        page.set(
-            "holdfast_drill_last_run_seconds",
-            number(drill.unix_seconds),
-        );
+        page.set_integer("holdfast_drill_last_run_seconds", drill.unix_seconds);
     }
     Ok(())
 }
@@ -237,10 +224,7 @@ fn config(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String
 fn checks(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
     let report = check::newest_report(sources.preflight).map_err(|error| error.to_string())?;
     if let Some(report) = report {
-        page.set(
-            "holdfast_check_last_run_seconds",
-            number(report.unix_seconds),
-        );
+        page.set_integer("holdfast_check_last_run_seconds", report.unix_seconds);
         for finding in &report.findings {
             let labels = [("check", &*finding.check), ("result", &*finding.status)];
             page.set_labelled("holdfast_check", &labels, 1.0);
@@ -252,12 +236,8 @@ fn checks(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Str
 fn alarms(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String> {
     let raised = observed.alarms.as_ref().map_err(String::clone)?;
     for (alarm, name) in [(Alarm::NoSpace, "NOSPACE"), (Alarm::Corrupt, "CORRUPT")] {
-        let labels = [("alarm", name)];
-        page.set_labelled(
-            "holdfast_alarm_active",
-            &labels,
-            flag(raised.contains(&alarm)),
-        );
+        let is_raised = raised.contains(&alarm);
+        page.set_labelled("holdfast_alarm_active", &[("alarm", name)], flag(is_raised));
     }
     Ok(())
 }
@@ -266,14 +246,14 @@ fn disk(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Strin
     let data_dir = sources.spec.data_dir.as_path();
     let database = data_dir.join("member/snap/db");
     if let Ok(metadata) = std::fs::metadata(database) {
-        page.set("holdfast_database_bytes", number(metadata.len()));
+        page.set_integer("holdfast_database_bytes", metadata.len());
     }
     let found = nix::sys::statvfs::statvfs(&check::existing_ancestor(data_dir))
         .map_err(|error| format!("{}: {error}", data_dir.display()))?;
     let available = found
         .blocks_available()
         .saturating_mul(found.fragment_size());
-    page.set("holdfast_data_available_bytes", number(available));
+    page.set_integer("holdfast_data_available_bytes", available);
     Ok(())
 }
 
@@ -297,11 +277,6 @@ fn relocate(dir: &Path, path: &str) -> PathBuf {
 
 fn flag(is: bool) -> f64 {
     f64::from(u8::from(is))
-}
-
-/// Converts to a sample value. Exact up to 2^53, which exceeds all our sizes and timestamps.
-fn number(count: u64) -> f64 {
-    count as f64
 }
 
 #[cfg(test)]
@@ -422,12 +397,15 @@ pub(super) mod tests {
         }
     }
 
-    fn assert_has_line(collected: &CollectedMetrics, line: &str) {
-        assert!(
-            collected.text.lines().any(|other| other == line),
-            "{line} in:\n{}",
-            collected.text
-        );
+    impl CollectedMetrics {
+        #[track_caller]
+        fn assert_has(&self, line: &str) {
+            let text = &self.text;
+            assert!(
+                text.lines().any(|other| other == line),
+                "{line} in:\n{text}"
+            );
+        }
     }
 
     #[test]
@@ -473,23 +451,17 @@ pub(super) mod tests {
             "holdfast_metrics_collected{collector=\"backup\"} 1",
             "holdfast_metrics_written_seconds 1769824800",
         ] {
-            assert_has_line(&collected, line);
+            collected.assert_has(line);
         }
         let file = |name: &str| fixture.dir.path().join(name).display().to_string();
         let ca = format!(
             "{{file=\"{}\",role=\"ca\",authority=\"true\"}}",
             file("ca.crt")
         );
-        assert_has_line(
-            &collected,
-            &format!("holdfast_cert_not_after_seconds{ca} 1893456000"),
-        );
-        assert_has_line(
-            &collected,
-            &format!("holdfast_cert_not_before_seconds{ca} 1577836800"),
-        );
+        collected.assert_has(&format!("holdfast_cert_not_after_seconds{ca} 1893456000"));
+        collected.assert_has(&format!("holdfast_cert_not_before_seconds{ca} 1577836800"));
         let server = format!("{{file=\"{}\",role=\"server\"}}", file("server.crt"));
-        assert_has_line(&collected, &format!("holdfast_cert_readable{server} 1"));
+        collected.assert_has(&format!("holdfast_cert_readable{server} 1"));
         let exported = METRICS
             .iter()
             .filter(|(name, _)| collected.text.contains(&format!("# TYPE {name} gauge\n")));
@@ -502,8 +474,8 @@ pub(super) mod tests {
         fixture.spec.alerts.certificates.clear();
         let collected = fixture.collect();
         assert_eq!(collected.errors, []);
-        assert_has_line(&collected, "holdfast_backups 0");
-        assert_has_line(&collected, "holdfast_drill_verdict{verdict=\"unknown\"} 1");
+        collected.assert_has("holdfast_backups 0");
+        collected.assert_has("holdfast_drill_verdict{verdict=\"unknown\"} 1");
         for absent in [
             "_last_run_seconds",
             "_last_success_seconds",
@@ -559,24 +531,17 @@ pub(super) mod tests {
         ];
         assert_eq!(parts, all);
         for part in &all[1..] {
-            assert_has_line(
-                &collected,
-                &format!("holdfast_metrics_collected{{collector=\"{part}\"}} 0"),
-            );
+            collected.assert_has(&format!(
+                "holdfast_metrics_collected{{collector=\"{part}\"}} 0"
+            ));
         }
-        assert_has_line(
-            &collected,
-            "holdfast_metrics_collected{collector=\"disk\"} 1",
-        );
+        collected.assert_has("holdfast_metrics_collected{collector=\"disk\"} 1");
         let server = fixture.dir.path().join("server.crt");
-        assert_has_line(
-            &collected,
-            &format!(
-                "holdfast_cert_readable{{file=\"{}\",role=\"server\"}} 0",
-                server.display()
-            ),
-        );
-        assert_has_line(&collected, "holdfast_database_bytes 10");
+        collected.assert_has(&format!(
+            "holdfast_cert_readable{{file=\"{}\",role=\"server\"}} 0",
+            server.display()
+        ));
+        collected.assert_has("holdfast_database_bytes 10");
     }
 
     /// A backup that was truncated after its verification.
@@ -585,7 +550,7 @@ pub(super) mod tests {
         let fixture = Fixture::full();
         let path = fixture.dir.path().join(backup("snapshot.db"));
         std::fs::write(path, "1234").expect("cut");
-        assert_has_line(&fixture.collect(), "holdfast_backup_verified 0");
+        fixture.collect().assert_has("holdfast_backup_verified 0");
     }
 
     #[test]

@@ -138,6 +138,11 @@ impl MetricsPage {
         self.set_labelled(name, &[], value);
     }
 
+    /// Adds a sample without labels. Exact up to 2^53, which exceeds all our sizes and timestamps.
+    pub(super) fn set_integer(&mut self, name: &'static str, value: u64) {
+        self.set(name, value as f64);
+    }
+
     /// Adds a sample with labels, which are given as pairs of name and value.
     pub(super) fn set_labelled(&mut self, name: &'static str, labels: &[(&str, &str)], value: f64) {
         assert!(

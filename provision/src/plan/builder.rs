@@ -37,6 +37,20 @@ pub(crate) struct PlanOptions {
     pub(crate) certificates: Option<MissingCertificates>,
 }
 
+#[cfg(test)]
+impl PlanOptions {
+    /// The options for the default configuration.
+    pub(crate) fn for_test(goal: Goal) -> PlanOptions {
+        let spec = crate::spec::Spec::defaults(crate::spec::Profile::Prod);
+        PlanOptions {
+            goal,
+            overwrite_drift: false,
+            client: MemberAddress::local(&spec),
+            certificates: None,
+        }
+    }
+}
+
 /// The steps of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
@@ -131,8 +145,8 @@ impl PlanBuilder<'_> {
                     path: dir.path.clone(),
                     access: dir.access,
                 }),
-                Entry::Dir { attributes: held } => {
-                    if !access_matches(*held, dir.access, self.facts) {
+                Entry::Dir { attributes } => {
+                    if !access_matches(*attributes, dir.access, self.facts) {
                         self.steps.push(Step::SetAccess {
                             phase: Phase::Dirs,
                             path: dir.path.clone(),
@@ -148,19 +162,18 @@ impl PlanBuilder<'_> {
 
     fn data(&mut self, desired: &DesiredState) {
         if let Some(old) = &self.facts.abandoned_data_dir {
-            self.conflicts.push(Conflict {
-                path: desired.data_dir.clone(),
-                kind: ConflictKind::WithoutData(old.clone()),
-            });
+            self.conflict(&desired.data_dir, ConflictKind::WithoutData(old.clone()));
         }
     }
 
     fn not_a_dir(&mut self, path: &str, kind: &str) {
         let kind = ConflictKind::NotAFile(format!("{kind}, but a directory is needed"));
-        self.conflicts.push(Conflict {
-            path: path.to_owned(),
-            kind,
-        });
+        self.conflict(path, kind);
+    }
+
+    fn conflict(&mut self, path: &str, kind: ConflictKind) {
+        let path = path.to_owned();
+        self.conflicts.push(Conflict { path, kind });
     }
 
     fn files(&mut self, desired: &DesiredState) {
@@ -190,17 +203,12 @@ impl PlanBuilder<'_> {
 
     fn drop_ins(&mut self, desired: &DesiredState) {
         for drop_in in &desired.drop_ins {
-            let held = match self.facts.entries.get(&drop_in.path) {
-                Some(
-                    Entry::File {
-                        attributes: held, ..
-                    }
-                    | Entry::Dir { attributes: held },
-                ) => *held,
+            let attributes = match self.facts.entries.get(&drop_in.path) {
+                Some(Entry::File { attributes, .. } | Entry::Dir { attributes }) => *attributes,
                 // Symlinks are skipped, because provision does not manage the files that they point to.
                 _ => continue,
             };
-            if !access_matches(held, drop_in.access, self.facts) {
+            if !access_matches(attributes, drop_in.access, self.facts) {
                 self.steps.push(Step::SetAccess {
                     phase: Phase::Files,
                     path: drop_in.path.clone(),
@@ -249,30 +257,17 @@ impl PlanBuilder<'_> {
             if desired.files.iter().any(|file| file.path == *path) {
                 continue;
             }
-            match self.facts.entries.get(path) {
-                Some(Entry::File { content, .. }) => {
-                    let ours = self.facts.state.wrote(path, &Sha256Hex::of(content));
-                    if !ours && !self.options.overwrite_drift {
-                        let kind = ConflictKind::Drifted;
-                        self.conflicts.push(Conflict {
-                            path: path.clone(),
-                            kind,
-                        });
-                        continue;
-                    }
-                }
-                _ => continue,
+            let Some(Entry::File { content, .. }) = self.facts.entries.get(path) else {
+                continue;
+            };
+            let ours = self.facts.state.wrote(path, &Sha256Hex::of(content));
+            if !ours && !self.options.overwrite_drift {
+                self.conflict(path, ConflictKind::Drifted);
+                continue;
             }
             if let Some(name) = unit_name(path) {
                 let unit = self.facts.unit(name);
-                let mut act = |action| {
-                    let unit = name.to_owned();
-                    steps.push(Step::UnitCommand {
-                        phase: Phase::Units,
-                        unit,
-                        action,
-                    });
-                };
+                let mut act = |action| steps.push(unit_command(Phase::Units, name, action));
                 if unit.active {
                     act(UnitAction::Stop);
                 }
@@ -299,12 +294,8 @@ impl PlanBuilder<'_> {
             (false, Goal::Serving) => UnitAction::Start,
             _ => return,
         };
-        let unit = SERVER_UNIT.to_owned();
-        self.steps.push(Step::UnitCommand {
-            phase: Phase::Start,
-            unit,
-            action,
-        });
+        self.steps
+            .push(unit_command(Phase::Start, SERVER_UNIT, action));
         self.steps.push(Step::WaitUntilServing {
             client: self.options.client.clone(),
             timeout: SERVING_TIMEOUT,
@@ -325,12 +316,8 @@ impl PlanBuilder<'_> {
                 (false, true) => UnitAction::Stop,
                 _ => continue,
             };
-            let unit = unit.name.to_owned();
-            self.steps.push(Step::UnitCommand {
-                phase: Phase::Timers,
-                unit,
-                action,
-            });
+            self.steps
+                .push(unit_command(Phase::Timers, unit.name, action));
         }
     }
 
@@ -340,11 +327,8 @@ impl PlanBuilder<'_> {
             (false, true) => UnitAction::Disable,
             _ => return,
         };
-        self.steps.push(Step::UnitCommand {
-            phase: Phase::Units,
-            unit: unit.name.to_owned(),
-            action,
-        });
+        self.steps
+            .push(unit_command(Phase::Units, unit.name, action));
     }
 
     /// Verifies changed units before all other steps, so that a rejected unit leaves the host unchanged.
@@ -388,10 +372,7 @@ impl PlanBuilder<'_> {
                 WriteReason::Overwrite
             }
             FileState::Conflict(kind) => {
-                self.conflicts.push(Conflict {
-                    path: file.path.clone(),
-                    kind,
-                });
+                self.conflict(&file.path, kind);
                 return;
             }
         };
@@ -412,6 +393,14 @@ impl PlanBuilder<'_> {
         self.steps
             .iter()
             .any(|step| matches!(step, Step::WriteFile { file, .. } if is(&file.path)))
+    }
+}
+
+fn unit_command(phase: Phase, unit: &str, action: UnitAction) -> Step {
+    Step::UnitCommand {
+        phase,
+        unit: unit.to_owned(),
+        action,
     }
 }
 

@@ -82,9 +82,9 @@ pub(super) fn compare(file: &DesiredFile, facts: &Facts) -> FileState {
         Entry::Other { kind } => FileState::Conflict(ConflictKind::NotAFile(kind.clone())),
         Entry::File {
             content,
-            attributes: held,
+            attributes,
         } if content == file.content.as_bytes() => {
-            if access_matches(*held, file.access, facts) {
+            if access_matches(*attributes, file.access, facts) {
                 FileState::InSync
             } else {
                 FileState::WrongAccess
@@ -105,8 +105,8 @@ pub(super) fn compare(file: &DesiredFile, facts: &Facts) -> FileState {
 }
 
 /// Whether owner, group and mode are correct.
-pub(super) fn access_matches(held: FileAttributes, access: Access, facts: &Facts) -> bool {
-    if held.mode != access.mode {
+pub(super) fn access_matches(attributes: FileAttributes, access: Access, facts: &Facts) -> bool {
+    if attributes.mode != access.mode {
         return false;
     }
     if !facts.can_set_owners {
@@ -120,5 +120,5 @@ pub(super) fn access_matches(held: FileAttributes, access: Access, facts: &Facts
         Account::Root => Some(0),
         Account::Service => facts.service_ids.map(|ids| ids.group),
     };
-    user == Some(held.user) && group == Some(held.group)
+    user == Some(attributes.user) && group == Some(attributes.group)
 }

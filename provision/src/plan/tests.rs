@@ -8,36 +8,18 @@ use crate::execute::{ApplyError, execute};
 use crate::facts::Facts;
 use crate::host::fake::FakeHost;
 use crate::host::{Entry, FileAttributes, Host, Target};
-use crate::member::MemberAddress;
-use crate::paths;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::pki;
-use crate::render::{
-    BACKUP_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, DesiredState, PKI_UNIT, desired,
-};
+use crate::render::{BACKUP_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, PKI_UNIT, desired_for};
 use crate::spec;
 
 const DEFAULT_CONFIG: &str = "";
 const CHANGED_CONFIG: &str = "[storage]\nquota = \"4GiB\"\n[defrag]\non_calendar = \"Mon 01:00\"\n";
 
-fn desired_for(config: &str) -> DesiredState {
-    let spec = spec::parse(config, None).expect("configuration");
-    desired(&spec, config).expect("rendered")
-}
-
-fn options(goal: Goal) -> PlanOptions {
-    PlanOptions {
-        goal,
-        overwrite_drift: false,
-        client: MemberAddress::local(&spec::parse("", None).expect("defaults")),
-        certificates: None,
-    }
-}
-
 fn plan_for(host: &FakeHost, config: &str, goal: Goal) -> Plan {
     let desired = desired_for(config);
     let facts = Facts::gather(host, &desired).expect("facts");
-    plan(&desired, &facts, &options(goal))
+    plan(&desired, &facts, &PlanOptions::for_test(goal))
 }
 
 fn apply(host: &mut FakeHost, config: &str, goal: Goal) -> Result<Plan, ApplyError> {
@@ -56,6 +38,23 @@ fn serving(config: &str) -> FakeHost {
 
 fn tree() -> FakeHost {
     FakeHost::fresh(Target::Tree("/tree".into()))
+}
+
+fn root_owned(mode: u32) -> FileAttributes {
+    FileAttributes {
+        user: 0,
+        group: 0,
+        mode,
+    }
+}
+
+/// Creates a file that belongs to root.
+fn create(host: &mut FakeHost, path: &str, content: &[u8], mode: u32) {
+    let file = Entry::File {
+        content: content.to_vec(),
+        attributes: root_owned(mode),
+    };
+    host.entries.insert(path.to_owned(), file);
 }
 
 fn edit(host: &mut FakeHost, path: &str, text: &str) {
@@ -117,11 +116,8 @@ fn executed_steps_match_plan() {
 
 #[test]
 fn steps_are_ordered_by_phase() {
-    let plan = plan_for(
-        &FakeHost::fresh(Target::Live),
-        DEFAULT_CONFIG,
-        Goal::Serving,
-    );
+    let host = FakeHost::fresh(Target::Live);
+    let plan = plan_for(&host, DEFAULT_CONFIG, Goal::Serving);
     let phases: Vec<_> = plan.steps.iter().map(Step::phase).collect();
     assert!(phases.is_sorted(), "{phases:?}");
 }
@@ -142,7 +138,7 @@ fn certificates_are_issued_after_dirs_and_before_start() {
         let goal = Goal::Configured;
         let options = PlanOptions {
             certificates: certificates.clone(),
-            ..options(if expected == 1 { Goal::Serving } else { goal })
+            ..PlanOptions::for_test(if expected == 1 { Goal::Serving } else { goal })
         };
         let plan = plan(&desired, &facts, &options);
         let phases: Vec<_> = plan.steps.iter().map(Step::phase).collect();
@@ -158,30 +154,21 @@ fn config_drop_ins_only_get_owner_and_mode_fixed() {
     let mut host = serving(DEFAULT_CONFIG);
     let path = format!("{}/60-credential.toml", paths::CONFIG_LAYERS);
     // The files have the modes that result from root's umask.
-    let held = |mode| FileAttributes {
-        user: 0,
-        group: 0,
-        mode,
-    };
     let content = b"[node]\n".to_vec();
-    let drop_in = Entry::File {
-        content: content.clone(),
-        attributes: held(0o640),
-    };
-    host.entries.insert(path.clone(), drop_in);
+    create(&mut host, &path, &content, 0o640);
     let dir = Entry::Dir {
-        attributes: held(0o700),
+        attributes: root_owned(0o700),
     };
     host.entries.insert(paths::CONFIG_LAYERS.to_owned(), dir);
     let desired = desired_for(DEFAULT_CONFIG).with_drop_ins(std::slice::from_ref(&path));
     let make = |host: &FakeHost| {
         let facts = Facts::gather(host, &desired).expect("facts");
-        plan(&desired, &facts, &options(Goal::Configured))
+        plan(&desired, &facts, &PlanOptions::for_test(Goal::Configured))
     };
     let first = make(&host);
     assert_eq!(first.steps.len(), 2, "{:?}", first.steps);
     execute(&mut host, &desired, &first, &mut |_| {}).expect("applied");
-    let ids = host.service_ids().expect("asked").expect("made");
+    let ids = host.service_ids().expect("ids").expect("an account");
     let readable = FileAttributes {
         user: 0,
         group: ids.group,
@@ -219,11 +206,8 @@ fn second_run_changes_nothing() {
     let mut host = tree();
     apply(&mut host, DEFAULT_CONFIG, Goal::Configured).expect("first");
     host.calls.clear();
-    assert!(
-        apply(&mut host, DEFAULT_CONFIG, Goal::Configured)
-            .expect("second")
-            .is_empty()
-    );
+    let plan = apply(&mut host, DEFAULT_CONFIG, Goal::Configured).expect("second");
+    assert!(plan.is_empty());
     assert_eq!(host.calls, Vec::<String>::new());
 }
 
@@ -253,27 +237,18 @@ fn apply_restarts_only_running_server_with_changed_inputs() {
     apply(&mut host, DEFAULT_CONFIG, Goal::Configured).expect("apply");
     assert_eq!(host.active, set(&[]));
 
-    let mut host = serving(DEFAULT_CONFIG);
-    apply(&mut host, CHANGED_CONFIG, Goal::Configured).expect("apply");
-    assert!(
-        host.calls.contains(&format!("restart {SERVER_UNIT}")),
-        "{:?}",
+    let calls_for = |config| {
+        let mut host = serving(DEFAULT_CONFIG);
+        apply(&mut host, config, Goal::Configured).expect("apply");
         host.calls
-    );
+    };
+    let [server, timer] = [SERVER_UNIT, DEFRAG_TIMER].map(|unit| format!("restart {unit}"));
+    let calls = calls_for(CHANGED_CONFIG);
+    assert!(calls.contains(&server), "{calls:?}");
 
-    let mut host = serving(DEFAULT_CONFIG);
-    let timers_only = "[defrag]\non_calendar = \"Mon 01:00\"\n";
-    apply(&mut host, timers_only, Goal::Configured).expect("apply");
-    assert!(
-        !host.calls.contains(&format!("restart {SERVER_UNIT}")),
-        "{:?}",
-        host.calls
-    );
-    assert!(
-        host.calls.contains(&format!("restart {DEFRAG_TIMER}")),
-        "{:?}",
-        host.calls
-    );
+    let calls = calls_for("[defrag]\non_calendar = \"Mon 01:00\"\n");
+    assert!(!calls.contains(&server), "{calls:?}");
+    assert!(calls.contains(&timer), "{calls:?}");
 }
 
 #[test]
@@ -321,7 +296,7 @@ fn edited_file_is_a_conflict_unless_overwrite_drift_is_set_which_backs_it_up() {
     let facts = Facts::gather(&host, &desired).expect("facts");
     let overwrite = PlanOptions {
         overwrite_drift: true,
-        ..options(Goal::Configured)
+        ..PlanOptions::for_test(Goal::Configured)
     };
     let plan = super::plan(&desired, &facts, &overwrite);
     execute(&mut host, &desired, &plan, &mut |_| {}).expect("overwrite");
@@ -337,17 +312,8 @@ fn edited_file_is_a_conflict_unless_overwrite_drift_is_set_which_backs_it_up() {
 
 #[test]
 fn unmanaged_file_and_masked_unit_are_conflicts() {
-    let held = FileAttributes {
-        user: 0,
-        group: 0,
-        mode: 0o644,
-    };
     let mut host = FakeHost::fresh(Target::Live);
-    let foreign = Entry::File {
-        content: b"theirs".to_vec(),
-        attributes: held,
-    };
-    host.entries.insert(paths::SYSCTL_FILE.to_owned(), foreign);
+    create(&mut host, paths::SYSCTL_FILE, b"theirs", 0o644);
     let masked = Entry::Other {
         kind: "a symbolic link to /dev/null".to_owned(),
     };
@@ -366,23 +332,17 @@ fn unmanaged_file_and_masked_unit_are_conflicts() {
 #[test]
 fn apply_fixes_mode_and_restores_removed_file() {
     let mut host = serving(DEFAULT_CONFIG);
-    let Some(Entry::File {
-        attributes: held, ..
-    }) = host.entries.get_mut(paths::ENVIRONMENT_FILE)
-    else {
+    let Some(Entry::File { attributes, .. }) = host.entries.get_mut(paths::ENVIRONMENT_FILE) else {
         panic!("the environment file exists")
     };
-    held.mode = 0o666;
+    attributes.mode = 0o666;
     host.entries.remove(paths::SYSCTL_FILE);
     let plan = apply(&mut host, DEFAULT_CONFIG, Goal::Configured).expect("apply");
     assert_eq!(plan.conflicts, []);
-    let Some(Entry::File {
-        attributes: held, ..
-    }) = host.entries.get(paths::ENVIRONMENT_FILE)
-    else {
+    let Some(Entry::File { attributes, .. }) = host.entries.get(paths::ENVIRONMENT_FILE) else {
         panic!("the environment file exists")
     };
-    assert_eq!(held.mode, 0o640);
+    assert_eq!(attributes.mode, 0o640);
     assert!(host.entries.contains_key(paths::SYSCTL_FILE));
 }
 
@@ -423,18 +383,7 @@ fn write_legacy_file(host: &mut FakeHost, path: &str, content: &[u8]) {
         paths::STATE_FILE,
         &String::from_utf8(state.to_bytes()).expect("JSON"),
     );
-    let held = FileAttributes {
-        user: 0,
-        group: 0,
-        mode: 0o644,
-    };
-    host.entries.insert(
-        path.to_owned(),
-        Entry::File {
-            content: content.to_vec(),
-            attributes: held,
-        },
-    );
+    create(host, path, content, 0o644);
 }
 
 #[test]
@@ -445,9 +394,9 @@ fn next_run_recovers_from_power_cut_at_any_step() {
     ] {
         let start = || from.map_or_else(|| FakeHost::fresh(Target::Live), serving);
         let mut uninterrupted = start();
-        apply(&mut uninterrupted, to, Goal::Serving).expect("uncut");
+        apply(&mut uninterrupted, to, Goal::Serving).expect("uninterrupted run");
         let changes = uninterrupted.calls.len();
-        assert!(changes > 5, "{changes} changes are no test");
+        assert!(changes > 5, "{changes} changes are too few");
         for cut in 0..changes {
             let mut host = start();
             host.cut_power_after(cut);
@@ -473,10 +422,11 @@ fn next_run_recovers_from_power_cut_at_any_step() {
 #[test]
 fn next_run_with_new_config_recovers_from_power_cut() {
     let mut uninterrupted = serving(DEFAULT_CONFIG);
-    apply(&mut uninterrupted, CHANGED_CONFIG, Goal::Serving).expect("uncut");
+    apply(&mut uninterrupted, CHANGED_CONFIG, Goal::Serving).expect("uninterrupted run");
     let mut first = FakeHost::fresh(Target::Live);
     let plan = plan_for(&first, DEFAULT_CONFIG, Goal::Serving);
-    execute(&mut first, &desired_for(DEFAULT_CONFIG), &plan, &mut |_| {}).expect("uncut");
+    execute(&mut first, &desired_for(DEFAULT_CONFIG), &plan, &mut |_| {})
+        .expect("uninterrupted run");
     for cut in 0..first.calls.len() {
         let mut host = FakeHost::fresh(Target::Live);
         host.cut_power_after(cut);
@@ -510,17 +460,11 @@ fn failure_before_start_rolls_back() {
         host.failing_call = Some(broken.to_owned());
         let error = apply(&mut host, DEFAULT_CONFIG, Goal::Serving).expect_err(broken);
         // The rollback needs a reload too, so a failing reload leaves the run partly done.
-        if broken == "reload" {
-            assert!(
-                matches!(error, ApplyError::PartlyDone(_)),
-                "{broken}: {error}"
-            );
-        } else {
-            assert!(
-                matches!(error, ApplyError::RolledBack { .. }),
-                "{broken}: {error}"
-            );
-        }
+        let is_expected = match broken {
+            "reload" => matches!(error, ApplyError::PartlyDone(_)),
+            _ => matches!(error, ApplyError::RolledBack { .. }),
+        };
+        assert!(is_expected, "{broken}: {error}");
         assert_eq!(host.durable(), before.durable(), "{broken}");
     }
 }
@@ -551,7 +495,7 @@ fn failed_start_keeps_files_and_explains_how_to_resume() {
             "{text}"
         );
         host.failing_call = None;
-        apply(&mut host, DEFAULT_CONFIG, Goal::Serving).expect("going on");
+        apply(&mut host, DEFAULT_CONFIG, Goal::Serving).expect("resumed run");
         assert_eq!(host.active, set(&UNITS), "{broken}");
         let facts = host.service_ids().expect("ids");
         assert!(facts.is_some());

@@ -6,10 +6,11 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::desired;
+use super::desired_for;
+use super::quoting_tests::content;
 use crate::host::ChildCommand;
 use crate::monitoring::METRICS;
-use crate::{paths, spec};
+use crate::paths;
 
 /// Metrics that only etcd exports, and only with --metrics=extensive.
 const ETCD_EXTENSIVE: &str = "grpc_server_handling_seconds_bucket";
@@ -62,10 +63,7 @@ struct Case {
 }
 
 fn rendered(config: &str, path: &str) -> String {
-    let spec = spec::parse(config, None).expect("a good configuration");
-    let desired = desired(&spec, config).expect("rendered");
-    let file = desired.files.into_iter().find(|file| file.path == path);
-    file.expect(path).content
+    content(&desired_for(config), path).to_owned()
 }
 
 fn rules(config: &str) -> Vec<Rule> {
@@ -184,23 +182,15 @@ fn every_alert_fires_and_stays_silent_where_it_should() {
 #[test]
 fn every_alert_has_summary_description_and_runbook() {
     for rule in rules("") {
-        let annotations: Vec<&str> = rule.annotations.keys().map(String::as_str).collect();
-        assert_eq!(
-            annotations,
-            ["description", "runbook", "summary"],
-            "{}",
-            rule.alert
-        );
-        assert!(
-            rule.annotations.values().all(|text| text.len() > 10),
-            "{}",
-            rule.alert
-        );
+        let alert = &rule.alert;
+        let keys: Vec<&String> = rule.annotations.keys().collect();
+        assert_eq!(keys, ["description", "runbook", "summary"], "{alert}");
+        let mut texts = rule.annotations.values();
+        assert!(texts.all(|text| text.len() > 10), "{alert}");
         let severity = rule.labels["severity"].as_str();
         assert!(
-            ["critical", "warning", "info"].contains(&severity),
-            "{}",
-            rule.alert
+            matches!(severity, "critical" | "warning" | "info"),
+            "{alert}"
         );
     }
 }

@@ -46,55 +46,45 @@ struct DrillTimer<'a> {
 
 pub(super) fn backup_service(spec: &Spec) -> Result<String, RenderError> {
     let remote = spec.backup.remote.as_ref();
-    render_template(
-        "holdfast-backup.service",
-        &BackupService {
-            dir: spec.backup.dir.as_str(),
-            credentials: remote.map(Remote::writing_credentials).unwrap_or_default(),
-            timeout: spec.backup.timeout.plus(UNIT_GRACE).systemd(),
-        },
-    )
+    let template = BackupService {
+        dir: spec.backup.dir.as_str(),
+        credentials: remote.map(Remote::writing_credentials).unwrap_or_default(),
+        timeout: spec.backup.timeout.plus(UNIT_GRACE).systemd(),
+    };
+    render_template("holdfast-backup.service", &template)
 }
 
 pub(super) fn backup_timer(spec: &Spec) -> Result<String, RenderError> {
-    render_template(
-        "holdfast-backup.timer",
-        &BackupTimer {
-            on_calendar: spec.backup.on_calendar.as_str(),
-            jitter: spec.backup.jitter.systemd(),
-        },
-    )
+    let template = BackupTimer {
+        on_calendar: spec.backup.on_calendar.as_str(),
+        jitter: spec.backup.jitter.systemd(),
+    };
+    render_template("holdfast-backup.timer", &template)
 }
 
 pub(super) fn archive_service(spec: &Spec) -> Result<String, RenderError> {
     let remote = spec.backup.remote.as_ref();
-    render_template(
-        "holdfast-archive.service",
-        &ArchiveService {
-            dir: spec.backup.dir.as_str(),
-            credentials: remote.map(Remote::writing_credentials).unwrap_or_default(),
-        },
-    )
+    let template = ArchiveService {
+        dir: spec.backup.dir.as_str(),
+        credentials: remote.map(Remote::writing_credentials).unwrap_or_default(),
+    };
+    render_template("holdfast-archive.service", &template)
 }
 
 pub(super) fn drill_service(spec: &Spec) -> Result<String, RenderError> {
     let remote = spec.backup.remote.as_ref();
-    render_template(
-        "holdfast-backup-drill.service",
-        &DrillService {
-            dir: spec.backup.dir.as_str(),
-            credentials: remote.map(Remote::reading_credentials).unwrap_or_default(),
-            timeout: spec.drill.timeout.plus(UNIT_GRACE).systemd(),
-        },
-    )
+    let template = DrillService {
+        dir: spec.backup.dir.as_str(),
+        credentials: remote.map(Remote::reading_credentials).unwrap_or_default(),
+        timeout: spec.drill.timeout.plus(UNIT_GRACE).systemd(),
+    };
+    render_template("holdfast-backup-drill.service", &template)
 }
 
 pub(super) fn drill_timer(spec: &Spec) -> Result<String, RenderError> {
-    render_template(
-        "holdfast-backup-drill.timer",
-        &DrillTimer {
-            on_calendar: spec.drill.on_calendar.as_str(),
-            jitter: spec.drill.jitter.systemd(),
-        },
-    )
+    let template = DrillTimer {
+        on_calendar: spec.drill.on_calendar.as_str(),
+        jitter: spec.drill.jitter.systemd(),
+    };
+    render_template("holdfast-backup-drill.timer", &template)
 }

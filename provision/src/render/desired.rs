@@ -1,8 +1,7 @@
 //! The complete desired state of a host or directory tree.
 
 use super::{backup, monitoring, templates};
-use crate::paths;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::spec::{Cluster, Spec, TlsMode};
 
 /// The desired state of a target.
@@ -82,6 +81,17 @@ pub(crate) struct Access {
     pub(crate) mode: u32,
 }
 
+impl Access {
+    /// This mode, with root as owner and group.
+    pub(crate) const fn root(mode: u32) -> Access {
+        Access {
+            owner: Account::Root,
+            group: Account::Root,
+            mode,
+        }
+    }
+}
+
 /// A user, or the group of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Account {
@@ -125,11 +135,7 @@ pub(crate) const CHECK_TIMER: &str = "holdfast-check.timer";
 /// The host metrics timer.
 pub(crate) const METRICS_TIMER: &str = "holdfast-metrics.timer";
 
-const PUBLIC: Access = Access {
-    owner: Account::Root,
-    group: Account::Root,
-    mode: 0o644,
-};
+const PUBLIC: Access = Access::root(0o644);
 /// Readable by the service, writable by root.
 pub(crate) const SERVICE_READABLE: Access = Access {
     owner: Account::Root,
@@ -165,7 +171,7 @@ impl DesiredState {
 /// # Errors
 /// When a configuration value cannot be represented in one of the file formats.
 pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, RenderError> {
-    let dirs = folders(spec);
+    let dirs = dirs(spec);
     let units = units(spec);
     let unit = |name: &str, content| DesiredFile {
         path: format!("{}/{name}", paths::UNIT_DIR),
@@ -284,92 +290,69 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
     })
 }
 
+/// The desired state for a valid configuration.
+#[cfg(test)]
+pub(crate) fn desired_for(config: &str) -> DesiredState {
+    let spec = crate::spec::parse(config, None).expect("a valid configuration");
+    desired(&spec, config).expect("rendered")
+}
+
 fn units(spec: &Spec) -> Vec<DesiredUnit> {
+    let unit = |name, enabled| DesiredUnit { name, enabled };
     let mut units = vec![
-        DesiredUnit {
-            name: SERVER_UNIT,
-            enabled: true,
-        },
-        DesiredUnit {
-            name: DEFRAG_TIMER,
-            enabled: spec.defrag.enabled,
-        },
-        DesiredUnit {
-            name: BACKUP_TIMER,
-            enabled: spec.backup.enabled,
-        },
-        DesiredUnit {
-            name: DRILL_TIMER,
-            enabled: spec.drill.enabled,
-        },
-        DesiredUnit {
-            name: CHECK_TIMER,
-            enabled: spec.checks.enabled,
-        },
-        DesiredUnit {
-            name: METRICS_TIMER,
-            enabled: spec.alerts.textfile_dir.is_some(),
-        },
+        unit(SERVER_UNIT, true),
+        unit(DEFRAG_TIMER, spec.defrag.enabled),
+        unit(BACKUP_TIMER, spec.backup.enabled),
+        unit(DRILL_TIMER, spec.drill.enabled),
+        unit(CHECK_TIMER, spec.checks.enabled),
+        unit(METRICS_TIMER, spec.alerts.textfile_dir.is_some()),
     ];
     if spec.backup.archive.enabled {
-        units.push(DesiredUnit {
-            name: ARCHIVE_UNIT,
-            enabled: true,
-        });
+        units.push(unit(ARCHIVE_UNIT, true));
+    }
+    if spec.tls.is_renewed() {
+        units.push(unit(CERT_RENEW_TIMER, true));
     }
     // The signing service can be enabled on every host, because systemd skips it on hosts without the CA's key.
-    let pki_units = [
-        spec.tls.is_renewed().then_some(CERT_RENEW_TIMER),
-        (spec.tls.mode == TlsMode::ClusterCa).then_some(PKI_UNIT),
-    ];
-    units.extend(pki_units.into_iter().flatten().map(|name| DesiredUnit {
-        name,
-        enabled: true,
-    }));
+    if spec.tls.mode == TlsMode::ClusterCa {
+        units.push(unit(PKI_UNIT, true));
+    }
     if spec.cluster == Cluster::Unset {
         units.iter_mut().for_each(|unit| unit.enabled = false);
     }
     units
 }
 
-fn folders(spec: &Spec) -> Vec<DesiredDir> {
+fn dirs(spec: &Spec) -> Vec<DesiredDir> {
     let service = Access {
         owner: Account::Service,
         group: Account::Service,
         mode: 0o700,
     };
-    let shared = SHARED_DIR;
-    let folder = |path: &str, access| DesiredDir {
+
+    let dir = |path: &str, access| DesiredDir {
         path: path.to_owned(),
         access,
     };
     let mut dirs = vec![
-        folder(paths::CONFIG_DIR, shared),
-        folder(paths::PROVISION_DIR, shared),
-        folder(
+        dir(paths::CONFIG_DIR, SHARED_DIR),
+        dir(paths::PROVISION_DIR, SHARED_DIR),
+        dir(
             paths::MAINTENANCE_DIR,
             Access {
                 mode: 0o750,
                 ..service
             },
         ),
-        folder(spec.data_dir.as_str(), service),
+        dir(spec.data_dir.as_str(), service),
     ];
     if spec.tls.is_on() {
-        dirs.insert(1, folder(spec.tls.dir.as_str(), shared));
+        dirs.insert(1, dir(spec.tls.dir.as_str(), SHARED_DIR));
     }
-    dirs.extend(
-        spec.wal_dir
-            .as_ref()
-            .map(|dir| folder(dir.as_str(), service)),
-    );
-    dirs.push(folder(spec.backup.dir.as_str(), service));
-    dirs.push(folder(
-        paths::SHARE_DIR,
-        Access {
-            mode: 0o755,
-            ..PUBLIC
-        },
-    ));
+    if let Some(wal_dir) = &spec.wal_dir {
+        dirs.push(dir(wal_dir.as_str(), service));
+    }
+    dirs.push(dir(spec.backup.dir.as_str(), service));
+    dirs.push(dir(paths::SHARE_DIR, Access::root(0o755)));
     dirs
 }

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::{DesiredState, FileRole, commented_out_config, desired, init_config};
+use super::quoting_tests::content;
+use super::{DesiredState, FileRole, commented_out_config, desired, desired_for, init_config};
 use crate::facts::{Facts, unit_name};
 use crate::host::fake::FakeHost;
 use crate::host::{ChildCommand, Target};
-use crate::member::MemberAddress;
 use crate::paths;
 use crate::plan::{Goal, PlanOptions, plan};
 use crate::spec::{self, Profile, Spec, StartMode};
@@ -159,13 +159,7 @@ fn fresh_host_plans_match_golden() {
         let host = FakeHost::fresh(Target::Live);
         let desired = render(case);
         let facts = Facts::gather(&host, &desired).expect("facts");
-        let options = PlanOptions {
-            goal: Goal::Serving,
-            overwrite_drift: false,
-            client: MemberAddress::local(&spec::parse("", None).expect("defaults")),
-            certificates: None,
-        };
-        let plan = plan(&desired, &facts, &options);
+        let plan = plan(&desired, &facts, &PlanOptions::for_test(Goal::Serving));
         let lines: Vec<String> = plan
             .steps
             .iter()
@@ -191,13 +185,7 @@ fn operator_notes_match_golden() {
 fn test_cases_and_golden_dirs_have_the_same_names() {
     let entries = std::fs::read_dir(golden()).expect("golden trees");
     let mut dirs: Vec<String> = entries
-        .map(|entry| {
-            entry
-                .expect("entry")
-                .file_name()
-                .into_string()
-                .expect("name")
-        })
+        .map(|entry| entry.expect("entry").file_name().display().to_string())
         .collect();
     dirs.sort();
     let mut cases: Vec<String> = all_cases().map(str::to_owned).collect();
@@ -317,13 +305,9 @@ fn services_stay_within_systemd_analyze_security_exposure_limit() {
 fn cluster_image_enables_no_unit_and_sets_no_initial_cluster() {
     let text = std::fs::read_to_string(golden().join("../../../images/cluster/provision.toml"));
     let text = text.expect("the image's configuration");
-    let desired = desired(&spec::parse(&text, None).expect("good"), &text).expect("rendered");
+    let desired = desired_for(&text);
     assert!(desired.units.iter().all(|unit| !unit.enabled));
-    let cluster_env = desired
-        .files
-        .iter()
-        .find(|file| file.path == paths::CLUSTER_FILE);
-    let cluster_env = &cluster_env.expect("it is rendered").content;
+    let cluster_env = content(&desired, paths::CLUSTER_FILE);
     assert!(
         cluster_env.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""),
         "{cluster_env}"
@@ -338,20 +322,12 @@ fn cluster_image_enables_no_unit_and_sets_no_initial_cluster() {
 #[test]
 fn spaces_and_percent_signs_are_quoted() {
     let desired = render("full");
-    let content = |path: &str| {
-        let file = desired
-            .files
-            .iter()
-            .find(|file| file.path.ends_with(path))
-            .expect(path);
-        file.content.as_str()
-    };
-    let environment = content("holdfast.env");
+    let environment = content(&desired, paths::ENVIRONMENT_FILE);
     assert!(
         environment.contains("ETCD_DATA_DIR=\"/srv/data 100%/holdfast\"\n"),
         "{environment}"
     );
-    let unit = content("/holdfast.service");
+    let unit = content(&desired, "/etc/systemd/system/holdfast.service");
     assert!(
         unit.contains("ReadWritePaths=\"/srv/data 100%%/holdfast\"\n"),
         "{unit}"

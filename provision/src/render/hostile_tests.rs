@@ -9,7 +9,7 @@ use proptest::sample::{Index, select};
 use toml::{Table, Value};
 
 use super::quoting_tests::{content, strings, unit_words, variable};
-use super::{DesiredState, desired};
+use super::{DesiredState, desired, desired_for};
 use crate::paths;
 use crate::spec::{self, ConfigSource, Layer};
 
@@ -187,8 +187,7 @@ fn known_skeletons() -> BTreeMap<String, BTreeSet<String>> {
     for case in std::fs::read_dir(golden).expect("cases") {
         let path = case.expect("a case").path().join("config.toml");
         let text = std::fs::read_to_string(path).expect("a configuration");
-        let spec = spec::parse(&text, None).expect("a good one");
-        for file in desired(&spec, &text).expect("rendered").files {
+        for file in desired_for(&text).files {
             known
                 .entry(file.path.clone())
                 .or_default()
@@ -247,9 +246,9 @@ fn check_config_error(error: &spec::ConfigError, source: &str, text: &[u8]) {
         "{message}"
     );
     let lines = text.split(|byte| *byte == b'\n').count();
-    for fault in &error.issues {
-        assert!(fault.line.is_none_or(|line| (1..=lines).contains(&line)));
-        assert!(!fault.message.is_empty());
+    for issue in &error.issues {
+        assert!(issue.line.is_none_or(|line| (1..=lines).contains(&line)));
+        assert!(!issue.message.is_empty());
     }
 }
 
@@ -257,11 +256,11 @@ proptest! {
     #[test]
     fn odd_values_are_rejected_or_rendered_without_injection(
         good in select(VALID_CONFIGS.to_vec()),
-        oddities in value_mutations(),
+        mutations in value_mutations(),
         cuts in proptest::collection::vec(any::<Index>(), 0..3),
     ) {
         let mut table: Table = good.parse().expect("TOML");
-        oddities.iter().for_each(|mutation| mutation.apply(&mut table));
+        mutations.iter().for_each(|mutation| mutation.apply(&mut table));
         // The first file has all sections, and each further file has some of the sections.
         let mut layers = vec![Layer { name: "provision.toml".to_owned(), text: table.to_string() }];
         for (number, cut) in cuts.iter().enumerate() {
@@ -290,10 +289,10 @@ proptest! {
     #[test]
     fn corrupted_config_is_rejected_cleanly_or_renders(
         good in select(VALID_CONFIGS.to_vec()),
-        noise in text_mutations(),
+        mutations in text_mutations(),
     ) {
         let mut text = good.as_bytes().to_vec();
-        noise.iter().for_each(|text_mutations| text_mutations.apply(&mut text));
+        mutations.iter().for_each(|mutation| mutation.apply(&mut text));
         let source = ConfigSource::File("provision.toml".to_owned());
         match spec::load(&source, &text, None) {
             Err(error) => check_config_error(&error, "provision.toml:", &text),

@@ -7,6 +7,8 @@ mod packaged;
 pub(crate) mod quote;
 mod templates;
 
+#[cfg(test)]
+pub(crate) use desired::desired_for;
 pub(crate) use desired::{
     ARCHIVE_UNIT, Access, Account, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER,
     DRILL_TIMER, DesiredFile, DesiredState, DesiredUnit, FileRole, METRICS_TIMER, PKI_UNIT,

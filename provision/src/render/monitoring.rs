@@ -65,30 +65,28 @@ pub(super) fn alert_rules(spec: &Spec) -> Result<String, RenderError> {
         Compaction::Off | Compaction::Revisions(_) => None,
     };
     let period = compaction_period.unwrap_or(TimeSpan::from_hours(1));
-    render_template(
-        "alerts.yml",
-        &AlertRules {
-            job: &alerts.job,
-            env: match &alerts.environment {
-                Some(environment) => format!(", env: \"{environment}\""),
-                None => String::new(),
-            },
-            fsync_p99: seconds(alerts.fsync_p99),
-            commit_p99: seconds(alerts.commit_p99),
-            round_trip_p99: seconds(alerts.round_trip_p99),
-            database_warning: alerts.database_warning.map(|size| size.bytes()),
-            database_critical: alerts.database_critical.map(|size| size.bytes()),
-            compaction_period,
-            two_periods: period.plus(period),
-            backup_warning: seconds(alerts.backup_warning),
-            backup_warning_span: alerts.backup_warning,
-            backup_critical: seconds(alerts.backup_critical),
-            drill_age: seconds(alerts.drill_age),
-            defrag_age: seconds(alerts.defrag_age),
-            certificate_warning: seconds(alerts.certificate_warning),
-            certificate_critical: seconds(alerts.certificate_critical),
+    let template = AlertRules {
+        job: &alerts.job,
+        env: match &alerts.environment {
+            Some(environment) => format!(", env: \"{environment}\""),
+            None => String::new(),
         },
-    )
+        fsync_p99: seconds(alerts.fsync_p99),
+        commit_p99: seconds(alerts.commit_p99),
+        round_trip_p99: seconds(alerts.round_trip_p99),
+        database_warning: alerts.database_warning.map(|size| size.bytes()),
+        database_critical: alerts.database_critical.map(|size| size.bytes()),
+        compaction_period,
+        two_periods: period.plus(period),
+        backup_warning: seconds(alerts.backup_warning),
+        backup_warning_span: alerts.backup_warning,
+        backup_critical: seconds(alerts.backup_critical),
+        drill_age: seconds(alerts.drill_age),
+        defrag_age: seconds(alerts.defrag_age),
+        certificate_warning: seconds(alerts.certificate_warning),
+        certificate_critical: seconds(alerts.certificate_critical),
+    };
+    render_template("alerts.yml", &template)
 }
 
 fn seconds(span: TimeSpan) -> f64 {
@@ -105,22 +103,18 @@ pub(super) fn check_service() -> Result<String, RenderError> {
 }
 
 pub(super) fn check_timer(spec: &Spec) -> Result<String, RenderError> {
-    render_template(
-        "holdfast-check.timer",
-        &CheckTimer {
-            on_calendar: spec.checks.on_calendar.as_str(),
-        },
-    )
+    let template = CheckTimer {
+        on_calendar: spec.checks.on_calendar.as_str(),
+    };
+    render_template("holdfast-check.timer", &template)
 }
 
 pub(super) fn metrics_service(spec: &Spec) -> Result<String, RenderError> {
     let dir = spec.alerts.textfile_dir.as_ref();
-    render_template(
-        "holdfast-metrics.service",
-        &MetricsService {
-            folder: dir.map_or(paths::TEXTFILE_DIR, |dir| dir.as_str()),
-        },
-    )
+    let template = MetricsService {
+        folder: dir.map_or(paths::TEXTFILE_DIR, |dir| dir.as_str()),
+    };
+    render_template("holdfast-metrics.service", &template)
 }
 
 pub(super) fn metrics_timer() -> Result<String, RenderError> {

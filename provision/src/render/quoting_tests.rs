@@ -65,12 +65,8 @@ pub(super) fn variable(environment: &str, name: &str) -> String {
 }
 
 pub(super) fn content<'a>(desired: &'a DesiredState, path: &str) -> &'a str {
-    let file = desired
-        .files
-        .iter()
-        .find(|file| file.path == path)
-        .expect(path);
-    &file.content
+    let file = desired.files.iter().find(|file| file.path == path);
+    &file.expect(path).content
 }
 
 /// Renders a configuration with the given value. Returns `None` if the value is rejected, after checking that the error
@@ -82,9 +78,9 @@ fn rendered(table: &str, key: &str, value: &str) -> Option<DesiredState> {
     );
     match spec::parse(&config, None) {
         Ok(spec) => Some(desired(&spec, &config).expect("accepted values are rendered")),
-        Err(faults) => {
-            let at_value = faults.iter().all(|fault| fault.line == Some(2));
-            assert!(at_value, "{config:?}: {faults:?}");
+        Err(issues) => {
+            let at_value = issues.iter().all(|issue| issue.line == Some(2));
+            assert!(at_value, "{config:?}: {issues:?}");
             None
         }
     }

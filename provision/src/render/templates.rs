@@ -204,21 +204,19 @@ struct InitConfig<'a> {
 }
 
 pub(super) fn server_unit(spec: &Spec) -> Result<String, RenderError> {
-    render_template(
-        "holdfast.service",
-        &ServerUnit {
-            data_dir: spec.data_dir.as_str(),
-            wal_dir: spec.wal_dir.as_ref().map(|dir| dir.as_str()),
-            host_named: host_named(spec),
-            nofile: spec.resources.nofile,
-            nice: spec.resources.nice,
-            oom_score_adjust: spec.resources.oom_score_adjust,
-            memory_low: spec.resources.memory_low.map(|size| size.bytes()),
-            state_directory: spec.data_dir.as_str() == crate::paths::DATA_DIR,
-            data_disk: spec.data_disk.is_some(),
-            renews_certificates: spec.tls.is_renewed(),
-        },
-    )
+    let template = ServerUnit {
+        data_dir: spec.data_dir.as_str(),
+        wal_dir: spec.wal_dir.as_ref().map(|dir| dir.as_str()),
+        host_named: host_named(spec),
+        nofile: spec.resources.nofile,
+        nice: spec.resources.nice,
+        oom_score_adjust: spec.resources.oom_score_adjust,
+        memory_low: spec.resources.memory_low.map(|size| size.bytes()),
+        state_directory: spec.data_dir.as_str() == crate::paths::DATA_DIR,
+        data_disk: spec.data_disk.is_some(),
+        renews_certificates: spec.tls.is_renewed(),
+    };
+    render_template("holdfast.service", &template)
 }
 
 /// Returns the name and the text of the unit that mounts the data disk. systemd requires the name to match the mount
@@ -300,45 +298,40 @@ fn join_advertised_urls(
 pub(super) fn environment(spec: &Spec) -> Result<String, RenderError> {
     let listen = &spec.listen;
     let (compaction_mode, compaction_retention) = compaction(&spec.compaction);
-    render_template(
-        "holdfast.env",
-        &Environment {
-            name: match &spec.name {
-                NodeName::Fixed(name) => Some(name.as_str()),
-                NodeName::HostName => None,
-            },
-            data_dir: spec.data_dir.as_str(),
-            wal_dir: spec.wal_dir.as_ref().map(|dir| dir.as_str()),
-            listen_client: comma_joined(&listen.client),
-            advertise_client: fixed(&listen.advertise_client),
-            listen_peer: comma_joined(&listen.peer),
-            advertise_peer: fixed(&listen.advertise_peer),
-            listen_metrics: (!listen.metrics.is_empty()).then(|| comma_joined(&listen.metrics)),
-            quota: spec.quota.bytes(),
-            quota_text: spec.quota.to_string(),
-            compaction_mode,
-            compaction_retention,
-            snapshot_count: spec.snapshot_count,
-            heartbeat: spec.heartbeat.as_millis(),
-            election: spec.election.as_millis(),
-            request_max: spec.request_max.bytes(),
-            operations_per_txn_max: spec.operations_per_txn_max,
-            log_level: spec.log_level.to_string(),
-            log_format: spec.log_format.to_string(),
-            tls: spec.tls.is_on().then(|| TlsVariables {
-                dir: spec.tls.dir.as_str(),
-                client_auth: spec.tls.client_auth,
-                names_users: spec.tls.names_users,
-                peer_authorities: spec.tls.peer_authorities().to_string(),
-                peer_common_name: (spec.tls.mode == TlsMode::ClusterCa).then_some(PEER_COMMON_NAME),
-            }),
-            flags: spec
-                .flags
-                .iter()
-                .map(|(name, value)| (name.to_uppercase().replace('-', "_"), value.as_str()))
-                .collect(),
-        },
-    )
+    let template = Environment {
+        name: spec.fixed_name(),
+        data_dir: spec.data_dir.as_str(),
+        wal_dir: spec.wal_dir.as_ref().map(|dir| dir.as_str()),
+        listen_client: comma_joined(&listen.client),
+        advertise_client: fixed(&listen.advertise_client),
+        listen_peer: comma_joined(&listen.peer),
+        advertise_peer: fixed(&listen.advertise_peer),
+        listen_metrics: (!listen.metrics.is_empty()).then(|| comma_joined(&listen.metrics)),
+        quota: spec.quota.bytes(),
+        quota_text: spec.quota.to_string(),
+        compaction_mode,
+        compaction_retention,
+        snapshot_count: spec.snapshot_count,
+        heartbeat: spec.heartbeat.as_millis(),
+        election: spec.election.as_millis(),
+        request_max: spec.request_max.bytes(),
+        operations_per_txn_max: spec.operations_per_txn_max,
+        log_level: spec.log_level.to_string(),
+        log_format: spec.log_format.to_string(),
+        tls: spec.tls.is_on().then(|| TlsVariables {
+            dir: spec.tls.dir.as_str(),
+            client_auth: spec.tls.client_auth,
+            names_users: spec.tls.names_users,
+            peer_authorities: spec.tls.peer_authorities().to_string(),
+            peer_common_name: (spec.tls.mode == TlsMode::ClusterCa).then_some(PEER_COMMON_NAME),
+        }),
+        flags: spec
+            .flags
+            .iter()
+            .map(|(name, value)| (name.to_uppercase().replace('-', "_"), value.as_str()))
+            .collect(),
+    };
+    render_template("holdfast.env", &template)
 }
 
 pub(super) fn cluster_environment(spec: &Spec) -> Result<String, RenderError> {
@@ -351,23 +344,21 @@ pub(super) fn cluster_environment(spec: &Spec) -> Result<String, RenderError> {
             ("existing", some(others))
         }
     };
-    render_template(
-        "cluster.env",
-        &ClusterEnvironment {
-            token: spec.token.as_str(),
-            began: matches!(spec.start, StartMode::AlreadyMember { .. }),
-            not_yet: matches!(spec.start, StartMode::AwaitingBootstrap { .. }),
-            is_alone: spec.cluster == Cluster::Single,
-            is_unset: spec.cluster == Cluster::Unset,
-            initial_cluster: list,
-            // A joining member must not bootstrap its own cluster before `provision join` has added it to the existing
-            // cluster.
-            state: match spec.cluster {
-                Cluster::Join { .. } | Cluster::Unset => "existing",
-                _ => state,
-            },
+    let template = ClusterEnvironment {
+        token: spec.token.as_str(),
+        began: matches!(spec.start, StartMode::AlreadyMember { .. }),
+        not_yet: matches!(spec.start, StartMode::AwaitingBootstrap { .. }),
+        is_alone: spec.cluster == Cluster::Single,
+        is_unset: spec.cluster == Cluster::Unset,
+        initial_cluster: list,
+        // A joining member must not bootstrap its own cluster before `provision join` has added it to the existing
+        // cluster.
+        state: match spec.cluster {
+            Cluster::Join { .. } | Cluster::Unset => "existing",
+            _ => state,
         },
-    )
+    };
+    render_template("cluster.env", &template)
 }
 
 /// The initial members as `NAME=URL,…`; `None` if the configuration does not determine them, or if the list depends on
@@ -418,12 +409,10 @@ fn compaction(compaction: &Compaction) -> (&'static str, String) {
 }
 
 pub(super) fn defrag_service(spec: &Spec) -> Result<String, RenderError> {
-    render_template(
-        "holdfast-defrag.service",
-        &DefragService {
-            timeout: defrag_timeout(spec).systemd(),
-        },
-    )
+    let template = DefragService {
+        timeout: defrag_timeout(spec).systemd(),
+    };
+    render_template("holdfast-defrag.service", &template)
 }
 
 /// The time limit for defragmenting all members. A single host defragments them one after the other.
@@ -433,22 +422,16 @@ fn defrag_timeout(spec: &Spec) -> TimeSpan {
 }
 
 pub(super) fn defrag_timer(spec: &Spec) -> Result<String, RenderError> {
-    render_template(
-        "holdfast-defrag.timer",
-        &DefragTimer {
-            on_calendar: spec.defrag.on_calendar.as_str(),
-            jitter: spec.defrag.jitter.systemd(),
-        },
-    )
+    let template = DefragTimer {
+        on_calendar: spec.defrag.on_calendar.as_str(),
+        jitter: spec.defrag.jitter.systemd(),
+    };
+    render_template("holdfast-defrag.timer", &template)
 }
 
 pub(super) fn cert_renew_service(spec: &Spec) -> Result<String, RenderError> {
     let dir = spec.tls.dir.as_str();
-    let kubeadm_dir = spec
-        .tls
-        .kubeadm_dir
-        .as_ref()
-        .map(crate::spec::AbsolutePath::as_str);
+    let kubeadm_dir = spec.tls.kubeadm_dir.as_ref().map(|dir| dir.as_str());
     render_template(
         "holdfast-cert-renew.service",
         &CertRenewService { dir, kubeadm_dir },
@@ -465,12 +448,10 @@ pub(super) fn cert_renew_timer() -> Result<String, RenderError> {
 }
 
 pub(super) fn sysusers(spec: &Spec) -> Result<String, RenderError> {
-    render_template(
-        "sysusers.d/holdfast.conf",
-        &Sysusers {
-            home: spec.data_dir.as_str(),
-        },
-    )
+    let template = Sysusers {
+        home: spec.data_dir.as_str(),
+    };
+    render_template("sysusers.d/holdfast.conf", &template)
 }
 
 pub(super) fn tmpfiles(dirs: &[DesiredDir]) -> Result<String, RenderError> {
@@ -489,14 +470,12 @@ fn tmpfiles_line(dir: &DesiredDir) -> TmpfilesLine<'_> {
 }
 
 pub(super) fn sysctl() -> Result<String, RenderError> {
-    render_template(
-        "60-holdfast.conf",
-        &Sysctl {
-            swappiness: SWAPPINESS,
-            dirty_background_bytes: DIRTY_BACKGROUND_BYTES,
-            connections_waiting: LISTEN_BACKLOG,
-        },
-    )
+    let template = Sysctl {
+        swappiness: SWAPPINESS,
+        dirty_background_bytes: DIRTY_BACKGROUND_BYTES,
+        connections_waiting: LISTEN_BACKLOG,
+    };
+    render_template("60-holdfast.conf", &template)
 }
 
 pub(super) fn preset(units: &[DesiredUnit]) -> Result<String, RenderError> {
@@ -509,40 +488,38 @@ pub(super) fn preset(units: &[DesiredUnit]) -> Result<String, RenderError> {
 /// When a value cannot be represented in TOML, which does not happen with the defaults.
 pub(crate) fn init_config(profile: Profile) -> Result<String, RenderError> {
     let spec = Spec::defaults(profile);
-    render_template(
-        "provision.toml",
-        &InitConfig {
-            profile,
-            data_dir: spec.data_dir.as_str(),
-            token: spec.token.as_str(),
-            client: toml_list(&spec.listen.client),
-            peer: toml_list(&spec.listen.peer),
-            metrics: toml_list(&spec.listen.metrics),
-            quota: spec.quota.to_string(),
-            retention: match spec.compaction {
-                Compaction::Periodic(retention) => retention.to_string(),
-                Compaction::Off | Compaction::Revisions(_) => {
-                    unreachable!("the default compaction is periodic")
-                }
-            },
-            snapshot_count: spec.snapshot_count,
-            heartbeat: spec.heartbeat.to_string(),
-            election: spec.election.to_string(),
-            request_max: spec.request_max.to_string(),
-            operations_per_txn_max: spec.operations_per_txn_max,
-            log_level: spec.log_level.to_string(),
-            log_format: spec.log_format.to_string(),
-            defrag: &spec.defrag,
-            backup: &spec.backup,
-            drill: &spec.drill,
-            checks: &spec.checks,
-            resources: &spec.resources,
-            alerts: &spec.alerts,
-            fsync_p99_warn: spec.fsync_p99_warn.to_string(),
-            fsync_p99_fail: spec.fsync_p99_fail.to_string(),
-            tls: &spec.tls,
+    let template = InitConfig {
+        profile,
+        data_dir: spec.data_dir.as_str(),
+        token: spec.token.as_str(),
+        client: toml_list(&spec.listen.client),
+        peer: toml_list(&spec.listen.peer),
+        metrics: toml_list(&spec.listen.metrics),
+        quota: spec.quota.to_string(),
+        retention: match spec.compaction {
+            Compaction::Periodic(retention) => retention.to_string(),
+            Compaction::Off | Compaction::Revisions(_) => {
+                unreachable!("the default compaction is periodic")
+            }
         },
-    )
+        snapshot_count: spec.snapshot_count,
+        heartbeat: spec.heartbeat.to_string(),
+        election: spec.election.to_string(),
+        request_max: spec.request_max.to_string(),
+        operations_per_txn_max: spec.operations_per_txn_max,
+        log_level: spec.log_level.to_string(),
+        log_format: spec.log_format.to_string(),
+        defrag: &spec.defrag,
+        backup: &spec.backup,
+        drill: &spec.drill,
+        checks: &spec.checks,
+        resources: &spec.resources,
+        alerts: &spec.alerts,
+        fsync_p99_warn: spec.fsync_p99_warn.to_string(),
+        fsync_p99_fail: spec.fsync_p99_fail.to_string(),
+        tls: &spec.tls,
+    };
+    render_template("provision.toml", &template)
 }
 
 /// Like [`init_config`], but with every value commented out except `schema` and a given profile. This is meant for a

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::load::Validator;
+use super::raw::spanned_or;
 use super::validated::check_service_dir;
 use super::{AbsolutePath, ByteSize, TimeSpan};
 
@@ -63,32 +64,21 @@ pub(crate) struct Alerts {
 
 pub(super) fn check_alerts(raw: &RawAlerts, validator: &mut Validator<'_>) -> Alerts {
     let mut span = |key, given: &Option<Spanned<TimeSpan>>, default| {
-        let value = given.as_ref().map_or(default, |given| *given.get_ref());
+        let value = spanned_or(given.as_ref(), default);
         if value.as_millis() == 0 {
             let message = format!("alerts.{key} must not be zero");
             validator.reject(given.as_ref().map(Spanned::span), message);
         }
         value
     };
-    let days = |days: u64| TimeSpan::from_hours(24 * days);
+    let (millis, hours) = (TimeSpan::from_millis, TimeSpan::from_hours);
+    let days = |days: u64| hours(24 * days);
     let alerts = Alerts {
-        fsync_p99: span("fsync_p99", &raw.fsync_p99, TimeSpan::from_millis(10)),
-        commit_p99: span("commit_p99", &raw.commit_p99, TimeSpan::from_millis(25)),
-        round_trip_p99: span(
-            "round_trip_p99",
-            &raw.round_trip_p99,
-            TimeSpan::from_millis(150),
-        ),
-        backup_warning: span(
-            "backup_warning",
-            &raw.backup_warning,
-            TimeSpan::from_hours(49),
-        ),
-        backup_critical: span(
-            "backup_critical",
-            &raw.backup_critical,
-            TimeSpan::from_hours(73),
-        ),
+        fsync_p99: span("fsync_p99", &raw.fsync_p99, millis(10)),
+        commit_p99: span("commit_p99", &raw.commit_p99, millis(25)),
+        round_trip_p99: span("round_trip_p99", &raw.round_trip_p99, millis(150)),
+        backup_warning: span("backup_warning", &raw.backup_warning, hours(49)),
+        backup_critical: span("backup_critical", &raw.backup_critical, hours(73)),
         drill_age: span("drill_age", &raw.drill_age, days(14)),
         defrag_age: span("defrag_age", &raw.defrag_age, days(15)),
         certificate_warning: span("certificate_warning", &raw.certificate_warning, days(30)),
@@ -208,16 +198,8 @@ fn is_word(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Profile, Spec, parse};
-
-    fn issues(section: &str) -> Vec<(Option<usize>, String)> {
-        parse(&format!("[alerts]\n{section}"), None)
-            .err()
-            .unwrap_or_default()
-            .into_iter()
-            .map(|issue| (issue.line, issue.message))
-            .collect()
-    }
+    use crate::spec::load::{assert_single_issue, issues};
+    use crate::spec::{Profile, Spec};
 
     #[test]
     fn errors_name_key_and_line() {
@@ -246,12 +228,9 @@ mod tests {
                 "\"enviroment\"; did you mean \"environment\"?",
             ),
         ] {
-            let found = issues(section);
-            assert_eq!(found.len(), 1, "{section}: {found:?}");
-            assert_eq!(found[0].0, Some(2), "{section}");
-            assert!(found[0].1.contains(key), "{section}: {}", found[0].1);
+            assert_single_issue(&format!("[alerts]\n{section}"), Some(2), key);
         }
-        let sizes = "database_warning = \"2GiB\"\ndatabase_critical = \"1GiB\"\n";
+        let sizes = "[alerts]\ndatabase_warning = \"2GiB\"\ndatabase_critical = \"1GiB\"\n";
         assert_eq!(issues(sizes)[0].0, Some(3));
     }
 

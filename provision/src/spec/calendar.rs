@@ -17,9 +17,10 @@ const CALENDAR_BYTES_MAX: usize = 128;
 pub(crate) struct Calendar(String);
 
 impl Calendar {
-    /// A constant, valid expression.
-    pub(crate) fn from_static(text: &'static str) -> Calendar {
-        Calendar::try_from(text.to_owned()).expect("constant expressions are well formed")
+    /// The configured expression, or `default`, which must be valid.
+    pub(super) fn or_default(given: Option<&Calendar>, default: &'static str) -> Calendar {
+        let default = || Calendar::try_from(default.to_owned()).expect("the default is valid");
+        given.cloned().unwrap_or_else(default)
     }
 
     pub(crate) fn as_str(&self) -> &str {

@@ -218,6 +218,7 @@ pub(super) fn check_cluster(
         validator.reject(None, message);
     }
     let members = check_members(cluster, tls, validator);
+    let size = cluster.size.as_ref().map(|size| *size.get_ref());
     let mut notes = Vec::new();
     let checked = match mode {
         ClusterMode::Single => Cluster::Single,
@@ -233,16 +234,13 @@ pub(super) fn check_cluster(
             }
         }
         ClusterMode::Srv => {
-            let domain = cluster.srv_domain.as_ref();
-            let domain = domain.map_or_else(
-                || {
-                    let message = "cluster.mode = \"srv\" needs cluster.srv_domain".to_owned();
-                    validator.reject(None, message);
-                    DomainName("missing.invalid".to_owned())
-                },
-                |domain| domain.get_ref().clone(),
-            );
-            let size = cluster.size.as_ref().map(|size| *size.get_ref());
+            let domain = if let Some(domain) = &cluster.srv_domain {
+                domain.get_ref().clone()
+            } else {
+                let message = "cluster.mode = \"srv\" needs cluster.srv_domain".to_owned();
+                validator.reject(None, message);
+                DomainName("missing.invalid".to_owned())
+            };
             Cluster::Srv { domain, size }
         }
         ClusterMode::Join => {
@@ -258,14 +256,10 @@ pub(super) fn check_cluster(
         }
         ClusterMode::Unset => Cluster::Unset,
     };
-    let size = cluster
-        .size
-        .as_ref()
-        .map(|size| *size.get_ref())
-        .or(match &checked {
-            Cluster::Static { members, .. } => Some(members.len()),
-            _ => None,
-        });
+    let size = size.or(match &checked {
+        Cluster::Static { members, .. } => Some(members.len()),
+        _ => None,
+    });
     if let Some(size) = cluster.size.as_ref().filter(|size| *size.get_ref() == 0) {
         let message = "cluster.size = 0 must be 1 or more".to_owned();
         validator.reject(Some(size.span()), message);
@@ -478,28 +472,12 @@ impl fmt::Display for ClusterMode {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::spec::load::{assert_single_issue, issues};
     use crate::spec::parse;
 
     const THREE: &str = "[cluster]\nmode = \"static\"\nmembers = [\n  { name = \"a\", peer = \"http://10.0.0.1:2380\" },\n  { name = \"b\", peer = \"http://10.0.0.2:2380\" },\n  { name = \"c\", peer = \"http://10.0.0.3:2380\" },\n]\n";
     const LISTEN: &str =
         "[listen]\nclient = [\"http://0.0.0.0:2379\"]\npeer = [\"http://0.0.0.0:2380\"]\n";
-
-    fn issues(text: &str) -> Vec<(Option<usize>, String)> {
-        let found = parse(text, None).err().unwrap_or_default();
-        found
-            .into_iter()
-            .map(|issue| (issue.line, issue.message))
-            .collect()
-    }
-
-    fn assert_single_issue(text: &str, line: Option<usize>, words: &str) {
-        let found = issues(text);
-        let [(at, message)] = &found[..] else {
-            panic!("{text}\n{found:?}")
-        };
-        assert_eq!(*at, line, "{message}");
-        assert!(message.contains(words), "{message}");
-    }
 
     #[test]
     fn listed_member_advertises_its_listed_address() {
@@ -521,41 +499,20 @@ mod tests {
     fn invalid_member_list_is_rejected_with_line() {
         let named = "[node]\nname = \"b\"\n";
         assert_single_issue(&format!("{LISTEN}{THREE}"), None, "needs node.name");
-        assert_single_issue(
-            &format!("[node]\nname = \"d\"\n{LISTEN}{THREE}"),
-            Some(8),
-            "listed: a, b, c",
-        );
-        assert_single_issue(
-            &format!("{named}{LISTEN}{}", THREE.replace("\"c\"", "\"b\"")),
-            Some(11),
-            "lists b twice",
-        );
-        assert_single_issue(
-            &format!("{named}{LISTEN}{}", THREE.replace("0.3", "0.1")),
-            Some(11),
-            "for a and for c",
-        );
-        assert_single_issue(
-            &format!("{named}{THREE}"),
-            None,
-            "write peer = [\"http://0.0.0.0:2380\"]",
-        );
-        assert_single_issue(
-            &format!("{named}{LISTEN}advertise_peer = [\"http://10.0.0.9:2380\"]\n{THREE}"),
-            Some(6),
-            "the list has http://10.0.0.2:2380",
-        );
-        assert_single_issue(
-            &format!("{named}{LISTEN}{THREE}expect = 1\n"),
-            Some(13),
-            "from 2 (a quorum) to 3",
-        );
-        assert_single_issue(
-            &format!("{named}{LISTEN}{THREE}size = 5\n"),
-            Some(13),
-            "lists 3",
-        );
+        let text = format!("[node]\nname = \"d\"\n{LISTEN}{THREE}");
+        assert_single_issue(&text, Some(8), "listed: a, b, c");
+        let text = format!("{named}{LISTEN}{}", THREE.replace("\"c\"", "\"b\""));
+        assert_single_issue(&text, Some(11), "lists b twice");
+        let text = format!("{named}{LISTEN}{}", THREE.replace("0.3", "0.1"));
+        assert_single_issue(&text, Some(11), "for a and for c");
+        let text = format!("{named}{THREE}");
+        assert_single_issue(&text, None, "write peer = [\"http://0.0.0.0:2380\"]");
+        let text = format!("{named}{LISTEN}advertise_peer = [\"http://10.0.0.9:2380\"]\n{THREE}");
+        assert_single_issue(&text, Some(6), "the list has http://10.0.0.2:2380");
+        let text = format!("{named}{LISTEN}{THREE}expect = 1\n");
+        assert_single_issue(&text, Some(13), "from 2 (a quorum) to 3");
+        let text = format!("{named}{LISTEN}{THREE}size = 5\n");
+        assert_single_issue(&text, Some(13), "lists 3");
     }
 
     #[test]
@@ -592,16 +549,10 @@ mod tests {
             None,
             "needs listen.advertise_peer",
         );
-        assert!(
-            issues("[cluster]\nmode = \"stattic\"\n")[0]
-                .1
-                .contains("static")
-        );
-        assert!(
-            issues("[cluster]\nsrv_domain = \"a b\"\n")[0]
-                .1
-                .contains("kv.example")
-        );
+        let found = issues("[cluster]\nmode = \"stattic\"\n");
+        assert!(found[0].1.contains("static"));
+        let found = issues("[cluster]\nsrv_domain = \"a b\"\n");
+        assert!(found[0].1.contains("kv.example"));
     }
 
     #[test]

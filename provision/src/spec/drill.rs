@@ -37,10 +37,7 @@ pub(super) fn check_drill(
 ) -> Drill {
     Drill {
         enabled: raw.enabled.unwrap_or(true) && backups_enabled,
-        on_calendar: raw
-            .on_calendar
-            .clone()
-            .unwrap_or_else(|| Calendar::from_static("Sat 05:00")),
+        on_calendar: Calendar::or_default(raw.on_calendar.as_ref(), "Sat 05:00"),
         jitter: raw.jitter.unwrap_or(TimeSpan::from_hours(1)),
         timeout: at_least_a_second(
             "drill.timeout",

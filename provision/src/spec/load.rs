@@ -186,53 +186,45 @@ fn syntax_issue(text: &str, error: &toml::de::Error) -> ConfigIssue {
     }
 }
 
+/// The line and the message of each issue in a configuration.
+#[cfg(test)]
+pub(super) fn issues(text: &str) -> Vec<(Option<usize>, String)> {
+    let found = parse(text, None).err().unwrap_or_default().into_iter();
+    found.map(|issue| (issue.line, issue.message)).collect()
+}
+
+/// Asserts that a configuration has exactly one issue, at `line`, whose message contains `words`.
+#[cfg(test)]
+#[track_caller]
+pub(super) fn assert_single_issue(text: &str, line: Option<usize>, words: &str) {
+    let found = issues(text);
+    let [(at, message)] = &found[..] else {
+        panic!("{text}\n{found:?}")
+    };
+    assert_eq!(*at, line, "{text}\n{message}");
+    assert!(message.contains(words), "{text}\n{message}");
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn issues(text: &str) -> Vec<(Option<usize>, String)> {
-        parse(text, None)
-            .err()
-            .unwrap_or_default()
-            .into_iter()
-            .map(|issue| (issue.line, issue.message))
-            .collect()
-    }
-
     #[test]
     fn unknown_key_reports_line_and_suggestion() {
-        let found = issues("schema = 1\n\n[storage]\nquotaa = \"2GiB\"\n");
-        assert_eq!(
-            found,
-            [(
-                Some(4),
-                "unknown key \"quotaa\"; did you mean \"quota\"?".to_owned()
-            )]
-        );
-        let found = issues("[sotrage]\n");
-        assert_eq!(
-            found,
-            [(
-                Some(1),
-                "unknown key \"sotrage\"; did you mean \"storage\"?".to_owned()
-            )]
-        );
-        let found = issues("[log]\ncolour = \"x\"\n");
-        assert_eq!(
-            found,
-            [(
-                Some(2),
-                "unknown key \"colour\"; known here: level, format".to_owned()
-            )]
-        );
+        let check = |text, line, message: &str| {
+            assert_eq!(issues(text), [(Some(line), message.to_owned())]);
+        };
+        let message = "unknown key \"quotaa\"; did you mean \"quota\"?";
+        check("schema = 1\n\n[storage]\nquotaa = \"2GiB\"\n", 4, message);
+        let message = "unknown key \"sotrage\"; did you mean \"storage\"?";
+        check("[sotrage]\n", 1, message);
+        let message = "unknown key \"colour\"; known here: level, format";
+        check("[log]\ncolour = \"x\"\n", 2, message);
     }
 
     #[test]
     fn size_without_unit_is_rejected_with_line_number() {
-        let found = issues("[storage]\nquota = \"2\"\n");
-        assert_eq!(found.len(), 1);
-        assert_eq!(found[0].0, Some(2));
-        assert!(found[0].1.contains("such as \"2GiB\""), "{}", found[0].1);
+        assert_single_issue("[storage]\nquota = \"2\"\n", Some(2), "such as \"2GiB\"");
         let found = issues("[storage]\nquota = 2147483648\n");
         assert_eq!(found[0].0, Some(2));
     }

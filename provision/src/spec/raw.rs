@@ -233,6 +233,11 @@ pub(crate) struct RawSkip {
     pub(crate) until: Option<Day>,
 }
 
+/// The configured value, or `default`.
+pub(super) fn spanned_or<T: Copy>(value: Option<&Spanned<T>>, default: T) -> T {
+    value.map_or(default, |value| *value.get_ref())
+}
+
 impl fmt::Display for Profile {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {

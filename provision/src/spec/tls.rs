@@ -7,7 +7,7 @@ use toml::Spanned;
 
 use super::alerts::Alerts;
 use super::load::Validator;
-use super::raw::RawListen;
+use super::raw::{RawListen, spanned_or};
 use super::{AbsolutePath, HttpUrl, TimeSpan};
 use crate::paths;
 
@@ -201,16 +201,13 @@ impl Tls {
 }
 
 pub(super) fn check_tls(raw: &RawTls, validator: &mut Validator<'_>) -> Tls {
-    let validity = raw
-        .validity
-        .as_ref()
-        .map_or(TimeSpan::from_hours(24 * 90), |given| *given.get_ref());
+    let validity = spanned_or(raw.validity.as_ref(), TimeSpan::from_hours(24 * 90));
     if !(VALIDITY_MIN..=VALIDITY_MAX).contains(&validity) {
         let message =
             format!("tls.validity = \"{validity}\" must be {VALIDITY_MIN} to {VALIDITY_MAX}");
         validator.reject(raw.validity.as_ref().map(Spanned::span), message);
     }
-    let renew_at = raw.renew_at.as_ref().map_or(0.66, |at| *at.get_ref());
+    let renew_at = spanned_or(raw.renew_at.as_ref(), 0.66);
     if !(0.1..=0.9).contains(&renew_at) {
         let message = format!(
             "tls.renew_at = {renew_at} must be 0.1 to 0.9, the share of its validity after which a certificate is renewed"
@@ -379,17 +376,9 @@ fn check_scheme(
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Profile, Spec, parse};
     use super::*;
-
-    fn issues(text: &str) -> Vec<(Option<usize>, String)> {
-        parse(text, None)
-            .err()
-            .unwrap_or_default()
-            .into_iter()
-            .map(|issue| (issue.line, issue.message))
-            .collect()
-    }
+    use crate::spec::load::{assert_single_issue, issues};
+    use crate::spec::{AdvertisedUrl, Profile, Spec, parse};
 
     #[test]
     fn tls_is_off_by_default() {
@@ -404,12 +393,7 @@ mod tests {
         assert_eq!(spec.local_client().to_string(), "https://127.0.0.1:2379");
         assert_eq!(spec.listen.peer[0].to_string(), "https://127.0.0.1:2380");
         assert_eq!(spec.listen.metrics[0].to_string(), "http://127.0.0.1:2381");
-        let roles: Vec<&str> = spec
-            .alerts
-            .certificates
-            .keys()
-            .map(String::as_str)
-            .collect();
+        let roles: Vec<&String> = spec.alerts.certificates.keys().collect();
         assert_eq!(roles, ["ca", "client", "metrics", "peer", "server"]);
     }
 
@@ -435,20 +419,15 @@ mod tests {
     #[test]
     fn url_scheme_must_match_tls_mode() {
         let secure = "[listen]\nclient = [\"https://10.0.0.1:2379\"]\n";
-        let found = issues(secure);
-        assert_eq!(found.len(), 1, "{found:?}");
-        assert_eq!(found[0].0, Some(2));
         for part in [
             "listen.client",
             "tls.mode = \"cluster-ca\"",
             "http://10.0.0.1:2379",
         ] {
-            assert!(found[0].1.contains(part), "{part}: {}", found[0].1);
+            assert_single_issue(secure, Some(2), part);
         }
         let plain = "[listen]\npeer = [\"http://10.0.0.1:2380\"]\nmetrics = [\"http://10.0.0.1:2381\"]\n[tls]\nmode = \"files\"\n";
-        let found = issues(plain);
-        assert_eq!(found.len(), 1, "{found:?}");
-        assert!(found[0].1.contains("https://10.0.0.1:2380"), "{found:?}");
+        assert_single_issue(plain, Some(2), "https://10.0.0.1:2380");
         let off = "[listen]\nmetrics = [\"https://10.0.0.1:2381\"]\n";
         assert_eq!(issues(off).len(), 1);
     }
@@ -462,7 +441,7 @@ mod tests {
         };
         let spec = parse(&text("mode = \"files\"\nplain = [\"peer\"]"), None).expect("good");
         let advertised = &spec.listen.advertise_peer[0];
-        let expected = super::super::AdvertisedUrl::HostName {
+        let expected = AdvertisedUrl::HostName {
             port: 2380,
             secure: false,
         };
@@ -490,10 +469,7 @@ mod tests {
             ("plain = [\"peer\"]", "tls.plain"),
             ("peer_ca = \"x.crt\"", "tls.peer_ca"),
         ] {
-            let found = issues(&format!("[tls]\n{line}\n"));
-            assert_eq!(found.len(), 1, "{line}: {found:?}");
-            assert_eq!(found[0].0, Some(2), "{line}");
-            assert!(found[0].1.contains(key), "{line}: {}", found[0].1);
+            assert_single_issue(&format!("[tls]\n{line}\n"), Some(2), key);
         }
     }
 

@@ -14,6 +14,7 @@ use super::nearest::nearest;
 use super::raw::{
     CompactionMode, LoadClass, LogFormat, LogLevel, Profile, RawBackup, RawCompaction, RawDefrag,
     RawLimits, RawListen, RawNode, RawPreflight, RawResources, RawSpec, RawStorage, RawTiming,
+    spanned_or,
 };
 use super::remote::{Remote, check_remote};
 use super::server::{Flags, check_server};
@@ -332,11 +333,7 @@ impl Spec {
             load: raw.preflight.load,
             checks: Checks {
                 enabled: raw.preflight.enabled.unwrap_or(true),
-                on_calendar: raw
-                    .preflight
-                    .on_calendar
-                    .clone()
-                    .unwrap_or_else(|| Calendar::from_static("Sun 05:00")),
+                on_calendar: Calendar::or_default(raw.preflight.on_calendar.as_ref(), "Sun 05:00"),
             },
             skipped_checks: check_skips(&raw.preflight, validator),
             flags: check_server(&raw.server, &tls, validator),
@@ -433,28 +430,17 @@ pub(super) fn check_service_dir(
 }
 
 fn check_listen(raw: &RawListen, secure: bool, validator: &mut Validator<'_>) -> Listen {
-    let on_loopback = |port| HttpUrl::on_loopback(port).with_tls(secure);
-    let client = listeners(
-        "listen.client",
-        raw.client.as_ref(),
-        &on_loopback(2379),
-        validator,
-    );
-    let peer = listeners(
-        "listen.peer",
-        raw.peer.as_ref(),
-        &on_loopback(2380),
-        validator,
-    );
+    let mut listen = |key, given: Option<&Spanned<Vec<HttpUrl>>>, port, secure| {
+        let default = HttpUrl::on_loopback(port).with_tls(secure);
+        listeners(key, given, &default, validator)
+    };
+    let client = listen("listen.client", raw.client.as_ref(), 2379, secure);
+    let peer = listen("listen.peer", raw.peer.as_ref(), 2380, secure);
     let metrics = match &raw.metrics {
         Some(given) if given.get_ref().is_empty() => Vec::new(),
-        given => listeners(
-            "listen.metrics",
-            given.as_ref(),
-            &HttpUrl::on_loopback(2381),
-            validator,
-        ),
+        given => listen("listen.metrics", given.as_ref(), 2381, false),
     };
+
     let mut seen: Vec<(&HttpUrl, &str)> = Vec::new();
     let lists = [
         (&client, "listen.client", &raw.client),
@@ -496,6 +482,13 @@ fn ports_collide(left: &HttpUrl, right: &HttpUrl) -> bool {
         && (left.host() == right.host() || left.is_wildcard() || right.is_wildcard())
 }
 
+fn check_url_count(key: &str, urls: &Spanned<Vec<HttpUrl>>, validator: &mut Validator<'_>) {
+    if !(1..=URLS_MAX).contains(&urls.get_ref().len()) {
+        let message = format!("{key} needs 1 to {URLS_MAX} URLs");
+        validator.reject(Some(urls.span()), message);
+    }
+}
+
 fn listeners(
     key: &str,
     given: Option<&Spanned<Vec<HttpUrl>>>,
@@ -506,12 +499,7 @@ fn listeners(
         return vec![default.clone()];
     };
     let urls = given.get_ref();
-    if urls.is_empty() || urls.len() > URLS_MAX {
-        validator.reject(
-            Some(given.span()),
-            format!("{key} needs 1 to {URLS_MAX} URLs"),
-        );
-    }
+    check_url_count(key, given, validator);
     for url in urls {
         if let Host::Name(name) = url.host()
             && name != "localhost"
@@ -551,12 +539,7 @@ fn advertised_urls(
             .collect();
     };
     let urls = given.get_ref();
-    if urls.is_empty() || urls.len() > URLS_MAX {
-        validator.reject(
-            Some(given.span()),
-            format!("{key} needs 1 to {URLS_MAX} URLs"),
-        );
-    }
+    check_url_count(key, given, validator);
     if let Some(wildcard) = urls.iter().find(|url| url.is_wildcard()) {
         let message = format!(
             "{key} has {wildcard}, which other hosts cannot connect to; use an address of this host, or omit {key} to advertise the host name"
@@ -577,11 +560,8 @@ fn check_storage(raw: &RawStorage, validator: &mut Validator<'_>) -> (ByteSize, 
         let message = "storage.snapshot_count must be at least 1".to_owned();
         validator.reject(span_of(raw.snapshot_count.as_ref()), message);
     }
-    (
-        quota,
-        check_compaction(raw.compaction.as_ref(), validator),
-        snapshot_count,
-    )
+    let compaction = check_compaction(raw.compaction.as_ref(), validator);
+    (quota, compaction, snapshot_count)
 }
 
 fn check_compaction(
@@ -671,10 +651,7 @@ fn check_defrag(raw: &RawDefrag, validator: &mut Validator<'_>) -> Defrag {
     }
     Defrag {
         enabled: raw.enabled.unwrap_or(true),
-        on_calendar: raw
-            .on_calendar
-            .clone()
-            .unwrap_or_else(|| Calendar::from_static("Sun 03:00")),
+        on_calendar: Calendar::or_default(raw.on_calendar.as_ref(), "Sun 03:00"),
         jitter: raw.jitter.unwrap_or(TimeSpan::from_hours(1)),
         min_size: raw.min_size.unwrap_or(ByteSize::from_mib(100)),
         min_fragmentation,
@@ -711,10 +688,7 @@ fn check_backup(raw: &RawBackup, data_dir: &AbsolutePath, validator: &mut Valida
     }
     Backup {
         enabled: raw.enabled.unwrap_or(true),
-        on_calendar: raw
-            .on_calendar
-            .clone()
-            .unwrap_or_else(|| Calendar::from_static("*-*-* 02:00")),
+        on_calendar: Calendar::or_default(raw.on_calendar.as_ref(), "*-*-* 02:00"),
         jitter: raw.jitter.unwrap_or(TimeSpan::from_secs(1800)),
         dir,
         retention,
@@ -808,8 +782,4 @@ fn check_skips(raw: &RawPreflight, validator: &mut Validator<'_>) -> Vec<Skipped
 
 fn span_of<T>(value: Option<&Spanned<T>>) -> Option<Range<usize>> {
     value.map(Spanned::span)
-}
-
-fn spanned_or<T: Copy>(value: Option<&Spanned<T>>, default: T) -> T {
-    value.map_or(default, |value| *value.get_ref())
 }

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::super::certificates::Certificates;
-use super::super::finding::{Finding, Verdict};
-use super::super::measure::Measurements;
 use super::unknown;
+use crate::check::certificates::Certificates;
+use crate::check::finding::{Finding, Verdict};
+use crate::check::measure::Measurements;
 use crate::pki::{CertificateStatus, ProblemKind};
 use crate::spec::{CheckId, Spec, TlsMode};
 
@@ -21,7 +21,7 @@ pub(super) fn names(spec: &Spec, measured: &Measurements) -> Finding {
     let rule = CertificateCheck {
         id: CheckId::NameSan,
         threshold: "every advertised name",
-        flaws: &[ProblemKind::Name],
+        kinds: &[ProblemKind::Name],
         ok_text: "all names are present",
         advice: "install a certificate with that name, or advertise a name that the certificate contains",
     };
@@ -32,7 +32,7 @@ pub(super) fn files(spec: &Spec, measured: &Measurements) -> Finding {
     let rule = CertificateCheck {
         id: CheckId::TlsFiles,
         threshold: "all files exist, keys match, only the server can read them",
-        flaws: &[
+        kinds: &[
             ProblemKind::Missing,
             ProblemKind::File,
             ProblemKind::KeyExposed,
@@ -59,7 +59,7 @@ pub(super) fn chain(spec: &Spec, measured: &Measurements) -> Finding {
     let rule = CertificateCheck {
         id: CheckId::TlsChain,
         threshold: "signed by a CA in ca.crt, with the usages of its role",
-        flaws: &[ProblemKind::Chain],
+        kinds: &[ProblemKind::Chain],
         ok_text: "all are trusted",
         advice: "append the intermediate certificates to the certificate file, or add the CA to ca.crt",
     };
@@ -77,7 +77,7 @@ pub(super) fn expiry(spec: &Spec, measured: &Measurements) -> Finding {
     let rule = CertificateCheck {
         id: CheckId::TlsExpiry,
         threshold: &threshold,
-        flaws: &[ProblemKind::Expired, ProblemKind::NotYetValid],
+        kinds: &[ProblemKind::Expired, ProblemKind::NotYetValid],
         ok_text: "all are valid",
         advice,
     };
@@ -137,7 +137,7 @@ struct CertificateCheck<'a> {
     id: CheckId,
     threshold: &'a str,
     /// The kinds of problems that this check reports.
-    flaws: &'a [ProblemKind],
+    kinds: &'a [ProblemKind],
     ok_text: &'a str,
     /// The advice for certificates that only the operator can renew.
     advice: &'a str,
@@ -181,7 +181,7 @@ impl CertificateCheck<'_> {
 
     fn problems(&self, spec: &Spec, row: &CertificateStatus) -> Vec<(Verdict, String)> {
         let ours = row.problems.iter();
-        let ours = ours.filter(|problem| self.flaws.contains(&problem.kind));
+        let ours = ours.filter(|problem| self.kinds.contains(&problem.kind));
         ours.map(|problem| {
             let is_fixable = is_auto_renewed(spec, row) && problem.kind.is_fixed_by_renewal();
             let verdict = if is_fixable {
@@ -207,7 +207,7 @@ mod tests {
     use super::super::tests::{check_with, finding_of};
     use super::*;
     use crate::pki::{self, CertDir, CertificateProblem, FileOwner};
-    use crate::spec::{Profile, parse};
+    use crate::spec::parse;
 
     /// The clock of the test host.
     const NOW: u64 = 1_800_000_000;
@@ -230,7 +230,7 @@ mod tests {
         }
     }
 
-    fn with(row: usize, flaw: ProblemKind) -> impl FnOnce(&mut Measurements) {
+    fn with(row: usize, kind: ProblemKind) -> impl FnOnce(&mut Measurements) {
         move |measured| {
             after(OWN, 0)(measured);
             let Some(Ok(found)) = &mut measured.certificates else {
@@ -239,94 +239,34 @@ mod tests {
             let why = "for a test".to_owned();
             found.rows[row]
                 .problems
-                .push(CertificateProblem { kind: flaw, why });
+                .push(CertificateProblem { kind, why });
         }
-    }
-
-    #[track_caller]
-    fn check(config: &str, id: CheckId, expected: Verdict, change: impl FnOnce(&mut Measurements)) {
-        check_with(config, Profile::Prod, id, expected, change);
     }
 
     #[test]
     fn certificate_problem_fails_its_check_or_warns_if_renewable() {
-        // Each case lists the row, its flaw, the check that reports the flaw, the verdict with mode "files", and the
+        use CheckId::{NameSan, TlsChain, TlsExpiry, TlsFiles};
+        use ProblemKind::{Chain, Expired, File, KeyExposed, Missing, Name, NotYetValid};
+        use Verdict::{Fail, Warn};
+
+        // Each case lists the row, its problem, the check that reports it, the verdict with mode "files", and the
         // verdict with the cluster's own CA.
-        for (row, flaw, id, elsewhere, own) in [
-            (
-                1,
-                ProblemKind::Missing,
-                CheckId::TlsFiles,
-                Verdict::Fail,
-                Verdict::Warn,
-            ),
-            (
-                1,
-                ProblemKind::File,
-                CheckId::TlsFiles,
-                Verdict::Fail,
-                Verdict::Warn,
-            ),
-            (
-                1,
-                ProblemKind::KeyExposed,
-                CheckId::TlsFiles,
-                Verdict::Fail,
-                Verdict::Fail,
-            ),
-            (
-                0,
-                ProblemKind::File,
-                CheckId::TlsFiles,
-                Verdict::Fail,
-                Verdict::Fail,
-            ),
-            (
-                2,
-                ProblemKind::Chain,
-                CheckId::TlsChain,
-                Verdict::Fail,
-                Verdict::Warn,
-            ),
-            (
-                2,
-                ProblemKind::Name,
-                CheckId::NameSan,
-                Verdict::Fail,
-                Verdict::Warn,
-            ),
-            (
-                2,
-                ProblemKind::Expired,
-                CheckId::TlsExpiry,
-                Verdict::Fail,
-                Verdict::Warn,
-            ),
-            (
-                0,
-                ProblemKind::Expired,
-                CheckId::TlsExpiry,
-                Verdict::Fail,
-                Verdict::Fail,
-            ),
-            (
-                2,
-                ProblemKind::NotYetValid,
-                CheckId::TlsExpiry,
-                Verdict::Fail,
-                Verdict::Fail,
-            ),
+        for (row, kind, id, files, own) in [
+            (1, Missing, TlsFiles, Fail, Warn),
+            (1, File, TlsFiles, Fail, Warn),
+            (1, KeyExposed, TlsFiles, Fail, Fail),
+            (0, File, TlsFiles, Fail, Fail),
+            (2, Chain, TlsChain, Fail, Warn),
+            (2, Name, NameSan, Fail, Warn),
+            (2, Expired, TlsExpiry, Fail, Warn),
+            (0, Expired, TlsExpiry, Fail, Fail),
+            (2, NotYetValid, TlsExpiry, Fail, Fail),
         ] {
-            check(FILES, id, elsewhere, with(row, flaw));
-            check(OWN, id, own, with(row, flaw));
-            for other in [
-                CheckId::TlsFiles,
-                CheckId::TlsChain,
-                CheckId::TlsExpiry,
-                CheckId::NameSan,
-            ] {
+            check_with(FILES, id, files, with(row, kind));
+            check_with(OWN, id, own, with(row, kind));
+            for other in [TlsFiles, TlsChain, TlsExpiry, NameSan] {
                 if other != id {
-                    check(FILES, other, Verdict::Ok, with(row, flaw));
+                    check_with(FILES, other, Verdict::Ok, with(row, kind));
                 }
             }
         }
@@ -346,7 +286,7 @@ mod tests {
             (OWN, 91, Verdict::Warn),
             (OWN, 3651, Verdict::Fail),
         ] {
-            let found = finding_of(config, Profile::Prod, id, after(config, days));
+            let found = finding_of(config, id, after(config, days));
             assert_eq!(found.verdict, expected, "{config} {days}: {found:?}");
         }
     }
@@ -355,14 +295,14 @@ mod tests {
     fn file_unreadable_by_server_is_reported() {
         let id = CheckId::TlsFiles;
         for (config, expected) in [(FILES, Verdict::Fail), (OWN, Verdict::Warn)] {
-            check(config, id, expected, |measured| {
+            check_with(config, id, expected, |measured| {
                 after(config, 0)(measured);
                 if let Some(Ok(found)) = &mut measured.certificates {
                     found.unreadable.push("/srv/server.key".into());
                 }
             });
         }
-        check(OWN, id, Verdict::Unknown, |measured| {
+        check_with(OWN, id, Verdict::Unknown, |measured| {
             measured.certificates = Some(Err("denied".to_owned()));
         });
     }
@@ -378,7 +318,7 @@ mod tests {
                 measured.certificates = Some(Ok(Certificates { rows, unreadable }));
             }
         };
-        check(OWN, CheckId::TlsFiles, Verdict::Ok, nothing(OWN));
-        check(FILES, CheckId::TlsFiles, Verdict::Fail, nothing(FILES));
+        check_with(OWN, CheckId::TlsFiles, Verdict::Ok, nothing(OWN));
+        check_with(FILES, CheckId::TlsFiles, Verdict::Fail, nothing(FILES));
     }
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::super::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
-use super::super::finding::{Finding, Verdict};
-use super::super::fsync::{self, FsyncRound};
-use super::super::measure::{DiskSpace, Measurements};
 use super::{micros, millis, unknown};
+use crate::check::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
+use crate::check::finding::{Finding, Verdict};
+use crate::check::fsync::{self, FsyncRound};
+use crate::check::measure::{DiskSpace, Measurements};
 use crate::spec::{ByteSize, CheckId, Spec};
 
 /// Synced writes per second: what a busy member needs, and the minimum for any member.
@@ -53,12 +53,9 @@ pub(super) fn device(storage: &StorageResult) -> Finding {
         Err(error) => return unknown(id, THRESHOLD, error),
     };
     let Some(worst) = storage.leaves.iter().max_by_key(|leaf| leaf.kind) else {
-        return unknown(
-            id,
-            THRESHOLD,
-            &format!("{} has no block device", storage.filesystem),
-        )
-        .advice("check the underlying disk yourself; disk.fsync_p99 shows how fast it is");
+        let why = format!("{} has no block device", storage.filesystem);
+        return unknown(id, THRESHOLD, &why)
+            .advice("check the underlying disk yourself; disk.fsync_p99 shows how fast it is");
     };
     let (verdict, advice) = match worst.kind {
         // An ephemeral disk passes this check, because disk.ephemeral separately checks whether the data survives a
@@ -298,24 +295,14 @@ pub(super) fn free(spec: &Spec, measured: &Measurements) -> Finding {
 pub(super) fn shared(measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "a dedicated file system";
     let id = CheckId::DiskShared;
-    let Ok(PathStorage {
-        mount: Some(mount), ..
-    }) = &measured.wal_storage
-    else {
+    let storage = measured.wal_storage.as_ref().ok();
+    let Some(mount) = storage.and_then(|storage| storage.mount.as_ref()) else {
         return unknown(id, THRESHOLD, "the mount point is unknown");
     };
-    let is_root = mount.dir.as_os_str() == "/";
-    let verdict = if is_root { Verdict::Warn } else { Verdict::Ok };
-    let advice = if is_root {
-        "put the data on a dedicated disk, so that logs and updates do not delay writes"
-    } else {
-        ""
-    };
-    Finding::new(
-        id,
-        verdict,
-        format!("on {}", mount.dir.display()),
-        THRESHOLD,
-    )
-    .advice(advice)
+    let value = format!("on {}", mount.dir.display());
+    if mount.dir.as_os_str() != "/" {
+        return Finding::new(id, Verdict::Ok, value, THRESHOLD);
+    }
+    Finding::new(id, Verdict::Warn, value, THRESHOLD)
+        .advice("put the data on a dedicated disk, so that logs and updates do not delay writes")
 }

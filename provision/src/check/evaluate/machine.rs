@@ -2,13 +2,13 @@
 
 use serde_json::json;
 
-use super::super::clock_sync::ClockSync;
-use super::super::data::DataState;
-use super::super::finding::{Finding, Verdict};
-use super::super::machine::Virtualization;
-use super::super::measure::Measurements;
-use super::super::ports::{Port, PortUse};
 use super::unknown;
+use crate::check::clock_sync::ClockSync;
+use crate::check::data::DataState;
+use crate::check::finding::{Finding, Verdict};
+use crate::check::machine::Virtualization;
+use crate::check::measure::Measurements;
+use crate::check::ports::{Port, PortUse};
 use crate::spec::{ByteSize, CheckId, Spec};
 
 /// Memory that a member and its host need in addition to the database.
@@ -84,10 +84,7 @@ pub(super) fn cpus(measured: &Measurements) -> Finding {
 pub(super) fn governor(measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "performance or schedutil";
     let id = CheckId::CpuGovernor;
-    if matches!(
-        measured.machine.virtualization,
-        Some(Virtualization::Machine(_))
-    ) {
+    if let Some(Virtualization::Machine(_)) = measured.machine.virtualization {
         return Finding::new(id, Verdict::Ok, "the hypervisor decides", THRESHOLD);
     }
     let governors = &measured.machine.governors;
@@ -125,14 +122,10 @@ pub(super) fn nofile(spec: &Spec, measured: &Measurements) -> Finding {
         _ => Verdict::Fail,
     };
     let advice = if verdict == Verdict::Ok { "" } else { advice };
-    Finding::new(
-        id,
-        verdict,
-        format!("{limit} for the server's unit"),
-        THRESHOLD,
-    )
-    .advice(advice)
-    .numbers(json!({ "files": limit }))
+    let value = format!("{limit} for the server's unit");
+    Finding::new(id, verdict, value, THRESHOLD)
+        .advice(advice)
+        .numbers(json!({ "files": limit }))
 }
 
 pub(super) fn clock(measured: &Measurements) -> Finding {
@@ -253,13 +246,11 @@ pub(super) fn systemd(measured: &Measurements) -> Finding {
     };
     let value = format!("systemd {version}, {kernel_text}");
     let old = version < SYSTEMD_MIN || kernel.is_some_and(|kernel| kernel < KERNEL_MIN);
-    let verdict = if old { Verdict::Warn } else { Verdict::Ok };
-    let advice = if old {
-        "use Debian 12, Ubuntu 22.04 or newer; parts of the sandbox may not work"
-    } else {
-        ""
-    };
-    Finding::new(id, verdict, value, threshold).advice(advice)
+    if !old {
+        return Finding::new(id, Verdict::Ok, value, threshold);
+    }
+    Finding::new(id, Verdict::Warn, value, threshold)
+        .advice("use Debian 12, Ubuntu 22.04 or newer; parts of the sandbox may not work")
 }
 
 pub(super) fn virtualization(measured: &Measurements) -> Finding {

@@ -101,12 +101,8 @@ fn downgrade_in_dev(finding: &mut Finding, spec: &Spec) {
 }
 
 fn unknown(id: CheckId, threshold: &str, why: &str) -> Finding {
-    Finding::new(
-        id,
-        Verdict::Unknown,
-        format!("not determined: {why}"),
-        threshold,
-    )
+    let value = format!("not determined: {why}");
+    Finding::new(id, Verdict::Unknown, value, threshold)
 }
 
 fn millis(duration: Duration) -> String {

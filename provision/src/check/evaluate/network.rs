@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::super::addresses::{NameOwner, ResolvedName};
-use super::super::data::DataState;
-use super::super::finding::{Finding, Verdict};
-use super::super::firewall::{Firewall, FirewallManager};
-use super::super::measure::Measurements;
-use super::super::peers::{PathMtu, PeerLink};
-use super::super::srv::SrvTarget;
 use super::{micros, millis, unknown};
+use crate::check::addresses::{NameOwner, ResolvedName};
+use crate::check::data::DataState;
+use crate::check::finding::{Finding, Verdict};
+use crate::check::firewall::{Firewall, FirewallManager};
+use crate::check::measure::Measurements;
+use crate::check::peers::{PathMtu, PeerLink};
+use crate::check::srv::SrvTarget;
 use crate::spec::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, TimeSpan};
 
 const NO_PEERS: &str = "no other members";
+const NONE_REACHABLE: &str = "no other member's host is reachable";
 /// The share of lost handshakes that fails the check.
 const LOSS_FAIL: f64 = 0.01;
 /// Thresholds for the offset between two clocks, in seconds.
@@ -32,6 +33,11 @@ const HEARTBEATS_PER_ELECTION: u64 = 5;
 
 fn no_peers(id: CheckId, threshold: &str) -> Finding {
     Finding::new(id, Verdict::Ok, NO_PEERS, threshold)
+}
+
+fn reachable(measured: &Measurements) -> impl Iterator<Item = &PeerLink> {
+    let peers = measured.peers.iter();
+    peers.filter(|peer| peer.handshakes.is_reachable())
 }
 
 pub(super) fn firewall(measured: &Measurements) -> Finding {
@@ -120,20 +126,14 @@ pub(super) fn round_trip(spec: &Spec, measured: &Measurements) -> Finding {
     let threshold = format!(
         "below half the heartbeat interval ({heartbeat}), fails if the average is a tenth of the election timeout ({election})"
     );
-    let reached = || {
-        measured
-            .peers
-            .iter()
-            .filter(|peer| peer.handshakes.is_reachable())
-    };
     if measured.peers.is_empty() {
         return no_peers(id, &threshold);
     }
-    let Some(slowest) = reached().max_by_key(|peer| peer.handshakes.p99()) else {
-        return unknown(id, &threshold, "no other member's host is reachable");
+    let Some(slowest) = reachable(measured).max_by_key(|peer| peer.handshakes.p99()) else {
+        return unknown(id, &threshold, NONE_REACHABLE);
     };
     let p99 = slowest.handshakes.p99();
-    let average = reached()
+    let average = reachable(measured)
         .map(|peer| peer.handshakes.average())
         .max()
         .unwrap_or_default();
@@ -175,7 +175,7 @@ pub(super) fn round_trip(spec: &Spec, measured: &Measurements) -> Finding {
     Finding::new(id, verdict, value, threshold)
         .advice(advice)
         .numbers(json!({
-            "peers": reached().map(numbers).collect::<Vec<_>>(),
+            "peers": reachable(measured).map(numbers).collect::<Vec<_>>(),
             "proposed_heartbeat_ms": proposed_heartbeat.as_millis(),
             "proposed_election_ms": proposed_election.as_millis(),
         }))
@@ -206,12 +206,9 @@ pub(super) fn loss(measured: &Measurements) -> Finding {
     }
     let share =
         |peer: &PeerLink| f64::from(peer.handshakes.lost) / f64::from(peer.handshakes.sent.max(1));
-    let reached = measured
-        .peers
-        .iter()
-        .filter(|peer| peer.handshakes.is_reachable());
-    let Some(worst) = reached.max_by(|a, b| share(a).total_cmp(&share(b))) else {
-        return unknown(id, THRESHOLD, "no other member's host is reachable");
+
+    let Some(worst) = reachable(measured).max_by(|a, b| share(a).total_cmp(&share(b))) else {
+        return unknown(id, THRESHOLD, NONE_REACHABLE);
     };
     let (lost, sent) = (worst.handshakes.lost, worst.handshakes.sent);
     let (verdict, value) = match lost {
@@ -244,21 +241,16 @@ pub(super) fn mtu(measured: &Measurements) -> Finding {
         PathMtu::Lower { .. } => 2,
         PathMtu::BlackHole(_) => 3,
     };
-    let reached = measured
-        .peers
-        .iter()
-        .filter(|peer| peer.handshakes.is_reachable());
-    let Some(worst) = reached.max_by_key(rank) else {
-        return unknown(id, THRESHOLD, "no other member's host is reachable");
+
+    let Some(worst) = reachable(measured).max_by_key(rank) else {
+        return unknown(id, THRESHOLD, NONE_REACHABLE);
     };
     let url = &worst.url;
     match &worst.mtu {
-        PathMtu::Full(bytes) => Finding::new(
-            id,
-            Verdict::Ok,
-            format!("{bytes} to every member"),
-            THRESHOLD,
-        ),
+        PathMtu::Full(bytes) => {
+            let value = format!("{bytes} to every member");
+            Finding::new(id, Verdict::Ok, value, THRESHOLD)
+        }
         PathMtu::Unknown(why) => unknown(id, THRESHOLD, &format!("{why} ({url})")),
         PathMtu::Lower { link, path } => {
             let value = format!("{path} to {url}, {link} on the link");
@@ -318,21 +310,16 @@ pub(super) fn clock_offset(measured: &Measurements) -> Finding {
 
 /// An advertised peer address that no interface of this host has.
 fn missing_address(spec: &Spec, measured: &Measurements) -> Option<IpAddr> {
-    let advertised = spec
-        .listen
-        .advertise_peer
-        .iter()
-        .filter_map(|url| match url {
-            AdvertisedUrl::Fixed(url) => match url.host() {
-                Host::Ip(ip) => Some(*ip),
-                Host::Name(_) => None,
-            },
-            AdvertisedUrl::HostName { .. } => None,
-        });
+    let mut advertised = spec.listen.advertise_peer.iter();
     let own = &measured.own_addresses;
-    let mut missing =
-        advertised.filter(|ip| !own.is_empty() && !ip.is_loopback() && !own.contains(ip));
-    missing.next()
+    let is_missing = |ip: &IpAddr| !own.is_empty() && !ip.is_loopback() && !own.contains(ip);
+    advertised.find_map(|url| match url {
+        AdvertisedUrl::Fixed(url) => match url.host() {
+            Host::Ip(ip) => Some(*ip).filter(is_missing),
+            Host::Name(_) => None,
+        },
+        AdvertisedUrl::HostName { .. } => None,
+    })
 }
 
 pub(super) fn names(spec: &Spec, measured: &Measurements) -> Finding {
@@ -354,14 +341,13 @@ pub(super) fn names(spec: &Spec, measured: &Measurements) -> Finding {
         problems.push((Verdict::Warn, text));
     }
     problems.sort_by_key(|(verdict, _)| *verdict != Verdict::Fail);
-    let Some((verdict, _)) = problems.first() else {
+    let Some(&(verdict, _)) = problems.first() else {
         let value = match measured.names.len() {
             0 => "no names are used".to_owned(),
             count => format!("{count} names resolve to their hosts"),
         };
         return Finding::new(id, Verdict::Ok, value, THRESHOLD);
     };
-    let verdict = *verdict;
     let value = problems.into_iter().map(|(_, text)| text);
     let value = value.collect::<Vec<_>>().join("; ");
     Finding::new(id, verdict, value, THRESHOLD).advice(advice)
@@ -440,11 +426,7 @@ pub(super) fn srv(spec: &Spec, measured: &Measurements) -> Finding {
 }
 
 fn authority(url: &HttpUrl) -> (String, u16) {
-    let text = url.authority();
-    let host = text
-        .rsplit_once(':')
-        .map_or(text.as_str(), |(host, _)| host);
-    (host.to_ascii_lowercase(), url.port())
+    (url.host().to_string().to_ascii_lowercase(), url.port())
 }
 
 /// Host and port of the peer URLs that this member advertises.
@@ -476,10 +458,9 @@ fn has_target(targets: &[SrvTarget], (host, port): &(String, u16)) -> bool {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::super::peers::{ClockBounds, Handshakes};
     use super::super::tests::{check, check_with, finding_of};
     use super::*;
-    use crate::spec::Profile;
+    use crate::check::peers::{ClockBounds, Handshakes};
 
     fn peer(number: u8, change: impl FnOnce(&mut PeerLink)) -> PeerLink {
         let url = format!("http://192.0.2.{number}:2380");
@@ -559,13 +540,7 @@ mod tests {
         // The quorum of four members is three.
         let of_four = |lost: u8| {
             move |measured: &mut Measurements| {
-                let one = |n: u8| {
-                    if n < lost {
-                        peer(n, down)
-                    } else {
-                        peer(n, healthy)
-                    }
-                };
+                let one = |n: u8| peer(n, if n < lost { down } else { healthy });
                 measured.peers = (0..3).map(one).collect();
                 measured.data = DataState::Member;
             }
@@ -589,9 +564,9 @@ mod tests {
         };
         check(id, Verdict::Warn, with(few_are_late));
         let wide = "[timing]\nheartbeat = \"400ms\"\nelection = \"4s\"\n";
-        check_with(wide, Profile::Prod, id, Verdict::Ok, slow(150));
-        check_with(wide, Profile::Prod, id, Verdict::Fail, slow(400));
-        let finding = finding_of("", Profile::Prod, id, slow(123));
+        check_with(wide, id, Verdict::Ok, slow(150));
+        check_with(wide, id, Verdict::Fail, slow(400));
+        let finding = finding_of("", id, slow(123));
         assert!(
             finding
                 .advice
@@ -623,8 +598,8 @@ mod tests {
                 measured.own_addresses = BTreeSet::from([IpAddr::from([192, 0, 2, last])]);
             }
         };
-        check_with(config, Profile::Prod, id, Verdict::Ok, has(7));
-        check_with(config, Profile::Prod, id, Verdict::Warn, has(8));
+        check_with(config, id, Verdict::Ok, has(7));
+        check_with(config, id, Verdict::Warn, has(8));
     }
 
     #[test]
@@ -651,24 +626,15 @@ mod tests {
         };
         check(id, Verdict::Warn, mtu(lower));
         check(id, Verdict::Fail, mtu(PathMtu::BlackHole(1500)));
-        check(
-            id,
-            Verdict::Unknown,
-            mtu(PathMtu::Unknown("silence".to_owned())),
-        );
+        let unknown = PathMtu::Unknown("no response".to_owned());
+        check(id, Verdict::Unknown, mtu(unknown));
     }
 
     #[test]
     fn clock_offset_within_measurement_error_is_not_reported() {
         let id = CheckId::ClockOffset;
-        let clock = |least, most| {
-            with(move |link: &mut PeerLink| {
-                link.clock = Some(ClockBounds {
-                    lower: least,
-                    upper: most,
-                });
-            })
-        };
+        let clock =
+            |lower, upper| with(move |link| link.clock = Some(ClockBounds { lower, upper }));
         check(id, Verdict::Ok, clock(-0.9, 0.1));
         check(id, Verdict::Ok, clock(0.09, 0.2));
         check(id, Verdict::Warn, clock(0.11, 0.2));
@@ -730,42 +696,28 @@ mod tests {
         let records = |targets: Vec<SrvTarget>| {
             move |measured: &mut Measurements| measured.srv = Some(Ok(targets))
         };
-        #[track_caller]
-        fn check_srv(config: &str, expected: Verdict, change: impl FnOnce(&mut Measurements)) {
-            check_with(config, Profile::Prod, CheckId::NameSrv, expected, change);
-        }
         check(id, Verdict::Ok, |measured| measured.srv = None);
         check(id, Verdict::Unknown, |measured| {
             measured.srv = Some(Err("no name server".to_owned()));
         });
         let own = || target("n1.example", 2380);
-        check_srv(config, Verdict::Ok, records(vec![own()]));
-        check_srv(config, Verdict::Fail, records(Vec::new()));
-        check_srv(
-            config,
-            Verdict::Fail,
-            records(vec![target("n1.example", 2381)]),
-        );
-        check_srv(
-            config,
-            Verdict::Fail,
-            records(vec![target("n10.example", 2380)]),
-        );
+        check_with(config, id, Verdict::Ok, records(vec![own()]));
+        check_with(config, id, Verdict::Fail, records(Vec::new()));
+        for other in [target("n1.example", 2381), target("n10.example", 2380)] {
+            check_with(config, id, Verdict::Fail, records(vec![other]));
+        }
         let with_peer = |targets: Vec<SrvTarget>| {
             move |measured: &mut Measurements| {
                 measured.srv = Some(Ok(targets));
                 measured.peers = vec![peer(2, healthy)];
             }
         };
-        check_srv(config, Verdict::Fail, with_peer(vec![own()]));
-        check_srv(
-            config,
-            Verdict::Ok,
-            with_peer(vec![own(), target("192.0.2.2", 2380)]),
-        );
+        check_with(config, id, Verdict::Fail, with_peer(vec![own()]));
+        let both = vec![own(), target("192.0.2.2", 2380)];
+        check_with(config, id, Verdict::Ok, with_peer(both));
         // A host that knows only its short name.
         let wildcard = "[listen]\npeer = [\"http://0.0.0.0:2380\"]\n";
-        check_srv(wildcard, Verdict::Ok, |measured: &mut Measurements| {
+        check_with(wildcard, id, Verdict::Ok, |measured: &mut Measurements| {
             measured.host_name = Some("n1".to_owned());
             measured.srv = Some(Ok(vec![own()]));
         });

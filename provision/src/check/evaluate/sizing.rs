@@ -2,12 +2,12 @@
 
 use serde_json::json;
 
-use super::super::finding::{Finding, Verdict};
-use super::super::fsync;
-use super::super::load::MemberLoad;
-use super::super::measure::Measurements;
 use super::disk::fsync_rate;
 use super::unknown;
+use crate::check::finding::{Finding, Verdict};
+use crate::check::fsync;
+use crate::check::load::MemberLoad;
+use crate::check::measure::Measurements;
 use crate::spec::{ByteSize, CheckId, LoadClass, Spec};
 
 /// A load class: its limits, and the machine that it needs.
@@ -134,10 +134,9 @@ fn load_class(load: &MemberLoad) -> LoadClass {
 mod tests {
     use std::time::Duration;
 
-    use super::super::super::fsync::FsyncRound;
     use super::super::tests::{check, check_with, finding_of};
     use super::*;
-    use crate::spec::Profile;
+    use crate::check::fsync::FsyncRound;
 
     fn machine(
         cpus: usize,
@@ -149,16 +148,14 @@ mod tests {
             measured.machine.cpus = Some(cpus);
             measured.machine.memory = Some(ByteSize::from_gib(gib));
             let each = Duration::from_secs(1) / syncs;
-            measured.fsync_rounds = Ok(vec![
-                FsyncRound {
-                    writes: 1000,
-                    p50: each,
-                    p99: each,
-                    max: each,
-                    total: each * 1000,
-                };
-                3
-            ]);
+            let round = FsyncRound {
+                writes: 1000,
+                p50: each,
+                p99: each,
+                max: each,
+                total: each * 1000,
+            };
+            measured.fsync_rounds = Ok(vec![round; 3]);
             measured.load = load;
         }
     }
@@ -190,38 +187,18 @@ mod tests {
         check(id, Verdict::Ok, machine(4, 16, 451, load(101, 10.0, 10)));
         check(id, Verdict::Warn, machine(4, 16, 440, load(101, 10.0, 10)));
         check(id, Verdict::Warn, machine(4, 12, 451, load(101, 10.0, 10)));
-        check(
-            id,
-            Verdict::Ok,
-            machine(16, 64, 1600, load(9000, 1e6, 1 << 14)),
-        );
+        let xlarge = load(9000, 1e6, 1 << 14);
+        check(id, Verdict::Ok, machine(16, 64, 1600, xlarge));
         check(id, Verdict::Unknown, |measured| {
             measured.machine.memory = None;
         });
         let configured = "[preflight]\nload = \"large\"\n";
-        check_with(
-            configured,
-            Profile::Prod,
-            id,
-            Verdict::Warn,
-            machine(4, 16, 451, None),
-        );
-        check_with(
-            configured,
-            Profile::Prod,
-            id,
-            Verdict::Ok,
-            machine(8, 32, 760, None),
-        );
+        check_with(configured, id, Verdict::Warn, machine(4, 16, 451, None));
+        check_with(configured, id, Verdict::Ok, machine(8, 32, 760, None));
         // The larger of the configured and the measured load counts.
         let seen = machine(8, 32, 760, load(9000, 1.0, 1));
-        check_with(configured, Profile::Prod, id, Verdict::Warn, seen);
-        let finding = finding_of(
-            "",
-            Profile::Prod,
-            id,
-            machine(2, 8, 151, load(101, 10.0, 10)),
-        );
+        check_with(configured, id, Verdict::Warn, seen);
+        let finding = finding_of("", id, machine(2, 8, 151, load(101, 10.0, 10)));
         assert!(
             finding.advice.contains("medium needs 4 CPUs"),
             "{finding:?}"

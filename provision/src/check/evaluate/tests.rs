@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::clock_sync::ClockSync;
-use super::super::data::DataState;
-use super::super::device::{Filesystem, LeafDevice, LeafKind, PathStorage, Scheduler};
-use super::super::firewall::{Firewall, FirewallManager};
-use super::super::fsync::FsyncRound;
-use super::super::machine::{Machine, Virtualization};
-use super::super::measure::DiskSpace;
-use super::super::ports::{Port, PortUse};
 use super::*;
+use crate::check::clock_sync::ClockSync;
+use crate::check::data::DataState;
+use crate::check::device::{Filesystem, LeafDevice, LeafKind, PathStorage, Scheduler};
+use crate::check::firewall::{Firewall, FirewallManager};
+use crate::check::fsync::FsyncRound;
+use crate::check::machine::{Machine, Virtualization};
+use crate::check::measure::DiskSpace;
+use crate::check::ports::{Port, PortUse};
 use crate::spec::ByteSize;
+
+const DEV: &str = "profile = \"dev\"\n";
 
 /// A host without any problem.
 pub(in crate::check) fn healthy_host() -> Measurements {
@@ -93,18 +95,17 @@ pub(in crate::check) fn check(
     expected: Verdict,
     change: impl FnOnce(&mut Measurements),
 ) {
-    check_with("", Profile::Prod, id, expected, change);
+    check_with("", id, expected, change);
 }
 
 #[track_caller]
 pub(in crate::check) fn check_with(
     config: &str,
-    profile: Profile,
     id: CheckId,
     expected: Verdict,
     change: impl FnOnce(&mut Measurements),
 ) {
-    let finding = finding_of(config, profile, id, change);
+    let finding = finding_of(config, id, change);
     assert_eq!(finding.verdict, expected, "{finding:?}");
     // Every warning and failure has advice.
     let needs_advice = matches!(finding.verdict, Verdict::Warn | Verdict::Fail);
@@ -113,11 +114,10 @@ pub(in crate::check) fn check_with(
 
 pub(in crate::check) fn finding_of(
     config: &str,
-    profile: Profile,
     id: CheckId,
     change: impl FnOnce(&mut Measurements),
 ) -> Finding {
-    let spec = crate::spec::parse(config, Some(profile)).expect("configuration");
+    let spec = crate::spec::parse(config, None).expect("configuration");
     let mut measured = healthy_host();
     change(&mut measured);
     evaluate(&spec, &measured)
@@ -127,10 +127,7 @@ pub(in crate::check) fn finding_of(
 }
 
 fn storage_mut(measured: &mut Measurements) -> &mut PathStorage {
-    measured
-        .wal_storage
-        .as_mut()
-        .expect("the good host has one")
+    measured.wal_storage.as_mut().expect("known storage")
 }
 
 #[test]
@@ -171,8 +168,8 @@ fn ephemeral_disk_fails_without_backups() {
     check(id, Verdict::Ok, |_| {});
     check(id, Verdict::Warn, cloud);
     let without = "[backup]\nenabled = false\n";
-    check_with(without, Profile::Prod, id, Verdict::Fail, cloud);
-    check_with(without, Profile::Prod, id, Verdict::Ok, |_| {});
+    check_with(without, id, Verdict::Fail, cloud);
+    check_with(without, id, Verdict::Ok, |_| {});
     check(id, Verdict::Unknown, |m| {
         m.wal_storage = Err("no".to_owned());
     });
@@ -208,16 +205,9 @@ fn power_saving_governor_warns_on_bare_metal() {
         }
     };
     check(id, Verdict::Ok, |_| {});
-    check(
-        id,
-        Verdict::Ok,
-        with("performance", Virtualization::BareMetal),
-    );
-    check(
-        id,
-        Verdict::Ok,
-        with("schedutil", Virtualization::BareMetal),
-    );
+    for word in ["performance", "schedutil"] {
+        check(id, Verdict::Ok, with(word, Virtualization::BareMetal));
+    }
     for word in ["powersave", "ondemand", "conservative"] {
         check(id, Verdict::Warn, with(word, Virtualization::BareMetal));
         let machine = Virtualization::Machine("kvm".to_owned());
@@ -256,15 +246,16 @@ fn skip_expires_after_its_until_date() {
             "[preflight]\nskip = [{{ name = \"disk.filesystem\", reason = \"a toy\", until = {until} }}]\n"
         )
     };
-    check_with(&skip("2027-01-15"), Profile::Prod, id, Verdict::Skip, tmpfs);
-    check_with(&skip("2027-01-14"), Profile::Prod, id, Verdict::Fail, tmpfs);
-    check_with(&skip("2027-01-14"), Profile::Dev, id, Verdict::Warn, tmpfs);
-    let finding = finding_of(&skip("2027-01-14"), Profile::Prod, id, tmpfs);
+    check_with(&skip("2027-01-15"), id, Verdict::Skip, tmpfs);
+    check_with(&skip("2027-01-14"), id, Verdict::Fail, tmpfs);
+    let expired_in_dev = format!("{DEV}{}", skip("2027-01-14"));
+    check_with(&expired_in_dev, id, Verdict::Warn, tmpfs);
+    let finding = finding_of(&skip("2027-01-14"), id, tmpfs);
     assert!(
         finding.advice.ends_with("skipped until 2027-01-14: a toy"),
         "{finding:?}"
     );
-    let finding = finding_of(&skip("2027-01-15"), Profile::Prod, id, tmpfs);
+    let finding = finding_of(&skip("2027-01-15"), id, tmpfs);
     assert_eq!(finding.advice, "skipped: a toy, until 2027-01-15");
 }
 
@@ -318,7 +309,7 @@ fn median_fsync_p99_has_warn_and_fail_thresholds() {
         measured.fsync_rounds = Err("denied".to_owned());
     });
     let stricter = "[preflight]\nfsync_p99_warn = \"1ms\"\nfsync_p99_fail = \"5ms\"\n";
-    check_with(stricter, Profile::Prod, id, Verdict::Fail, with([6, 6, 6]));
+    check_with(stricter, id, Verdict::Fail, with([6, 6, 6]));
     // An instant sync suggests a volatile write cache.
     check(id, Verdict::Warn, with([0, 0, 0]));
 }
@@ -369,10 +360,10 @@ fn quota_warns_above_8_gib_and_fails_if_too_large_for_memory_or_disk() {
             measured.machine.memory = Some(ByteSize::from_gib(gib));
         }
     };
-    check_with(&quota("8GiB"), Profile::Prod, id, Verdict::Ok, with(64));
-    check_with(&quota("9GiB"), Profile::Prod, id, Verdict::Warn, with(64));
-    check_with(&quota("9GiB"), Profile::Prod, id, Verdict::Fail, with(8));
-    check_with(&quota("51GiB"), Profile::Prod, id, Verdict::Fail, with(64));
+    check_with(&quota("8GiB"), id, Verdict::Ok, with(64));
+    check_with(&quota("9GiB"), id, Verdict::Warn, with(64));
+    check_with(&quota("9GiB"), id, Verdict::Fail, with(8));
+    check_with(&quota("51GiB"), id, Verdict::Fail, with(64));
 }
 
 #[test]
@@ -414,55 +405,37 @@ fn bad_machine_settings_are_reported() {
 
 #[test]
 fn taken_port_firewall_and_bad_data_dir_are_reported() {
-    let port = |use_| {
-        move |m: &mut Measurements| {
-            m.ports = Some(vec![Port {
-                number: 2379,
-                usage: use_,
-            }]);
-        }
-    };
+    let number = 2379;
+    let port = |usage| move |m: &mut Measurements| m.ports = Some(vec![Port { number, usage }]);
     check(CheckId::NetPorts, Verdict::Ok, port(PortUse::Ours));
-    check(
-        CheckId::NetPorts,
-        Verdict::Fail,
-        port(PortUse::Taken("etcd".to_owned())),
-    );
+    let taken = PortUse::Taken("etcd".to_owned());
+    check(CheckId::NetPorts, Verdict::Fail, port(taken));
     check(CheckId::NetPorts, Verdict::Unknown, |m| m.ports = None);
     let firewall = |found| move |m: &mut Measurements| m.firewall = found;
     let ufw = FirewallManager::Ufw;
     let id = CheckId::NetFirewall;
-    check(id, Verdict::Ok, firewall(Firewall::Active(ufw, vec![])));
-    check(
-        id,
-        Verdict::Warn,
-        firewall(Firewall::Active(ufw, vec![2380])),
-    );
+    let closing = |ports| firewall(Firewall::Active(ufw, ports));
+    check(id, Verdict::Ok, closing(vec![]));
+    check(id, Verdict::Warn, closing(vec![2380]));
     check(id, Verdict::Unknown, firewall(Firewall::Unreadable(ufw)));
-    check(CheckId::DataState, Verdict::Ok, |m| {
-        m.data = DataState::Member;
-    });
-    check(CheckId::DataState, Verdict::Fail, |m| {
-        m.data = DataState::Incomplete("the log");
-    });
-    check(CheckId::DataState, Verdict::Fail, |m| {
-        m.data = DataState::NotADatabase;
-    });
-    check(CheckId::DataState, Verdict::Warn, |m| {
-        m.data = DataState::Foreign("notes".to_owned());
-    });
-    check(CheckId::DataState, Verdict::Unknown, |m| {
-        m.data = DataState::Unreadable;
-    });
+    for (state, expected) in [
+        (DataState::Member, Verdict::Ok),
+        (DataState::Incomplete("the log"), Verdict::Fail),
+        (DataState::NotADatabase, Verdict::Fail),
+        (DataState::Foreign("notes".to_owned()), Verdict::Warn),
+        (DataState::Unreadable, Verdict::Unknown),
+    ] {
+        check(CheckId::DataState, expected, |m| m.data = state);
+    }
 }
 
 #[test]
 fn dev_profile_and_skip_override_a_failure() {
     let id = CheckId::DiskFilesystem;
     let tmpfs = |m: &mut Measurements| storage_mut(m).filesystem = Filesystem::Memory("tmpfs");
-    check_with("", Profile::Dev, id, Verdict::Warn, tmpfs);
+    check_with(DEV, id, Verdict::Warn, tmpfs);
     let skip = "[preflight]\nskip = [{ name = \"disk.filesystem\", reason = \"a toy\" }]\n";
-    check_with(skip, Profile::Prod, id, Verdict::Skip, tmpfs);
+    check_with(skip, id, Verdict::Skip, tmpfs);
     // A check that passes is not reported as skipped.
-    check_with(skip, Profile::Prod, id, Verdict::Ok, |_| {});
+    check_with(skip, id, Verdict::Ok, |_| {});
 }

@@ -2,12 +2,12 @@
 
 use serde_json::json;
 
-use super::super::baseline::Percentiles;
-use super::super::finding::{Finding, Verdict};
-use super::super::fsync::{self, FsyncRound};
-use super::super::measure::Measurements;
 use super::disk::usable;
 use super::{micros, millis, unknown};
+use crate::check::baseline::Percentiles;
+use crate::check::finding::{Finding, Verdict};
+use crate::check::fsync::{self, FsyncRound};
+use crate::check::measure::Measurements;
 use crate::spec::{CheckId, Spec, TimeSpan};
 
 const COMMIT_OK: TimeSpan = TimeSpan::from_millis(25);
@@ -130,10 +130,9 @@ fn compare(
 mod tests {
     use std::time::Duration;
 
-    use super::super::super::baseline::Baseline;
     use super::super::tests::{check, finding_of};
     use super::*;
-    use crate::spec::Profile;
+    use crate::check::baseline::Baseline;
 
     fn round(p50: Duration, p99: Duration) -> FsyncRound {
         FsyncRound {
@@ -180,34 +179,19 @@ mod tests {
         };
         check(id, Verdict::Ok, |measured| measured.baseline = None);
         check(id, Verdict::Unknown, with(None, None, 400, 900));
-        check(
-            id,
-            Verdict::Ok,
-            with(spread(500, 900), spread(500, 900), 1999, 5000),
-        );
-        check(
-            id,
-            Verdict::Warn,
-            with(spread(500, 900), spread(500, 900), 2000, 5000),
-        );
-        check(
-            id,
-            Verdict::Warn,
-            with(spread(1500, 5000), spread(500, 5000), 2000, 5000),
-        );
+        let usual = spread(500, 900);
+        check(id, Verdict::Ok, with(usual, usual, 1999, 5000));
+        check(id, Verdict::Warn, with(usual, usual, 2000, 5000));
+        let (sync, commit) = (spread(1500, 5000), spread(500, 5000));
+        check(id, Verdict::Warn, with(sync, commit, 2000, 5000));
         // A slower p99 alone causes a warning only if it also exceeds an absolute limit: 10 ms for syncs, 25 ms for
         // commits.
-        check(id, Verdict::Ok, with(spread(500, 900), None, 600, 9_000));
-        check(id, Verdict::Warn, with(spread(500, 900), None, 600, 11_000));
-        check(id, Verdict::Ok, with(None, spread(500, 900), 600, 24_000));
+        check(id, Verdict::Ok, with(usual, None, 600, 9_000));
+        check(id, Verdict::Warn, with(usual, None, 600, 11_000));
+        check(id, Verdict::Ok, with(None, usual, 600, 24_000));
         // Very short latencies depend on caches, so a slowdown among them causes no warning.
         check(id, Verdict::Ok, with(spread(20, 50), None, 190, 400));
-        let finding = finding_of(
-            "",
-            Profile::Prod,
-            id,
-            with(spread(500, 900), None, 2100, 5000),
-        );
+        let finding = finding_of("", id, with(usual, None, 2100, 5000));
         assert_eq!(
             finding.value,
             "syncs 4.2 times slower, p50 2.10 ms, was 0.50 ms on 2027-01-15"
