@@ -85,7 +85,8 @@ impl Node {
             ))
         })?;
         let opened = data_dir::open(config, disk, &querier)?;
-        ext4_fast_commit::warn_if_affected(&data_paths(config));
+        let paths = data_paths(config);
+        ext4_fast_commit::warn_if_affected(&paths);
         let OpenedDataDir {
             identity,
             store,
@@ -93,8 +94,8 @@ impl Node {
             log,
             initial,
             remotes,
-            has_v2_requests: has_old_requests,
-            is_new: new,
+            has_v2_requests,
+            is_new,
         } = opened;
 
         // 1. The I/O-free cores.
@@ -108,12 +109,8 @@ impl Node {
         let views = Arc::new(Views::new(AppliedState::from_machine(&mut machine)));
         let state = Arc::new(ConsensusState::default());
 
-        let paths = data_paths(config);
-        let revision_log = Arc::new(RevisionLog::open(
-            disk,
-            &paths.data.join("member"),
-            recovered,
-        ));
+        let member_dir = paths.data.join("member");
+        let revision_log = Arc::new(RevisionLog::open(disk, &member_dir, recovered));
 
         // 2. The channels between the threads.
         let (raft, raft_inbox) = raft_queue(QUEUE_LENGTH_MAX);
@@ -133,14 +130,14 @@ impl Node {
             metrics.clone(),
         ));
 
-        let pace = LessorConfig {
+        let lessor_config = LessorConfig {
             election_timeout: config.election_timeout,
             retry: requests.timeout(),
             checkpoints: config.lease_checkpoint,
         };
         let lessor = Arc::new(Lessor::new(
             machine.leases(),
-            pace,
+            lessor_config,
             identity.node(),
             state.clone(),
             metrics.clone(),
@@ -212,7 +209,7 @@ impl Node {
             metrics: metrics.clone(),
             revision_log: revision_log.clone(),
         };
-        let pace = ApplyOptions {
+        let options = ApplyOptions {
             commit_interval: config.backend_batch_interval,
             commit_operations: config.backend_batch_limit.get(),
             snapshot_count: config.snapshot_count.get(),
@@ -224,11 +221,11 @@ impl Node {
             settings: data_dir::settings(config),
             configuration,
             snapshot_index,
-            has_v2_requests: has_old_requests,
+            has_v2_requests,
         };
         let init = ApplyThreadInit {
             id: identity.member,
-            apply_loop: ApplyLoop::new(applied, pace),
+            apply_loop: ApplyLoop::new(applied, options),
             snapshot_dir: data_paths(config).snap,
             space_return: config.space_return,
             slow_apply: config.warning_apply_duration,
@@ -317,7 +314,7 @@ impl Node {
             apply,
             threads,
             failures,
-            is_new: new,
+            is_new,
         })
     }
 
@@ -356,8 +353,8 @@ impl Node {
         let _ = apply.send(ApplyInput::TruncateLog(waiting));
         let _ = truncated.blocking_recv();
         raft.send(RaftInput::Stop);
-        for thread in threads.by_ref().take(1) {
-            let _ = thread.join();
+        if let Some(raft_thread) = threads.next() {
+            let _ = raft_thread.join();
         }
         let _ = apply.send(ApplyInput::Stop);
         member.watches.stop();
@@ -366,10 +363,7 @@ impl Node {
             let _ = thread.join();
         }
         member.requests.stop();
-        match failures.try_recv() {
-            Ok(failure) => Err(failure),
-            Err(_) => Ok(()),
-        }
+        failures.try_recv().map_or(Ok(()), Err)
     }
 }
 

@@ -26,7 +26,7 @@ use crate::auth::{self, SimpleTokens, TokenProvider};
 use crate::config::CURRENT_ENTRY_FORMAT_SINCE;
 use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
-use crate::handle::status::{BadRequest, from_join_error, from_request_error};
+use crate::handle::status::{BadRequest, from_request_error, run_blocking};
 use crate::threads::requests::SubmitError;
 use crate::threads::views::AppliedState;
 
@@ -52,15 +52,17 @@ impl AuthService {
         }
     }
 
-    /// Submits an auth change to the raft log. Returns the response header once the change is applied.
+    /// Submits an auth change to the raft log, in the given `field` of the raft request. Returns the response header
+    /// once the change is applied.
     async fn change<T>(
         &self,
         request: Request<T>,
-        into: impl FnOnce(T) -> InternalRaftRequest,
+        field: fn(&mut InternalRaftRequest) -> &mut Option<T>,
     ) -> Result<Option<ResponseHeader>, Status> {
         let caller = self.member.caller(&request)?;
-        let request = into(request.into_inner());
-        let (_, revision) = self.member.submit(&caller, request).await?;
+        let mut raft_request = InternalRaftRequest::default();
+        *field(&mut raft_request) = Some(request.into_inner());
+        let (_, revision) = self.member.submit(&caller, raft_request).await?;
         Ok(self.member.header(revision))
     }
 
@@ -81,8 +83,7 @@ impl AuthService {
     ) -> Result<T, Status> {
         let stopped = |_| Status::from(SubmitError::Stopped);
         let _permit = self.hashes.acquire().await.map_err(stopped)?;
-        let done = tokio::task::spawn_blocking(work).await;
-        done.map_err(|lost| from_join_error(&lost))
+        run_blocking(work).await
     }
 
     /// Refuses passwords while the cluster version is below 3.5: an etcd 3.4 member would not see the hash and
@@ -189,11 +190,7 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthEnableRequest>,
     ) -> Result<Response<AuthEnableResponse>, Status> {
-        let into = |request| InternalRaftRequest {
-            auth_enable: Some(request),
-            ..Default::default()
-        };
-        let header = self.change(request, into).await?;
+        let header = self.change(request, |raft| &mut raft.auth_enable).await?;
         Ok(Response::new(AuthEnableResponse { header }))
     }
 
@@ -201,11 +198,7 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthDisableRequest>,
     ) -> Result<Response<AuthDisableResponse>, Status> {
-        let into = |request| InternalRaftRequest {
-            auth_disable: Some(request),
-            ..Default::default()
-        };
-        let header = self.change(request, into).await?;
+        let header = self.change(request, |raft| &mut raft.auth_disable).await?;
         Ok(Response::new(AuthDisableResponse { header }))
     }
 
@@ -245,11 +238,7 @@ impl auth_server::Auth for AuthService {
             let hash = self.hash_password(&request, &name, password).await?;
             request.get_mut().hashed_password = hash;
         }
-        let into = |request| InternalRaftRequest {
-            auth_user_add: Some(request),
-            ..Default::default()
-        };
-        let header = self.change(request, into).await?;
+        let header = self.change(request, |raft| &mut raft.auth_user_add).await?;
         Ok(Response::new(AuthUserAddResponse { header }))
     }
 
@@ -261,8 +250,7 @@ impl auth_server::Auth for AuthService {
         let name = request.into_inner().name;
         // An anonymous caller is treated as having the empty user name, as in etcd.
         let own = caller.identity().map_or("", |own| own.user.as_str());
-        let is_own = own == name;
-        if !is_own {
+        if own != name {
             caller.require_root(&state)?;
         }
         let user = state.auth.get_user(&name);
@@ -289,11 +277,9 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthUserDeleteRequest>,
     ) -> Result<Response<AuthUserDeleteResponse>, Status> {
-        let into = |request| InternalRaftRequest {
-            auth_user_delete: Some(request),
-            ..Default::default()
-        };
-        let header = self.change(request, into).await?;
+        let header = self
+            .change(request, |raft| &mut raft.auth_user_delete)
+            .await?;
         Ok(Response::new(AuthUserDeleteResponse { header }))
     }
 
@@ -311,11 +297,9 @@ impl auth_server::Auth for AuthService {
         } else if !is_hash(&change.hashed_password) {
             return Err(Status::unknown(NO_PASSWORD));
         }
-        let into = |request| InternalRaftRequest {
-            auth_user_change_password: Some(request),
-            ..Default::default()
-        };
-        let header = self.change(request, into).await?;
+        let header = self
+            .change(request, |raft| &mut raft.auth_user_change_password)
+            .await?;
         Ok(Response::new(AuthUserChangePasswordResponse { header }))
     }
 
@@ -323,11 +307,9 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthUserGrantRoleRequest>,
     ) -> Result<Response<AuthUserGrantRoleResponse>, Status> {
-        let into = |request| InternalRaftRequest {
-            auth_user_grant_role: Some(request),
-            ..Default::default()
-        };
-        let header = self.change(request, into).await?;
+        let header = self
+            .change(request, |raft| &mut raft.auth_user_grant_role)
+            .await?;
         Ok(Response::new(AuthUserGrantRoleResponse { header }))
     }
 
@@ -335,11 +317,9 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthUserRevokeRoleRequest>,
     ) -> Result<Response<AuthUserRevokeRoleResponse>, Status> {
-        let into = |request| InternalRaftRequest {
-            auth_user_revoke_role: Some(request),
-            ..Default::default()
-        };
-        let header = self.change(request, into).await?;
+        let header = self
+            .change(request, |raft| &mut raft.auth_user_revoke_role)
+            .await?;
         Ok(Response::new(AuthUserRevokeRoleResponse { header }))
     }
 
@@ -347,11 +327,7 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthRoleAddRequest>,
     ) -> Result<Response<AuthRoleAddResponse>, Status> {
-        let into = |request| InternalRaftRequest {
-            auth_role_add: Some(request),
-            ..Default::default()
-        };
-        let header = self.change(request, into).await?;
+        let header = self.change(request, |raft| &mut raft.auth_role_add).await?;
         Ok(Response::new(AuthRoleAddResponse { header }))
     }
 
@@ -396,11 +372,9 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthRoleDeleteRequest>,
     ) -> Result<Response<AuthRoleDeleteResponse>, Status> {
-        let into = |request| InternalRaftRequest {
-            auth_role_delete: Some(request),
-            ..Default::default()
-        };
-        let header = self.change(request, into).await?;
+        let header = self
+            .change(request, |raft| &mut raft.auth_role_delete)
+            .await?;
         Ok(Response::new(AuthRoleDeleteResponse { header }))
     }
 
@@ -408,11 +382,9 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
-        let into = |request| InternalRaftRequest {
-            auth_role_grant_permission: Some(request),
-            ..Default::default()
-        };
-        let header = self.change(request, into).await?;
+        let header = self
+            .change(request, |raft| &mut raft.auth_role_grant_permission)
+            .await?;
         Ok(Response::new(AuthRoleGrantPermissionResponse { header }))
     }
 
@@ -420,11 +392,9 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<AuthRoleRevokePermissionResponse>, Status> {
-        let into = |request| InternalRaftRequest {
-            auth_role_revoke_permission: Some(request),
-            ..Default::default()
-        };
-        let header = self.change(request, into).await?;
+        let header = self
+            .change(request, |raft| &mut raft.auth_role_revoke_permission)
+            .await?;
         Ok(Response::new(AuthRoleRevokePermissionResponse { header }))
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 
 use crate::handle::local_member::LocalMember;
-use crate::handle::status::from_join_error;
+use crate::handle::status::run_blocking;
 use crate::revision_log::RevisionLog;
 use crate::rpc::wire;
 
@@ -65,14 +65,13 @@ impl ChangeFinder {
         }
         let header = self.member.header(state.view.revision());
         let revision_log = self.member.revision_log.clone();
-        let found = tokio::task::spawn_blocking(move || {
+        let found = run_blocking(move || {
             let _permit = permit;
             let has_peers = state.members.iter().nth(1).is_some();
             find(&state.view, &keys, from, &revision_log, has_peers)
         });
-        let found = found.await;
-        let found = found.map_err(|lost| from_join_error(&lost))?;
-        let found = found.map_err(|fault| self.member.handle_read_error(fault))?;
+        let found = found.await?;
+        let found = found.map_err(|error| self.member.handle_read_error(error))?;
         Ok(Response::new(PastChangesResponse {
             header,
             left_out: left_out as u64,

@@ -26,7 +26,6 @@ pub(super) fn total_operations_max(operations_max: usize) -> usize {
     OPERATIONS_MAX.max(operations_max.saturating_mul(3))
 }
 
-/// Checks a range.
 pub(crate) fn range(request: &RangeRequest) -> Result<(), BadRequest> {
     if request.key.is_empty() {
         return Err(BadRequest::EmptyKey);
@@ -40,7 +39,6 @@ pub(crate) fn range(request: &RangeRequest) -> Result<(), BadRequest> {
     }
 }
 
-/// Checks a put.
 pub(crate) fn put(request: &PutRequest) -> Result<(), BadRequest> {
     if request.key.is_empty() {
         return Err(BadRequest::EmptyKey);
@@ -54,7 +52,6 @@ pub(crate) fn put(request: &PutRequest) -> Result<(), BadRequest> {
     Ok(())
 }
 
-/// Checks a deletion.
 pub(crate) fn delete_range(request: &DeleteRangeRequest) -> Result<(), BadRequest> {
     if request.key.is_empty() {
         Err(BadRequest::EmptyKey)
@@ -78,11 +75,8 @@ fn check_lists(
     depth: usize,
     left: &mut usize,
 ) -> Result<(), BadRequest> {
-    let longest = request
-        .compare
-        .len()
-        .max(request.success.len())
-        .max(request.failure.len());
+    let longest_branch = request.success.len().max(request.failure.len());
+    let longest = longest_branch.max(request.compare.len());
     let operations = request.success.len() + request.failure.len();
     *left = left
         .checked_sub(operations)
@@ -196,22 +190,17 @@ mod tests {
     use proto::etcdserverpb::Compare;
 
     use super::*;
-
-    fn op(request: Request) -> RequestOp {
-        RequestOp {
-            request: Some(request),
-        }
-    }
+    use crate::api::ownership::operation;
 
     fn put_op(key: &str) -> RequestOp {
-        op(Request::RequestPut(PutRequest {
+        operation(Request::RequestPut(PutRequest {
             key: key.to_owned().into(),
             ..Default::default()
         }))
     }
 
     fn delete_op(key: &str, end: &str) -> RequestOp {
-        op(Request::RequestDeleteRange(DeleteRangeRequest {
+        operation(Request::RequestDeleteRange(DeleteRangeRequest {
             key: key.to_owned().into(),
             range_end: end.to_owned().into(),
             ..Default::default()
@@ -219,7 +208,7 @@ mod tests {
     }
 
     fn txn_op(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
-        op(Request::RequestTxn(TxnRequest {
+        operation(Request::RequestTxn(TxnRequest {
             success,
             failure,
             ..Default::default()

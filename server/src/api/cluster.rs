@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, async_trait};
 
 use crate::config::PeerUrl;
 use crate::config::identity::member_id;
-use crate::handle::local_member::LocalMember as Served;
+use crate::handle::local_member::LocalMember;
 use crate::handle::status::{BadRequest, from_request_error};
 use crate::sys::clock;
 use crate::threads::requests::SubmitError;
@@ -28,11 +28,11 @@ use crate::threads::requests::SubmitError;
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) struct ClusterService {
-    member: Arc<Served>,
+    member: Arc<LocalMember>,
 }
 
 impl ClusterService {
-    pub(super) fn new(member: Arc<Served>) -> ClusterService {
+    pub(super) fn new(member: Arc<LocalMember>) -> ClusterService {
         ClusterService { member }
     }
 
@@ -93,7 +93,7 @@ struct QuorumHealth {
 }
 
 impl QuorumHealth {
-    fn of(member: &Served) -> QuorumHealth {
+    fn of(member: &LocalMember) -> QuorumHealth {
         let state = member.state();
         let voters = || state.members.iter().filter(|member| !member.learner);
         QuorumHealth {
@@ -145,7 +145,7 @@ impl QuorumHealth {
 }
 
 /// How long the member `id` has been connected to the local member; [`Duration::MAX`] for the local member itself.
-fn active_for(member: &Served, id: MemberId) -> Option<Duration> {
+fn active_for(member: &LocalMember, id: MemberId) -> Option<Duration> {
     if id == member.identity().member {
         Some(Duration::MAX)
     } else {
@@ -190,11 +190,8 @@ impl cluster_server::Cluster for ClusterService {
             client_urls: Vec::new(),
         };
         let change = MemberChange::Add(added.clone());
-        self.member
-            .state()
-            .members
-            .check(&change)
-            .map_err(from_request_error)?;
+        let checked = self.member.state().members.check(&change);
+        checked.map_err(from_request_error)?;
         self.check_quorum_health(|health| health.check_add(added.learner))?;
         let kind = if added.learner {
             ConfigurationChangeKind::AddLearnerNode
@@ -327,11 +324,8 @@ impl ClusterService {
             return Err(from_request_error(RequestError::MemberNotFound));
         };
         let promotion = MemberChange::Promote(id);
-        self.member
-            .state()
-            .members
-            .check(&promotion)
-            .map_err(from_request_error)?;
+        let checked = self.member.state().members.check(&promotion);
+        checked.map_err(from_request_error)?;
         if learner * 10 < own * 9 {
             return Err(BadRequest::LearnerNotReady.into());
         }
@@ -342,7 +336,7 @@ impl ClusterService {
     }
 }
 
-impl Served {
+impl LocalMember {
     /// Promotes a learner on behalf of another member. Returns the resulting member list in the JSON format of the peer
     /// protocol. `token` identifies the client, whose permissions the other member has already checked.
     pub(crate) async fn promote_for_peer(
@@ -368,10 +362,8 @@ impl Served {
 /// Validates peer URLs and returns them trimmed, which is the form in which they are stored.
 fn peer_urls(urls: &[String]) -> Result<Vec<String>, Status> {
     let parsed = urls.iter().map(|url| PeerUrl::to_advertise(url));
-    match parsed
-        .map(|url| url.map(|url| url.to_string()))
-        .collect::<Result<Vec<_>, _>>()
-    {
+    let urls = parsed.map(|url| url.map(|url| url.to_string()));
+    match urls.collect::<Result<Vec<_>, _>>() {
         Ok(urls) if !urls.is_empty() => Ok(urls),
         _ => Err(BadRequest::InvalidMemberUrls.into()),
     }

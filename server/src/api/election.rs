@@ -34,9 +34,6 @@ impl ElectionService {
     }
 }
 
-/// The observer has disconnected.
-struct Disconnected;
-
 #[async_trait]
 impl election_server::Election for ElectionService {
     async fn campaign(
@@ -181,9 +178,8 @@ async fn observe(call: &OwnershipCall, name: &[u8], observer: &Observer) -> Resu
         if sent.await.is_err() {
             return Ok(());
         }
-        match follow_leader(call, key, revision + 1, observer).await? {
-            Ok(true) => {}
-            Ok(false) | Err(Disconnected) => return Ok(()),
+        if !follow_leader(call, key, revision + 1, observer).await? {
+            return Ok(());
         }
     }
 }
@@ -221,13 +217,13 @@ async fn await_first_candidate(
 }
 
 /// Sends the observer the values of one leader. Returns true when the leader's key has been deleted, and false when the
-/// watch is lost.
+/// watch is lost or the observer has disconnected.
 async fn follow_leader(
     call: &OwnershipCall,
     key: Bytes,
     from: i64,
     observer: &Observer,
-) -> Result<Result<bool, Disconnected>, Status> {
+) -> Result<bool, Status> {
     let mut watch = call.watch(WatchCreateRequest {
         key,
         start_revision: from,
@@ -235,20 +231,20 @@ async fn follow_leader(
     });
     while let Some(response) = watch.next().await? {
         if response.canceled {
-            return Ok(Ok(false));
+            return Ok(false);
         }
         for event in response.events {
             if event.r#type() == EventType::Delete {
-                return Ok(Ok(true));
+                return Ok(true);
             }
             let sent = observer.send(Ok(LeaderResponse {
                 header: response.header,
                 kv: event.kv,
             }));
             if sent.await.is_err() {
-                return Ok(Err(Disconnected));
+                return Ok(false);
             }
         }
     }
-    Ok(Ok(false))
+    Ok(false)
 }

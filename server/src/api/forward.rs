@@ -78,10 +78,7 @@ impl LocalMember {
         match reply.map_err(|lost| from_join_error(&lost))?? {
             LeaderReply::Ok(body) => Ok(decode_response::<LeaseKeepAliveResponse>(body)?.ttl),
             LeaderReply::Rejected(StatusCode::NOT_FOUND, _) => Ok(0),
-            LeaderReply::Rejected(StatusCode::REQUEST_TIMEOUT, _) => {
-                Err(SubmitError::NotAppliedInTime.into())
-            }
-            LeaderReply::Rejected(_, text) => Err(Status::unknown(text)),
+            LeaderReply::Rejected(status, text) => Err(lease_error(status, text)),
         }
     }
 
@@ -112,10 +109,7 @@ impl LocalMember {
                 Ok(Some((response.ttl, response.granted_ttl)))
             }
             LeaderReply::Rejected(StatusCode::NOT_FOUND, _) => Ok(None),
-            LeaderReply::Rejected(StatusCode::REQUEST_TIMEOUT, _) => {
-                Err(SubmitError::NotAppliedInTime.into())
-            }
-            LeaderReply::Rejected(_, text) => Err(Status::unknown(text)),
+            LeaderReply::Rejected(status, text) => Err(lease_error(status, text)),
         }
     }
 
@@ -196,6 +190,14 @@ impl LocalMember {
         let state = self.state();
         let leader = state.members.get(MemberId(self.leader()));
         leader.map_or_else(Vec::new, |leader| leader.peer_urls.clone())
+    }
+}
+
+/// The error for a lease request that the leader has rejected.
+fn lease_error(status: StatusCode, text: String) -> Status {
+    match status {
+        StatusCode::REQUEST_TIMEOUT => SubmitError::NotAppliedInTime.into(),
+        _ => Status::unknown(text),
     }
 }
 

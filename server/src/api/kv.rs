@@ -134,10 +134,8 @@ impl KvService {
         );
         let received = clock::monotonic();
         let observe = move |member: &LocalMember, response: Option<&_>| {
-            let (kind, took) = (
-                member.metrics.requests.read_only_txn(),
-                clock::monotonic() - received,
-            );
+            let kind = member.metrics.requests.read_only_txn();
+            let took = clock::monotonic() - received;
             if observe_read(member, kind, took, response.is_some()) {
                 slow_request::log_txn(took, member.limits.slow_apply, &request, response);
             }
@@ -176,8 +174,8 @@ impl KvService {
         if let Some(txn) = request.txn_to_precheck() {
             self.precheck(credentials, to_txn(txn)?).await?;
         }
-        let (answer, revision) = self.member.submit(&caller, &request).await?;
-        self.finish_write(cost, answer, revision).await
+        let (result, revision) = self.member.submit(&caller, &request).await?;
+        self.finish_write(cost, result, revision).await
     }
 
     /// Builds the response to a write that has been applied. `cost` is the write's estimated cost against the database
@@ -233,9 +231,6 @@ fn charge_txn(budget: &mut Budget<'_>, view: &View, txn: &Txn) -> Result<(), Bud
 
 /// Whether all operations of a transaction are range reads.
 pub(super) fn is_read_only(request: &TxnRequest) -> bool {
-    request
-        .success
-        .iter()
-        .chain(&request.failure)
-        .all(|operation| matches!(operation.request, Some(Operation::RequestRange(_))))
+    let mut operations = request.success.iter().chain(&request.failure);
+    operations.all(|operation| matches!(operation.request, Some(Operation::RequestRange(_))))
 }

@@ -133,19 +133,15 @@ impl KvHandler {
     ) -> Result<UnaryReply, Status> {
         let (member, cost) = (&*self.kv.member, pending.cost);
         if let Some(kind) = pending.kind {
-            member
-                .metrics
-                .requests
-                .observe(kind, outcome.is_ok(), now - pending.submitted);
+            let took = now - pending.submitted;
+            member.metrics.requests.observe(kind, outcome.is_ok(), took);
         }
         let (applied, timings) = outcome?;
         if let Some(timings) = timings {
             pending.trace.record_timings(pending.submitted, &timings);
         }
-        let (result, revision) = (
-            applied.result.map_err(status::from_request_error)?,
-            applied.revision,
-        );
+        let result = applied.result.map_err(status::from_request_error)?;
+        let revision = applied.revision;
         let respond = || write::respond(&result, revision, &mut Budget::inline(member));
         if member.has_space_for(cost)
             && let Some(reply) = reply_if_done(trace::CURRENT.sync_scope(pending.trace, respond))

@@ -45,10 +45,8 @@ pub(super) async fn serve(
         "RangeStream" => {
             let cursor = RangeCursor::open(&kv, credentials, decode(message)?).await?;
             let disconnect = head.extensions.remove::<Disconnect>();
-            return Ok(respond(
-                range_stream(kv, cursor, is_gzip, disconnect),
-                is_gzip,
-            ));
+            let messages = range_stream(kv, cursor, is_gzip, disconnect);
+            return Ok(respond(messages, is_gzip));
         }
         "Compact" => compact(&kv, &credentials, message).await?,
         _ => {
@@ -145,12 +143,16 @@ fn respond(
             Some(Err(status)) => status,
             None => Status::ok(""),
         };
-        let mut trailers = HeaderMap::new();
-        if status.add_header(&mut trailers).is_err() {
-            trailers.insert("grpc-status", HeaderValue::from(Code::Unknown as i32));
-        }
-        Some((Frame::trailers(trailers), None))
+        Some((Frame::trailers(trailers(&status)), None))
     });
+    grpc_response(frames, is_gzip)
+}
+
+/// Builds a gRPC response whose body consists of `frames`.
+pub(super) fn grpc_response(
+    frames: impl Stream<Item = Frame<Bytes>> + Send + 'static,
+    is_gzip: bool,
+) -> Response<Body> {
     let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -158,6 +160,14 @@ fn respond(
         headers.insert("grpc-encoding", HeaderValue::from_static("gzip"));
     }
     response
+}
+
+pub(super) fn trailers(status: &Status) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    if status.add_header(&mut trailers).is_err() {
+        trailers.insert("grpc-status", HeaderValue::from(Code::Unknown as i32));
+    }
+    trailers
 }
 
 /// A decoder that returns the raw bytes of each message.

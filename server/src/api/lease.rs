@@ -132,16 +132,19 @@ impl LeaseService {
 
 /// Lease operations that run on the leader.
 impl LocalMember {
+    /// Fails unless this member is the primary lessor.
+    pub(super) fn require_primary(&self) -> Result<(), Status> {
+        self.refresh_lessor_role()
+            .then_some(())
+            .ok_or_else(not_primary)
+    }
+
     /// Renews a lease; returns its remaining seconds, 0 if it no longer exists.
     pub(crate) async fn renew_as_leader(&self, id: LeaseId) -> Result<i64, Status> {
         loop {
-            if !self.refresh_lessor_role() {
-                return Err(not_primary());
-            }
+            self.require_primary()?;
             let is_current = self.confirm_leadership(id).await?;
-            if !self.refresh_lessor_role() {
-                return Err(not_primary());
-            }
+            self.require_primary()?;
             let mut renewal = self.lessor.renew(id);
             if renewal == LeaseRenewal::Unknown && !is_current {
                 // A follower may have acknowledged the grant before the leader has applied it, so catch up and try
@@ -188,14 +191,10 @@ impl LocalMember {
         &self,
         id: LeaseId,
     ) -> Result<Option<(i64, i64)>, Status> {
-        if !self.refresh_lessor_role() {
-            return Err(not_primary());
-        }
+        self.require_primary()?;
         // A new leader may already have granted or revoked the lease, so do a linearizable read first.
         self.linearizable_state().await?;
-        if !self.refresh_lessor_role() {
-            return Err(not_primary());
-        }
+        self.require_primary()?;
         Ok(self.lessor.time_to_live(id))
     }
 
@@ -250,7 +249,7 @@ impl LocalMember {
     }
 }
 
-pub(super) fn not_primary() -> Status {
+fn not_primary() -> Status {
     Status::unknown(NOT_PRIMARY)
 }
 
@@ -278,11 +277,8 @@ impl lease_server::Lease for LeaseService {
             lease_grant: Some(grant),
             ..Default::default()
         };
-        match self
-            .member
-            .submit_with_quota(&caller, LEASE_COST, request)
-            .await?
-        {
+        let submitted = self.member.submit_with_quota(&caller, LEASE_COST, request);
+        match submitted.await? {
             (CommandResult::LeaseGranted(ttl), revision) => Ok(Response::new(LeaseGrantResponse {
                 header: self.member.header(revision),
                 id,
@@ -375,11 +371,8 @@ impl lease_server::Lease for LeaseService {
             let list = move || lease.list(&caller);
             let list = self.member.build_response(&permit, list).await??;
             let bytes = list.encoded_len();
-            match self
-                .member
-                .response_with_permit(permit, list, bytes)
-                .await?
-            {
+            let response = self.member.response_with_permit(permit, list, bytes);
+            match response.await? {
                 Break(response) => return Ok(response),
                 Continue(larger) => permit = larger,
             }

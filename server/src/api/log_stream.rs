@@ -11,7 +11,7 @@ use timespec::timeline::ClockReading;
 use tonic::Status;
 
 use crate::handle::local_member::LocalMember;
-use crate::handle::status::from_join_error;
+use crate::handle::status::run_blocking;
 use crate::revision_log::stamp;
 use crate::sys::clock;
 use crate::threads::requests::SubmitError;
@@ -36,11 +36,10 @@ pub(super) async fn open(
         term: Term(request.after_term),
     };
     let location = member.wal_location.clone();
-    let follower =
-        run_blocking(move || WalTailer::open(location.disk, &location.dir, after)).await?;
+    let tailer = run_blocking(move || WalTailer::open(location.disk, &location.dir, after)).await?;
     let stream = LogStream {
         member,
-        follower: follower.map_err(|error| follow_error_status(&error))?,
+        tailer: tailer.map_err(|error| tail_error_status(&error))?,
         unchecked: Some(request).filter(|request| request.after_checksum != 0),
         read_at: clock::monotonic(),
         is_behind: true,
@@ -56,7 +55,7 @@ pub(super) async fn open(
 
 struct LogStream {
     member: Arc<LocalMember>,
-    follower: WalTailer,
+    tailer: WalTailer,
     /// The request, kept until its `after_checksum` has been compared with the entry in the log.
     unchecked: Option<PastLogRequest>,
     /// The last time at which reading the WAL made progress or had nothing left to read.
@@ -83,22 +82,22 @@ impl LogStream {
         let current = current.ok().and_then(Result::ok);
         let state = current.clone().unwrap_or_else(|| member.state());
         let applied = wal::Index(state.applied.index);
-        if current.is_some() && applied < self.follower.last().index {
+        if current.is_some() && applied < self.tailer.last().index {
             return Err(Status::failed_precondition(format!(
                 "the log of the cluster ends at entry {}",
                 applied.0
             )));
         }
 
-        let mut follower = self.follower;
-        let (follower, entries) = run_blocking(move || {
-            let entries = follower.read(applied, MESSAGE_BYTES);
-            (follower, entries)
+        let mut tailer = self.tailer;
+        let (tailer, entries) = run_blocking(move || {
+            let entries = tailer.read(applied, MESSAGE_BYTES);
+            (tailer, entries)
         })
         .await?;
-        let entries = entries.map_err(|error| follow_error_status(&error))?;
-        self.follower = follower;
-        let last = self.follower.last().index;
+        let entries = entries.map_err(|error| tail_error_status(&error))?;
+        self.tailer = tailer;
+        let last = self.tailer.last().index;
         if !entries.is_empty() || last >= applied {
             self.read_at = clock::monotonic();
             self.verify_start_checksum(!entries.is_empty() || last == applied)?;
@@ -125,7 +124,7 @@ impl LogStream {
     /// identify an entry if a data directory was rolled back or copied.
     fn verify_start_checksum(&mut self, is_committed: bool) -> Result<(), Status> {
         let request = self.unchecked.take_if(|_| is_committed);
-        match request.zip(self.follower.start_checksum()) {
+        match request.zip(self.tailer.start_checksum()) {
             Some((request, found)) if found != request.after_checksum => {
                 let text = format!(
                     "the log has a different entry at index {}",
@@ -176,18 +175,11 @@ fn to_wire(entry: wal::Entry) -> PastEntry {
     }
 }
 
-fn follow_error_status(error: &TailError) -> Status {
+fn tail_error_status(error: &TailError) -> Status {
     let text = error.to_string();
     match error {
         TailError::Storage(_) => Status::internal(text),
         TailError::EntryMissing(_) => Status::out_of_range(text),
         TailError::TermMismatch { .. } => Status::failed_precondition(text),
     }
-}
-
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|lost| from_join_error(&lost))
 }

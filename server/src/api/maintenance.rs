@@ -16,7 +16,7 @@ use proto::etcdserverpb::{
 };
 use proto::membershippb::DowngradeInfoSetRequest;
 use sha2::{Digest, Sha256};
-use state_machine::{CommandResult, MemberId, schema, version_numbers};
+use state_machine::{CommandResult, MemberId, StateMachineError, schema, version_numbers};
 use storage::{BackupReader, Committed, StorageError};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -26,7 +26,7 @@ use tonic::{Request, Response, Status, async_trait};
 use crate::config::ETCD_VERSION;
 use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
-use crate::handle::status::{BadRequest, from_join_error};
+use crate::handle::status::{BadRequest, from_join_error, run_blocking};
 use crate::sys::clock;
 use crate::tasks::cluster_version;
 use crate::threads::inputs::ApplyInput;
@@ -147,12 +147,10 @@ impl maintenance_server::Maintenance for MaintenanceService {
         if leader == 0 {
             errors.push("etcdserver: no leader".to_owned());
         }
-        errors.extend(
-            state
-                .alarms
-                .iter()
-                .map(|alarm| format!("memberID:{} alarm:{} ", alarm.member.0, alarm.kind.name())),
-        );
+        for alarm in state.alarms.iter() {
+            let (member, kind) = (alarm.member.0, alarm.kind.name());
+            errors.push(format!("memberID:{member} alarm:{kind} "));
+        }
         let version = state.members.version().unwrap_or_default();
         Ok(Response::new(StatusResponse {
             header: self.member.header(state.view.revision()),
@@ -192,7 +190,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
         let permit = acquire(&self.hashes).await;
         let committed = self.flush().await?;
         let metrics = self.member.metrics.clone();
-        let hash = tokio::task::spawn_blocking(move || {
+        let hash = run_blocking(move || {
             let _permit = permit;
             let started = clock::monotonic();
             let hash = database_hash(&committed);
@@ -200,11 +198,10 @@ impl maintenance_server::Maintenance for MaintenanceService {
             metrics.mvcc.hash_duration.observe(took.as_secs_f64());
             hash
         })
-        .await
-        .map_err(|lost| from_join_error(&lost))?
-        .map_err(|fault| {
+        .await?
+        .map_err(|error| {
             self.member
-                .handle_read_error(state_machine::StateMachineError::from(fault))
+                .handle_read_error(StateMachineError::from(error))
         })?;
         let header = self.member.header(self.member.state().view.revision());
         Ok(Response::new(HashResponse { header, hash }))
@@ -216,9 +213,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
     ) -> Result<Response<HashKvResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let revision = request.into_inner().revision;
-        let state = self.member.state();
-        caller.require_root(&state)?;
-        drop(state);
+        caller.require_root(&self.member.state())?;
         let permit = acquire(&self.hashes).await;
         let member = self.member.clone();
         // Compute the hash in a separate task, so that the permit is held until the computation ends even if the client
@@ -251,9 +246,8 @@ impl maintenance_server::Maintenance for MaintenanceService {
         tokio::task::spawn_blocking(move || {
             let _permit = permit;
             let started = clock::monotonic();
-            let on_read_error = |fault: StorageError| {
-                member.handle_read_error(state_machine::StateMachineError::from(fault))
-            };
+            let on_read_error =
+                |error: StorageError| member.handle_read_error(StateMachineError::from(error));
             send_snapshot(&committed, &sender, SNAPSHOT_STALL_MAX, on_read_error);
             let took = (clock::monotonic() - started).as_secs_f64();
             let metrics = &member.metrics;
@@ -393,18 +387,16 @@ fn to_i64(size: u64) -> i64 {
 }
 
 /// CRC-32C over the names and records of all buckets, except the records that differ even between consistent members.
-fn database_hash(committed: &Committed) -> Result<u32, storage::StorageError> {
+fn database_hash(committed: &Committed) -> Result<u32, StorageError> {
     let mut hash = 0;
     for name in committed.bucket_names()? {
-        let Some(bucket) = std::str::from_utf8(&name)
-            .ok()
-            .map(|name| committed.bucket(name))
-        else {
+        let Ok(text) = std::str::from_utf8(&name) else {
             continue;
         };
+        let bucket = committed.bucket(text)?.expect("the bucket was listed");
         hash = crc32c::crc32c_append(hash, &name);
         let is_meta = name == schema::META.as_bytes();
-        for record in bucket?.expect("the bucket was listed").range(&[])? {
+        for record in bucket.range(&[])? {
             let (key, value) = record?;
             let excluded = [
                 schema::CONSISTENT_INDEX,

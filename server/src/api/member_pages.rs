@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use consensus::NodeId;
 use mvcc::{KeyRange, RangeQuery};
+use nix::sys::resource::{Resource, getrlimit};
+use serde_json::json;
 use state_machine::AlarmKind;
 
 use crate::config::{Config, ListenTls};
@@ -73,37 +75,28 @@ impl StatusProvider for MemberPages {
     }
 
     fn refresh_metrics(&self) {
-        let metrics = self.member.metrics();
+        let Metrics { server, mvcc, .. } = self.member.metrics();
         let state = self.member.state();
         let leads = self.member.leader() == self.member.identity().member.0;
-        metrics.server.has_leader.set(i64::from(self.has_leader()));
-        metrics.server.is_leader.set(i64::from(leads));
-        metrics
-            .server
-            .is_learner
-            .set(i64::from(self.member.is_learner()));
-        metrics
-            .server
-            .proposals_committed
-            .set(self.member.commit_index());
-        metrics.server.proposals_applied.set(state.applied.index);
+        server.has_leader.set(i64::from(self.has_leader()));
+        server.is_leader.set(i64::from(leads));
+        server.is_learner.set(i64::from(self.member.is_learner()));
+        server.proposals_committed.set(self.member.commit_index());
+        server.proposals_applied.set(state.applied.index);
         let pending = i64::try_from(self.member.pending_requests()).unwrap_or(i64::MAX);
-        metrics.server.proposals_pending.set(pending);
+        server.proposals_pending.set(pending);
         let gauge = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let view = &state.view;
-        metrics.mvcc.keys.set(gauge(view.live_keys()));
-        metrics.mvcc.current_revision.set(view.revision().0);
+        mvcc.keys.set(gauge(view.live_keys()));
+        mvcc.current_revision.set(view.revision().0);
         let compacted = view.compact_revision().map_or(-1, |revision| revision.0);
-        metrics.mvcc.compact_revision.set(compacted);
-        metrics.mvcc.auth_revision.set(gauge(state.auth.revision()));
-        metrics.mvcc.db_total_size_in_bytes.set(state.size);
-        metrics
-            .mvcc
-            .db_total_size_in_use_in_bytes
-            .set(state.size_in_use);
+        mvcc.compact_revision.set(compacted);
+        mvcc.auth_revision.set(gauge(state.auth.revision()));
+        mvcc.db_total_size_in_bytes.set(state.size);
+        mvcc.db_total_size_in_use_in_bytes.set(state.size_in_use);
         if let Some((major, minor)) = state.members.version_numbers() {
             let version = format!("{major}.{minor}");
-            metrics.server.set_cluster_version(&version);
+            server.set_cluster_version(&version);
         }
     }
 
@@ -167,7 +160,7 @@ impl StatusProvider for MemberPages {
         let member = &self.member;
         let state = member.state();
         let leads = member.leader() == member.identity().member.0;
-        let status = serde_json::json!({
+        let status = json!({
             "id": member.identity().member.to_string(),
             "term": member.consensus.term(),
             "vote": format!("{:x}", member.consensus.vote()),
@@ -181,14 +174,11 @@ impl StatusProvider for MemberPages {
         let arguments: Vec<String> = std::env::args_os()
             .map(|argument| argument.to_string_lossy().into_owned())
             .collect();
-        let files = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE);
+        let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
         let members = [
-            ("cmdline", serde_json::json!(arguments)),
-            (
-                "file_descriptor_limit",
-                serde_json::json!(files.map_or(0, |(soft, _)| soft)),
-            ),
-            ("memstats", serde_json::json!({})),
+            ("cmdline", json!(arguments)),
+            ("file_descriptor_limit", json!(files)),
+            ("memstats", json!({})),
             ("raft.status", status),
         ];
         let lines: Vec<String> = members

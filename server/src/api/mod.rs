@@ -186,11 +186,8 @@ impl Api {
         let leaders = self.member.consensus.watch_leader();
         let election_timeout = self.member.limits().election_timeout;
         Box::pin(async move {
-            Ok(RequireLeaderBody::wrap(
-                response.await?,
-                leaders,
-                election_timeout,
-            ))
+            let response = response.await?;
+            Ok(RequireLeaderBody::wrap(response, leaders, election_timeout))
         })
     }
 

@@ -81,15 +81,10 @@ impl OwnershipCall {
 
     async fn execute<M: Message + Default>(&self, request: KvRequest) -> Result<M, Status> {
         let credentials = Credentials::from_request(&self.sub_request(())).into_owned();
-        let response = KvService::new(self.member.clone())
-            .execute(credentials, request)
-            .await;
-        kv::decode(
-            response
-                .map_err(strip_etcd_code)?
-                .into_bytes()
-                .slice(PREFIX_BYTES..),
-        )
+        let kv = KvService::new(self.member.clone());
+        let response = kv.execute(credentials, request).await;
+        let message = response.map_err(strip_etcd_code)?.into_bytes();
+        kv::decode(message.slice(PREFIX_BYTES..))
     }
 
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {

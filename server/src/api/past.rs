@@ -46,14 +46,10 @@ impl past_server::Past for PastService {
     ) -> Result<Response<PastPositionResponse>, Status> {
         let state = self.member.state();
         self.member.caller(&request)?.require_user(&state)?;
+        let incarnation = self.member.revision_log.incarnation.get();
         Ok(Response::new(PastPositionResponse {
             header: self.member.header(state.view.revision()),
-            incarnation: self
-                .member
-                .revision_log
-                .incarnation
-                .get()
-                .unwrap_or_default(),
+            incarnation: incarnation.unwrap_or_default(),
             applied_index: state.applied.index,
             now: self.member.transport.cluster_time().as_secs(),
         }))

@@ -54,35 +54,33 @@ impl PeerHandler {
             require_method(&request, &Method::POST, Some("POST"))?;
             return promote(&member, id, &request).await;
         }
+        let require_get = || require_method(&request, &Method::GET, Some("GET"));
         match path.as_str() {
             "/version" => {
-                require_method(&request, &Method::GET, Some("GET"))?;
+                require_get()?;
                 Ok(version(&member))
             }
             "/members" => {
-                require_method(&request, &Method::GET, Some("GET"))?;
+                require_get()?;
                 Ok(json_response(member.members_json()))
             }
             "/downgrade/enabled" => {
-                require_method(&request, &Method::GET, Some("GET"))?;
+                require_get()?;
                 let state = member.linearizable_state().await?;
                 let enabled = state.downgrade.enabled.to_string();
                 Ok(ok_response("text/plain", enabled.into()))
             }
             "/members/hashkv" => {
-                require_method(&request, &Method::GET, Some("GET"))?;
+                require_get()?;
                 hash_kv(&member, &request).await
             }
             change_times::REVISION_ROUTE => {
-                require_method(&request, &Method::GET, Some("GET"))?;
+                require_get()?;
                 let found = member.own_revision_at(parse_number(&request)?).await?;
-                Ok(ok_response(
-                    "application/protobuf",
-                    found.encode_to_vec().into(),
-                ))
+                Ok(protobuf_response(&found))
             }
             change_times::TIMES_ROUTE => {
-                require_method(&request, &Method::GET, Some("GET"))?;
+                require_get()?;
                 let records = member.export_times(parse_number(&request)?).await?;
                 Ok(ok_response("application/octet-stream", records))
             }
@@ -135,14 +133,12 @@ impl TransportHandler for PeerHandler {
 
     fn handle_request(&self, request: Request<Bytes>) -> BoxFuture<'_, Response<Bytes>> {
         Box::pin(async {
-            let mut response = match self.route(request).await {
-                Ok(response) => response,
-                Err(error) => error.into_response(),
-            };
+            let response = self.route(request).await;
+            let mut response = response.unwrap_or_else(HttpError::into_response);
             let member = self.member.get().and_then(Weak::upgrade);
             if let Some(member) = member {
                 let cluster = format!("{:x}", member.identity().cluster.0);
-                let cluster = HeaderValue::try_from(cluster).expect("digits");
+                let cluster = HeaderValue::try_from(cluster).expect("hex digits are valid");
                 response.headers_mut().insert(CLUSTER_ID, cluster);
             }
             response
@@ -167,10 +163,8 @@ impl HttpError {
     }
 
     fn into_response(self) -> Response<Bytes> {
-        let mut response = ok_response(
-            "text/plain; charset=utf-8",
-            format!("{}\n", self.text).into(),
-        );
+        let body = format!("{}\n", self.text);
+        let mut response = ok_response("text/plain; charset=utf-8", body.into());
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
         headers.insert(
@@ -226,6 +220,10 @@ fn ok_response(content_type: &'static str, body: Bytes) -> Response<Bytes> {
     let content_type = HeaderValue::from_static(content_type);
     response.headers_mut().insert(CONTENT_TYPE, content_type);
     response
+}
+
+fn protobuf_response(message: &impl Message) -> Response<Bytes> {
+    ok_response("application/protobuf", message.encode_to_vec().into())
 }
 
 fn json_response(body: Vec<u8>) -> Response<Bytes> {
@@ -293,10 +291,7 @@ async fn renew(member: &LocalMember, body: Bytes) -> Result<Response<Bytes>, Htt
         id: request.id,
         ttl,
     };
-    Ok(ok_response(
-        "application/protobuf",
-        reply.encode_to_vec().into(),
-    ))
+    Ok(protobuf_response(&reply))
 }
 
 async fn time_to_live(member: &LocalMember, body: Bytes) -> Result<Response<Bytes>, HttpError> {
@@ -342,11 +337,8 @@ async fn hash_kv(
         revision: i64,
     }
     let own = format!("{:x}", member.identity().cluster.0);
-    if request
-        .headers()
-        .get(CLUSTER_ID)
-        .is_some_and(|cluster| cluster.as_bytes() != own.as_bytes())
-    {
+    let cluster = request.headers().get(CLUSTER_ID);
+    if cluster.is_some_and(|cluster| cluster.as_bytes() != own.as_bytes()) {
         let text = "cluster ID mismatch";
         return Err(HttpError::text(StatusCode::PRECONDITION_FAILED, text));
     }

@@ -54,10 +54,10 @@ impl RangeRead {
             found.encode_content(&mut message);
             (message, None, permit)
         } else {
-            let found = state.view.range(&query).map(|answer| OwnedRange {
-                result: answer,
-                header,
-            });
+            let found = state
+                .view
+                .range(&query)
+                .map(|result| OwnedRange { result, header });
             let (found, length, permit) = self.reserve(found, started, budget)?;
             let (message, rest) = found.encode(length, headers, UnaryResponse::with_prefix);
             (message, rest, permit)

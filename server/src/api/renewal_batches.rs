@@ -15,7 +15,6 @@ use state_machine::LeaseRenewal;
 use tonic::Status;
 
 use super::forward::LeaderReply;
-use super::lease::not_primary;
 use crate::handle::local_member::LocalMember;
 use crate::peer::PeerRequest;
 use crate::threads::requests::SubmitError;
@@ -59,15 +58,11 @@ impl LocalMember {
 
     /// Handles a batch of renewals on the leader. Leadership is confirmed once for the whole batch.
     pub(crate) async fn renew_batch(&self, ids: &[u8]) -> Result<Bytes, Status> {
-        if !self.refresh_lessor_role() {
-            return Err(not_primary());
-        }
+        self.require_primary()?;
         let index = tokio::time::timeout(self.requests.timeout(), self.requests.read_index());
         let index = index.await.map_err(|_| SubmitError::TimedOut)??;
         let applied = self.views.load().applied;
-        if !self.refresh_lessor_role() {
-            return Err(not_primary());
-        }
+        self.require_primary()?;
         let revocations = &self.consensus.revocations;
         Ok(encode(decode(ids).map(LeaseId).map(|id| {
             if revocations.required_index(id, Term(applied.term), index).0 <= applied.index

@@ -11,6 +11,7 @@ use prost::Message;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tonic::{Request, Status};
 
+use super::kv::decode;
 use super::lease::LeaseService;
 use crate::http::{ResponseSink, StreamHandler};
 
@@ -47,23 +48,16 @@ impl RenewalStream {
     }
 
     fn start_renewal(&self, message: Result<Bytes, Status>) -> ResponseSlot {
-        let request = message.and_then(|message| {
-            let request = LeaseKeepAliveRequest::decode(message);
-            request.map_err(|error| Status::internal(error.to_string()))
-        });
-        let fast_response = match &request {
-            Ok(request) => self.lease.try_renew_fast(request.id),
-            Err(_) => None,
-        };
-        match fast_response {
-            Some(response) => ResponseSlot::Ready(Ok(response)),
-            None => {
-                let (lease, head) = (self.lease.clone(), self.head.clone());
-                ResponseSlot::Pending(Box::pin(async move {
-                    lease.handle_renewal(&head, request).await
-                }))
-            }
+        let request = message.and_then(decode::<LeaseKeepAliveRequest>);
+        if let Ok(request) = &request
+            && let Some(response) = self.lease.try_renew_fast(request.id)
+        {
+            return ResponseSlot::Ready(Ok(response));
         }
+        let (lease, head) = (self.lease.clone(), self.head.clone());
+        ResponseSlot::Pending(Box::pin(async move {
+            lease.handle_renewal(&head, request).await
+        }))
     }
 }
 
@@ -97,7 +91,7 @@ impl StreamHandler for RenewalStream {
             match slot {
                 ResponseSlot::Ready(Ok(response)) => send(&response, &mut self.buffer, sink),
                 ResponseSlot::Ready(Err(status)) => return Poll::Ready(status),
-                ResponseSlot::Pending(_) => unreachable!("only answers are taken"),
+                ResponseSlot::Pending(_) => unreachable!("only ready slots are taken"),
             }
         }
         if self.is_input_closed && self.responses.is_empty() {
@@ -112,7 +106,7 @@ fn send(response: &LeaseKeepAliveResponse, buffer: &mut Vec<u8>, sink: &mut dyn 
     buffer.clear();
     // Write the gRPC prefix: the flag for an uncompressed message, then the length.
     buffer.put_u8(0);
-    buffer.put_u32(u32::try_from(response.encoded_len()).expect("it has few bytes"));
+    buffer.put_u32(u32::try_from(response.encoded_len()).expect("the response is small"));
     response.encode_raw(buffer);
     sink.send(buffer, &[]);
 }

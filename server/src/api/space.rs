@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::handle::local_member::LocalMember;
-use crate::handle::status::from_join_error;
+use crate::handle::status::run_blocking;
 use crate::rpc::prefix::prefix_range;
 use crate::telemetry::usage::{KeyUsage, UsageByDir, total};
 
@@ -44,12 +44,12 @@ impl space_server::Space for SpaceService {
         let (first, end) = prefix_range(&prefix);
         caller.require_read(&self.member.state(), &first.into(), &end.into())?;
         let permit = self.scan_permits.clone().acquire_owned().await;
-        let permit = permit.expect("nobody closes it");
+        let permit = permit.expect("the semaphore is never closed");
         let minute_ago = self.member.revision_a_minute_ago();
         let state = self.member.state();
         let revision = state.view.revision();
         let revision_log = self.member.revision_log.clone();
-        let scanned = tokio::task::spawn_blocking(move || {
+        let scanned = run_blocking(move || {
             let _permit = permit;
             let mut reader = revision_log.reader();
             let mut writers: BTreeMap<String, u64> = BTreeMap::new();
@@ -63,10 +63,9 @@ impl space_server::Space for SpaceService {
             let dirs = UsageByDir::scan(&state.view, &prefix, minute_ago, on_recent_change)?;
             Ok((dirs.rows(), writers))
         });
-        let scanned = scanned.await;
-        let scanned = scanned.map_err(|lost| from_join_error(&lost))?;
+        let scanned = scanned.await?;
         let (rows, writers) =
-            scanned.map_err(|fault: MvccError| self.member.handle_read_error(fault))?;
+            scanned.map_err(|error: MvccError| self.member.handle_read_error(error))?;
         let writers = writers.into_iter().map(|(user, writes)| SpaceWriter {
             user,
             writes_last_minute: writes,

@@ -75,14 +75,9 @@ mod tests {
     use proto::etcdserverpb::{Compare, InternalRaftRequest, RangeRequest, RequestOp};
 
     use super::*;
+    use crate::api::ownership::operation;
 
     const OPERATIONS_MAX: usize = 10_000;
-
-    fn operation(operation: Operation) -> RequestOp {
-        RequestOp {
-            request: Some(operation),
-        }
-    }
 
     fn range() -> RequestOp {
         operation(Operation::RequestRange(RangeRequest::default()))

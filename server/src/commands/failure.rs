@@ -1,6 +1,5 @@
 //! Errors of the tools and their exit codes.
 
-use std::fmt;
 use std::io;
 
 use storage::StorageError;
@@ -10,7 +9,8 @@ use crate::serve::EXIT_STORAGE;
 
 /// A tool's error. It consists of a message that tells the user what to do next, and the exit code for the error's
 /// category.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
 pub struct CommandError {
     text: String,
     exit_code: u8,
@@ -54,46 +54,40 @@ impl CommandError {
     }
 }
 
-impl fmt::Display for CommandError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.text)
-    }
-}
-
 impl From<StorageError> for CommandError {
-    fn from(fault: StorageError) -> CommandError {
+    fn from(error: StorageError) -> CommandError {
         use io::ErrorKind::{AlreadyExists, NotFound, PermissionDenied, StorageFull};
         let environment_kinds = [NotFound, PermissionDenied, AlreadyExists, StorageFull];
-        match &fault {
+        match &error {
             StorageError::Io { source, .. } if environment_kinds.contains(&source.kind()) => {
-                CommandError::environment(fault.to_string())
+                CommandError::environment(error.to_string())
             }
-            _ => CommandError::data(fault.to_string()),
+            _ => CommandError::data(error.to_string()),
         }
     }
 }
 
 impl From<mvcc::MvccError> for CommandError {
-    fn from(fault: mvcc::MvccError) -> CommandError {
-        match fault {
-            mvcc::MvccError::Storage(fault) => fault.into(),
-            fault => CommandError::data(fault.to_string()),
+    fn from(error: mvcc::MvccError) -> CommandError {
+        match error {
+            mvcc::MvccError::Storage(error) => error.into(),
+            error => CommandError::data(error.to_string()),
         }
     }
 }
 
 impl From<state_machine::StateMachineError> for CommandError {
-    fn from(fault: state_machine::StateMachineError) -> CommandError {
-        match fault {
-            state_machine::StateMachineError::Storage(fault) => fault.into(),
-            state_machine::StateMachineError::Mvcc(fault) => fault.into(),
-            fault => CommandError::data(fault.to_string()),
+    fn from(error: state_machine::StateMachineError) -> CommandError {
+        match error {
+            state_machine::StateMachineError::Storage(error) => error.into(),
+            state_machine::StateMachineError::Mvcc(error) => error.into(),
+            error => CommandError::data(error.to_string()),
         }
     }
 }
 
 impl From<ConfigError> for CommandError {
-    fn from(refusal: ConfigError) -> CommandError {
-        CommandError::usage(refusal.to_string())
+    fn from(error: ConfigError) -> CommandError {
+        CommandError::usage(error.to_string())
     }
 }

@@ -1,7 +1,6 @@
 //! `holdfast inspect`: shows a stopped member's data directory, page by page and record by record. It is read-only.
 
 use std::ffi::OsString;
-use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
@@ -83,42 +82,16 @@ fn database(paths: &DataDirPaths) -> TextResult {
     let (committed, _lock) = open_read_only(&RealDisk, &paths.db)?;
     let summary = storage::check(&committed)?;
     let meta = committed.meta();
-    let mut text = String::new();
-    line(
-        &mut text,
-        format_args!("file              {}", paths.db.display()),
-    );
-    line(
-        &mut text,
-        format_args!("page size         {}", meta.page_size),
-    );
-    line(
-        &mut text,
-        format_args!("transaction       {}", meta.transaction),
-    );
-    line(&mut text, format_args!("root              {}", meta.root));
-    line(
-        &mut text,
-        format_args!("pages             {}", meta.high_water.0),
-    );
-    line(
-        &mut text,
-        format_args!("pages in use      {}", summary.reachable_pages),
-    );
-    line(
-        &mut text,
-        format_args!("pages free        {}", summary.free_pages),
-    );
-    let position = state_machine::read_position(&committed);
-    if let Ok(position) = position {
-        line(
-            &mut text,
-            format_args!("consistent index  {}", position.index),
-        );
-        line(
-            &mut text,
-            format_args!("term              {}", position.term),
-        );
+    let mut text = format!("file              {}\n", paths.db.display());
+    text += &format!("page size         {}\n", meta.page_size);
+    text += &format!("transaction       {}\n", meta.transaction);
+    text += &format!("root              {}\n", meta.root);
+    text += &format!("pages             {}\n", meta.high_water.0);
+    text += &format!("pages in use      {}\n", summary.reachable_pages);
+    text += &format!("pages free        {}\n", summary.free_pages);
+    if let Ok(position) = state_machine::read_position(&committed) {
+        text += &format!("consistent index  {}\n", position.index);
+        text += &format!("term              {}\n", position.term);
     }
     for name in committed.bucket_names()? {
         let name = String::from_utf8_lossy(&name).into_owned();
@@ -132,10 +105,7 @@ fn database(paths: &DataDirPaths) -> TextResult {
             pairs += 1;
             bytes += (key.len() + value.len()) as u64;
         }
-        line(
-            &mut text,
-            format_args!("bucket {name:<16} {pairs:>10} keys {bytes:>12} bytes"),
-        );
+        text += &format!("bucket {name:<16} {pairs:>10} keys {bytes:>12} bytes\n");
     }
     Ok(text)
 }
@@ -166,7 +136,7 @@ fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> TextResult {
     for (number, pair) in bucket.range(&[])?.enumerate() {
         let (key, value) = pair?;
         if number == limit {
-            line(&mut text, format_args!("... more; use --limit"));
+            text += "... more; use --limit\n";
             break;
         }
         let described = match name {
@@ -181,7 +151,7 @@ fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> TextResult {
             ),
             _ => format!("{} = {}", escape_prefix(&key), escape_prefix(&value)),
         };
-        line(&mut text, format_args!("{described}"));
+        text += &format!("{described}\n");
     }
     Ok(text)
 }
@@ -216,16 +186,12 @@ fn describe_record(key: &[u8], value: &bytes::Bytes) -> String {
 }
 
 fn meta_value(key: &[u8], value: &[u8]) -> String {
-    let number = schema::decode_u64(value);
-    match (number, RecordKey::decode(value)) {
-        (Some(number), _) => format!("{} = {number}", escape_prefix(key)),
-        (_, Some(mark)) => format!(
-            "{} = revision {}",
-            escape_prefix(key),
-            mark.position.revision.0
-        ),
-        _ => format!("{} = {}", escape_prefix(key), escape_prefix(value)),
-    }
+    let value = match (schema::decode_u64(value), RecordKey::decode(value)) {
+        (Some(number), _) => number.to_string(),
+        (_, Some(mark)) => format!("revision {}", mark.position.revision.0),
+        _ => escape_prefix(value),
+    };
+    format!("{} = {value}", escape_prefix(key))
 }
 
 fn log(paths: &DataDirPaths, from: u64, limit: usize) -> TextResult {
@@ -233,64 +199,44 @@ fn log(paths: &DataDirPaths, from: u64, limit: usize) -> TextResult {
     let mut lines = 0;
     for located in Records::open(&RealDisk, &paths.wal)? {
         let located = located?;
-        let (description, index) = match &located.item {
+        let description = match &located.item {
+            LogItem::Record {
+                record: Record::Entry(entry),
+                ..
+            } if entry.index.0 < from => continue,
             LogItem::Record { record, .. } => describe_log_record(record),
-            LogItem::Torn(how) => (format!("torn      {how}"), None),
+            LogItem::Torn(how) => format!("torn      {how}"),
         };
-        if index.is_some_and(|index| index < from) {
-            continue;
-        }
         if lines == limit {
-            line(&mut text, format_args!("... more; use --from and --limit"));
+            text += "... more; use --from and --limit\n";
             break;
         }
         lines += 1;
-        let file = located
-            .file
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
-        line(
-            &mut text,
-            format_args!("{file}+{:<9} {description}", located.offset),
-        );
+        let file = located.file.file_name().unwrap_or_default().display();
+        text += &format!("{file}+{:<9} {description}\n", located.offset);
     }
     Ok(text)
 }
 
-/// Describes a log record. If the record is a raft entry, also returns the entry's index.
-fn describe_log_record(record: &Record) -> (String, Option<u64>) {
+fn describe_log_record(record: &Record) -> String {
     match record {
         Record::Metadata(metadata) => {
             let (node, cluster) = (metadata.node_id.0, metadata.cluster_id.0);
-            (
-                format!("metadata  member {node:x} of cluster {cluster:x}"),
-                None,
-            )
+            format!("metadata  member {node:x} of cluster {cluster:x}")
         }
-        Record::Crc(value) => (format!("crc       {value:08x}"), None),
-        Record::State(state) => (
-            format!(
-                "state     term {} vote {:x} commit {}",
-                state.term.0, state.vote.0, state.commit.0
-            ),
-            None,
+        Record::Crc(value) => format!("crc       {value:08x}"),
+        Record::State(state) => format!(
+            "state     term {} vote {:x} commit {}",
+            state.term.0, state.vote.0, state.commit.0
         ),
-        Record::Snapshot(mark) => (
-            format!("snapshot  index {} term {}", mark.index.0, mark.term.0),
-            None,
-        ),
-        Record::Entry(entry) => (
-            format!(
-                "entry     index {} term {} {:?} {} bytes {}",
-                entry.index.0,
-                entry.term.0,
-                entry.kind,
-                entry.data.len(),
-                describe_entry(entry)
-            ),
-            Some(entry.index.0),
+        Record::Snapshot(mark) => format!("snapshot  index {} term {}", mark.index.0, mark.term.0),
+        Record::Entry(entry) => format!(
+            "entry     index {} term {} {:?} {} bytes {}",
+            entry.index.0,
+            entry.term.0,
+            entry.kind,
+            entry.data.len(),
+            describe_entry(entry)
         ),
     }
 }
@@ -332,32 +278,21 @@ fn snapshots(paths: &DataDirPaths) -> TextResult {
     for name in raft_snapshot::list(&RealDisk, &paths.snap)? {
         match raft_snapshot::load(&RealDisk, &paths.snap, name) {
             Ok(snapshot) => {
-                let voters = snapshot
-                    .conf_state
-                    .voters
-                    .iter()
-                    .map(|id| format!("{:x}", id.0));
-                let voters: Vec<String> = voters.collect();
-                line(
-                    &mut text,
-                    format_args!(
-                        "{} index {} term {} voters {} data {} bytes",
-                        name.file_name(),
-                        snapshot.index.0,
-                        snapshot.term.0,
-                        voters.join(","),
-                        snapshot.data.len()
-                    ),
+                let voters = snapshot.conf_state.voters.iter();
+                let voters: Vec<String> = voters.map(|id| format!("{:x}", id.0)).collect();
+                text += &format!(
+                    "{} index {} term {} voters {} data {} bytes\n",
+                    name.file_name(),
+                    snapshot.index.0,
+                    snapshot.term.0,
+                    voters.join(","),
+                    snapshot.data.len()
                 );
             }
-            Err(fault) => line(&mut text, format_args!("{} {fault}", name.file_name())),
+            Err(error) => text += &format!("{} {error}\n", name.file_name()),
         }
     }
     Ok(text)
-}
-
-fn line(text: &mut String, content: std::fmt::Arguments<'_>) {
-    writeln!(text, "{content}").expect("writing to a string succeeds");
 }
 
 /// The first [`DISPLAY_BYTES_MAX`] of `bytes`, escaped.

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use clap::Parser;
 use proto::holdfastpb::level_client::LevelClient;
-use proto::holdfastpb::{GetLevelRequest, LevelResponse, SetLevelRequest};
+use proto::holdfastpb::{GetLevelRequest, LevelResponse, MemberLevel, SetLevelRequest};
 use serde_json::json;
+use state_machine::version_numbers;
 use tonic::Code;
 
 use super::client::{ClientArguments, Connection, block_on};
@@ -57,9 +58,8 @@ async fn request_level(
             None => client.get(connection.request(GetLevelRequest {})).await,
             Some(level) => {
                 let level = level.to_owned();
-                client
-                    .set(connection.request(SetLevelRequest { level }))
-                    .await
+                let request = connection.request(SetLevelRequest { level });
+                client.set(request).await
             }
         }
     };
@@ -91,7 +91,7 @@ fn format_text(response: &LevelResponse) -> String {
         "" => "the members have not agreed on a level yet\n".to_owned(),
         level => format!("level {level}: etcd {level} and later can open the data\n"),
     };
-    let width = |member: &proto::holdfastpb::MemberLevel| name(member).chars().count();
+    let width = |member: &MemberLevel| name(member).chars().count();
     let width = response.members.iter().map(width).max().unwrap_or_default();
     for member in &response.members {
         let version = match member.version.as_str() {
@@ -125,7 +125,7 @@ fn format_json(response: &LevelResponse) -> String {
     format!("{response}\n")
 }
 
-fn name(member: &proto::holdfastpb::MemberLevel) -> String {
+fn name(member: &MemberLevel) -> String {
     match member.name.as_str() {
         "" => format!("{:x}", member.id),
         name => name.to_owned(),
@@ -137,17 +137,13 @@ fn highest_supported(response: &LevelResponse) -> Option<String> {
     let versions = response
         .members
         .iter()
-        .map(|member| major_minor(&member.version));
+        .map(|member| version_numbers(&member.version));
     let oldest = versions.min()??;
-    (major_minor(&response.level)? < oldest).then(|| format!("{}.{}", oldest.0, oldest.1))
-}
-
-fn major_minor(version: &str) -> Option<(u64, u64)> {
-    state_machine::version_numbers(version)
+    (version_numbers(&response.level)? < oldest).then(|| format!("{}.{}", oldest.0, oldest.1))
 }
 
 fn format_major_minor(version: &str) -> String {
-    major_minor(version).map_or_else(
+    version_numbers(version).map_or_else(
         || version.to_owned(),
         |(major, minor)| format!("{major}.{minor}"),
     )
@@ -155,7 +151,6 @@ fn format_major_minor(version: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::holdfastpb::MemberLevel;
 
     use super::*;
 

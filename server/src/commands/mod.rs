@@ -21,9 +21,17 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser;
+use state_machine::StateMachineSettings;
 
 use crate::sys::console::{exit_code, print, print_error};
 use crate::sys::tools::Tool;
+
+/// Settings of a state machine that is only opened to verify a database, and applies no entries.
+const READ_ONLY_SETTINGS: StateMachineSettings = StateMachineSettings {
+    lease_ttl_min: 1,
+    persist_lease_checkpoints: false,
+    learners_max: 1,
+};
 
 /// Why a tool ended without a result.
 enum ToolExit {

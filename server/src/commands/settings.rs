@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use clap::Parser;
 use serde_json::{Map, json};
 
-use super::{CommandError, ToolExit, parse};
+use super::{ToolExit, parse};
 use crate::config::EffectiveSettings;
 
 /// Show the settings of a server with these flags and the current ETCD_ variables. Each setting has the name of its
@@ -26,8 +26,7 @@ struct Arguments {
 pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast settings", arguments)?;
     let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();
-    let effective = EffectiveSettings::from_process(&arguments.flags, &environment)
-        .map_err(|refusal| CommandError::usage(refusal.to_string()))?;
+    let effective = EffectiveSettings::from_process(&arguments.flags, &environment)?;
     if arguments.json {
         let settings: Map<_, _> = effective
             .settings

@@ -13,7 +13,7 @@ use super::error::{ConfigError, Source};
 use super::flag::{FlagSpec, ValueKind};
 use super::flags::{self, FLAGS};
 use super::notice::Notice;
-use super::raw::{NO_PROXY, RawSetting, parse_bool};
+use super::raw::{NO_PROXY, RawSetting, current_name, parse_bool};
 use super::unsupported::{self, UnsupportedKind};
 
 /// Maximum size of a configuration file. A larger file must be a mistake, and reading it would only waste memory.
@@ -84,12 +84,8 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Notice
             (Value::Mapping(entries), Some((_, prefix))) => {
                 let entries = reader.dedup_keep_last(entries.into_iter(), |_| source.clone());
                 for (key, value) in entries {
-                    reader.add(
-                        &key,
-                        &section_flag_name(prefix, &key),
-                        &value,
-                        source.clone(),
-                    )?;
+                    let name = section_flag_name(prefix, &key);
+                    reader.add(&key, &name, &value, source.clone())?;
                 }
             }
             (Value::Mapping(entries), _) if key.eq_ignore_ascii_case(DISCOVERY) => {
@@ -185,16 +181,7 @@ impl SettingsCollector {
             self.add_gate(gate, on, source);
             return Ok(());
         }
-        let name = match unsupported::renamed(name) {
-            Some(new) => {
-                self.notes.push(Notice::Renamed {
-                    old: raw_key.to_owned(),
-                    new: format!("--{new}"),
-                });
-                new
-            }
-            None => name,
-        };
+        let name = current_name(name, raw_key, &mut self.notes);
         let Some(flag) = flags::find(name).filter(|flag| settable(flag)) else {
             let note = unsupported_key(raw_key, name, value, source)?;
             self.notes.extend(note);
@@ -221,13 +208,11 @@ impl SettingsCollector {
             .get(flag.name)
             .is_none_or(|key| raw_key >= key.as_str());
         let other = if takes_precedence {
+            self.keys.insert(flag.name, raw_key.to_owned());
             std::mem::replace(before, setting)
         } else {
             setting
         };
-        if takes_precedence {
-            self.keys.insert(flag.name, raw_key.to_owned());
-        }
         self.record_duplicate(flag.name, other.source);
     }
 
@@ -258,39 +243,24 @@ fn unsupported_key(
     if value.is_blank() {
         return Ok(None);
     }
-    let reject = |reason: String| {
-        Err(ConfigError::invalid_value(
-            &source,
-            raw_key,
-            &value.to_string(),
-            reason,
-        ))
-    };
+    let text = value.to_string();
+    let reject = |reason: &str| Err(ConfigError::invalid_value(&source, raw_key, &text, reason));
     if name == DISCOVERY || SECTIONS.iter().any(|(section, _)| *section == name) {
-        return reject("expected a mapping of settings".to_owned());
+        return reject("expected a mapping of settings");
     }
-    match unsupported::classify(name) {
-        UnsupportedKind::Rejected => reject(unsupported::REJECTED_ADVICE.to_owned()),
-        _ if unsupported::enables_proxy(name, &value.to_string()) => reject(NO_PROXY.to_owned()),
-        UnsupportedKind::Unknown => {
-            match nearest(name).filter(|_| !OBSOLETE_KEYS.contains(&name)) {
-                Some(near) => reject(format!(
-                    "unknown setting; did you mean {near}? Remove it if it is not meant for this \
+    match (unsupported::classify(name), nearest(name)) {
+        (UnsupportedKind::Rejected, _) => reject(unsupported::REJECTED_ADVICE),
+        _ if unsupported::enables_proxy(name, &text) => reject(NO_PROXY),
+        (UnsupportedKind::Unknown, Some(near)) if !OBSOLETE_KEYS.contains(&name) => {
+            reject(&format!(
+                "unknown setting; did you mean {near}? Remove it if it is not meant for this \
                  program"
-                )),
-                None => Ok(Some(ignored(raw_key, source))),
-            }
+            ))
         }
-        UnsupportedKind::Ignored | UnsupportedKind::IgnoredBoolean => {
-            Ok(Some(ignored(raw_key, source)))
+        _ => {
+            let key = raw_key.to_owned();
+            Ok(Some(Notice::KeyIgnored { key, source }))
         }
-    }
-}
-
-fn ignored(key: &str, source: Source) -> Notice {
-    Notice::KeyIgnored {
-        key: key.to_owned(),
-        source,
     }
 }
 
@@ -353,12 +323,8 @@ impl Value {
     /// The value in the notation of the command line; `None` for null, which keeps the default.
     fn text_for(&self, flag: &FlagSpec, source: &Source) -> Result<Option<String>, ConfigError> {
         let reject = |allowed: &str| {
-            Err(ConfigError::invalid_value(
-                source,
-                flag.name,
-                &self.to_string(),
-                format!("expected {allowed}"),
-            ))
+            let (text, reason) = (self.to_string(), format!("expected {allowed}"));
+            Err(ConfigError::invalid_value(source, flag.name, &text, reason))
         };
         let unit = if flag.kind == ValueKind::Duration {
             "ns"

@@ -118,11 +118,13 @@ impl<V> Flag<V> {
             .map_or(self.default, |setting| &setting.text)
     }
 
+    fn source<'s>(&self, settings: &'s RawSettings) -> &'s Source {
+        self.get(settings).map_or(&Source::Flag, |set| &set.source)
+    }
+
     /// Builds the error for an invalid value of this flag.
     pub(super) fn invalid(&self, settings: &RawSettings, reason: impl Display) -> ConfigError {
-        let source = self
-            .get(settings)
-            .map_or(&Source::Flag, |setting| &setting.source);
+        let source = self.source(settings);
         ConfigError::invalid_value(source, self.name, self.text(settings), reason)
     }
 
@@ -164,10 +166,7 @@ impl Flag<List> {
 
 impl Flag<Boolean> {
     pub(super) fn read(&self, settings: &RawSettings) -> Result<bool, ConfigError> {
-        let source = self
-            .get(settings)
-            .map_or(&Source::Flag, |setting| &setting.source);
-        raw::parse_bool(source, self.name, self.text(settings))
+        raw::parse_bool(self.source(settings), self.name, self.text(settings))
     }
 }
 
@@ -197,7 +196,7 @@ impl Flag<Number> {
     /// Reads a flag whose maximum fits into a `u32`.
     pub(super) fn read_u32(&self, settings: &RawSettings) -> Result<u32, ConfigError> {
         let number = self.read(settings)?;
-        Ok(u32::try_from(number).expect("the maximum is small"))
+        Ok(u32::try_from(number).expect("the flag's maximum fits into a u32"))
     }
 }
 

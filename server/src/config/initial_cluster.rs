@@ -1,7 +1,6 @@
 //! The initial members of a cluster, from a list or from DNS records.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 
 use super::address::PeerUrl;
 use super::error::ConfigError;
@@ -57,24 +56,20 @@ pub fn check_own_member(
 ) -> Result<usize, ConfigError> {
     let index = own_index(name, initial_cluster)?;
     let own = &initial_cluster[index];
-    for url in &own.peer_urls {
-        if !advertised.contains(url) {
-            return Err(ConfigError::new(format!(
-                "--initial-cluster has {url} but missing from \
-                 --initial-advertise-peer-urls={}",
-                join(advertised)
-            )));
-        }
+    if let Some(url) = own.peer_urls.iter().find(|url| !advertised.contains(url)) {
+        return Err(ConfigError::new(format!(
+            "--initial-cluster has {url} but missing from \
+             --initial-advertise-peer-urls={}",
+            join(advertised)
+        )));
     }
-    for url in advertised {
-        if !own.peer_urls.contains(url) {
-            return Err(ConfigError::new(format!(
-                "--initial-advertise-peer-urls has {url} but missing from \
-                 --initial-cluster={}={}",
-                own.name,
-                join(&own.peer_urls)
-            )));
-        }
+    if let Some(url) = advertised.iter().find(|url| !own.peer_urls.contains(url)) {
+        return Err(ConfigError::new(format!(
+            "--initial-advertise-peer-urls has {url} but missing from \
+             --initial-cluster={}={}",
+            own.name,
+            join(&own.peer_urls)
+        )));
     }
     Ok(index)
 }
@@ -163,9 +158,7 @@ impl InitialMember {
     }
 }
 
-fn join<T: Display>(urls: &[T]) -> String {
-    urls.iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(",")
+fn join(urls: &[PeerUrl]) -> String {
+    let urls: Vec<&str> = urls.iter().map(|url| url.as_str()).collect();
+    urls.join(",")
 }

@@ -141,22 +141,16 @@ impl Notice {
                 "loaded server configuration, other configuration command line flags and \
                  environment variables will be ignored if provided"
             ),
-            Notice::KeyIgnored { key, source } => {
-                let line = source.line();
-                tracing::warn!(
-                    key,
-                    line,
-                    "ignoring an unknown key in the configuration file"
-                );
-            }
-            Notice::KeyRepeated { key, source } => {
-                let line = source.line();
-                tracing::warn!(
-                    key,
-                    line,
-                    "duplicate key in the configuration file; this value is overridden"
-                );
-            }
+            Notice::KeyIgnored { key, source } => tracing::warn!(
+                key,
+                line = source.line(),
+                "ignoring an unknown key in the configuration file"
+            ),
+            Notice::KeyRepeated { key, source } => tracing::warn!(
+                key,
+                line = source.line(),
+                "duplicate key in the configuration file; this value is overridden"
+            ),
             Notice::MaxSnapshotsDeprecated => tracing::warn!(
                 "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."
             ),

@@ -7,6 +7,9 @@ use super::flags;
 use super::initial_cluster::InitialMember;
 use super::validated::Config;
 
+const DEFAULT_CLIENT_URL: &str = flags::LISTEN_CLIENT_URLS.default;
+const DEFAULT_PEER_URL: &str = flags::LISTEN_PEER_URLS.default;
+
 impl Config {
     /// Replaces the default advertised URLs, which are only valid on this host, by URLs with the address `host`, if the
     /// member listens on all addresses. The port is the listener's. Returns whether a URL was replaced.
@@ -14,19 +17,10 @@ impl Config {
     /// These are etcd's rules, with one exception: the default peer URL is kept if an initial cluster of several
     /// members contains it.
     pub fn advertise_host(&mut self, host: IpAddr) -> bool {
-        let client_url = own_url(&self.listen_client_urls[0], host).filter(|_| {
-            is_default(
-                &self.advertise_client_urls,
-                flags::LISTEN_CLIENT_URLS.default,
-            )
-        });
+        let client_url = own_url(&self.listen_client_urls[0], host)
+            .filter(|_| is_default(&self.advertise_client_urls, DEFAULT_CLIENT_URL));
         let peer_url = own_url(&self.listen_peer_urls[0], host)
-            .filter(|_| {
-                is_default(
-                    &self.initial_advertise_peer_urls,
-                    flags::LISTEN_PEER_URLS.default,
-                )
-            })
+            .filter(|_| is_default(&self.initial_advertise_peer_urls, DEFAULT_PEER_URL))
             .filter(|_| self.can_replace_default_peer_url());
         let is_replaced = client_url.is_some() || peer_url.is_some();
         if let Some(url) = client_url {
@@ -37,7 +31,7 @@ impl Config {
         if let Some(url) = peer_url {
             let url = PeerUrl::to_advertise(&url).expect("an address and a port make a valid URL");
             if let [own] = self.initial_cluster.as_mut_slice()
-                && is_default(&own.peer_urls, flags::LISTEN_PEER_URLS.default)
+                && is_default(&own.peer_urls, DEFAULT_PEER_URL)
             {
                 own.peer_urls = vec![url.clone()];
             }
@@ -48,8 +42,7 @@ impl Config {
 
     /// Whether the initial cluster has only one member, or does not contain the default URL.
     fn can_replace_default_peer_url(&self) -> bool {
-        let is_local =
-            |member: &InitialMember| is_default(&member.peer_urls, flags::LISTEN_PEER_URLS.default);
+        let is_local = |member: &InitialMember| is_default(&member.peer_urls, DEFAULT_PEER_URL);
         self.initial_cluster.len() == 1 || !self.initial_cluster.iter().any(is_local)
     }
 }

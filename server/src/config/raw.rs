@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::error::{ConfigError, Source, environment_name};
-use super::flag::{FlagSpec, ValueKind};
+use super::flag::ValueKind;
 use super::flags;
 use super::notice::Notice;
 use super::unsupported::{self, UnsupportedKind};
@@ -70,21 +70,18 @@ pub(super) fn collect(
     environment: &[(OsString, OsString)],
     read_file: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<RawInvocation, ConfigError> {
-    let Arguments {
-        settings: raw,
-        print,
-        notes: flag_notes,
-    } = parse_arguments(arguments)?;
-    if let Some(text) = print {
-        return Ok(RawInvocation::Print(text));
-    }
-    if let Some(path) = config_file(&raw, environment) {
+    let RawSettings {
+        mut by_name,
+        mut notes,
+    } = match parse_arguments(arguments)? {
+        RawInvocation::Serve(settings) => settings,
+        print @ RawInvocation::Print(_) => return Ok(print),
+    };
+    if let Some(path) = config_file(&by_name, environment) {
         return from_file(path, read_file).map(RawInvocation::Serve);
     }
     let (variables, variable_notes) = parse_environment(environment)?;
-    let mut notes = flag_notes;
     notes.extend(variable_notes);
-    let mut by_name = raw;
     for (name, variable) in variables {
         if by_name.contains_key(name) {
             return Err(ConfigError::new(format!(
@@ -116,15 +113,9 @@ fn config_file(raw: &SettingMap, environment: &[(OsString, OsString)]) -> Option
         .filter(|path| !path.as_os_str().is_empty())
 }
 
-struct Arguments {
-    settings: SettingMap,
-    print: Option<String>,
-    notes: Vec<Notice>,
-}
-
 /// Parses flags by Go's rules: one dash or two, `--x=v` or `--x v`; the last occurrence wins.
-fn parse_arguments(arguments: &[OsString]) -> Result<Arguments, ConfigError> {
-    let mut settings = BTreeMap::new();
+fn parse_arguments(arguments: &[OsString]) -> Result<RawInvocation, ConfigError> {
+    let mut by_name = BTreeMap::new();
     let mut notes = Vec::new();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
@@ -144,84 +135,46 @@ fn parse_arguments(arguments: &[OsString]) -> Result<Arguments, ConfigError> {
         }
         let name = if name == "h" { flags::HELP.name } else { name };
         let name = current_name(name, &format!("--{name}"), &mut notes);
+        let source = Source::Flag;
+        let is_on = || parse_bool(&source, name, value.unwrap_or("true"));
+        let mut value_or_next = || match value {
+            Some(value) => Ok(value),
+            None => {
+                let missing = || ConfigError::new(format!("flag needs an argument: --{name}"));
+                text_of(rest.next().ok_or_else(missing)?)
+            }
+        };
         let Some(flag) = flags::find(name) else {
-            let takes_next = match (unsupported::gate(name), unsupported::classify(name)) {
-                (Some(gate), _) => {
-                    let on = parse_bool(&Source::Flag, name, value.unwrap_or("true"))?;
-                    add_gate(&mut settings, gate, on, Source::Flag);
-                    false
-                }
-                (None, UnsupportedKind::Ignored) => value.is_none(),
-                (None, UnsupportedKind::IgnoredBoolean) => false,
-                (None, UnsupportedKind::Rejected | UnsupportedKind::Unknown) => {
+            if let Some(gate) = unsupported::gate(name) {
+                add_gate(&mut by_name, gate, is_on()?, source);
+                continue;
+            }
+            let value = match unsupported::classify(name) {
+                UnsupportedKind::Ignored => value_or_next()?,
+                UnsupportedKind::IgnoredBoolean => value.unwrap_or_default(),
+                UnsupportedKind::Rejected | UnsupportedKind::Unknown => {
                     return Err(unknown_flag(name));
                 }
             };
-            if unsupported::gate(name).is_none() {
-                notes.push(Notice::FlagIgnored {
-                    name: format!("--{name}"),
-                });
-            }
-            let value = if takes_next {
-                rest.next().map(text_of).transpose()?
-            } else {
-                Some(value.unwrap_or_default())
-            };
-            let Some(value) = value else {
-                return Err(ConfigError::new(format!(
-                    "flag needs an argument: --{name}"
-                )));
-            };
             if unsupported::enables_proxy(name, value) {
-                return Err(ConfigError::invalid_value(
-                    &Source::Flag,
-                    name,
-                    value,
-                    NO_PROXY,
-                ));
+                return Err(ConfigError::invalid_value(&source, name, value, NO_PROXY));
             }
+            let name = format!("--{name}");
+            notes.push(Notice::FlagIgnored { name });
             continue;
         };
-        if flag.kind == ValueKind::Switch {
-            if switch(flag, value)? {
-                let print = if flag.name == flags::VERSION.name {
-                    help::version()
-                } else {
-                    help::help()
-                };
-                return Ok(Arguments {
-                    settings,
-                    print: Some(print),
-                    notes,
-                });
+        let text = match flag.kind {
+            ValueKind::Switch if !is_on()? => continue,
+            ValueKind::Switch if name == flags::VERSION.name => {
+                return Ok(RawInvocation::Print(help::version()));
             }
-            continue;
-        }
-        let text = match value {
-            Some(value) => value.to_owned(),
-            None if flag.kind == ValueKind::Boolean => "true".to_owned(),
-            None => match rest.next() {
-                Some(value) => text_of(value)?.to_owned(),
-                None => {
-                    return Err(ConfigError::new(format!(
-                        "flag needs an argument: --{name}"
-                    )));
-                }
-            },
+            ValueKind::Switch => return Ok(RawInvocation::Print(help::help())),
+            ValueKind::Boolean => value.unwrap_or("true").to_owned(),
+            _ => value_or_next()?.to_owned(),
         };
-        settings.insert(
-            flag.name,
-            RawSetting {
-                text,
-                source: Source::Flag,
-            },
-        );
+        by_name.insert(flag.name, RawSetting { text, source });
     }
-    Ok(Arguments {
-        settings,
-        print: None,
-        notes,
-    })
+    Ok(RawInvocation::Serve(RawSettings { by_name, notes }))
 }
 
 /// Rejects values that contain carriage returns, control characters or quotation marks. Such characters are usually
@@ -230,10 +183,13 @@ fn reject_stray_characters(settings: &SettingMap) -> Result<(), ConfigError> {
     for (name, RawSetting { text, source }) in settings {
         let is_list = flags::find(name).is_some_and(|flag| flag.kind == ValueKind::List);
         // JSON values may contain quotation marks and line breaks, so they are not checked.
-        let parts: Vec<&str> = match is_list {
-            _ if text.starts_with('{') => continue,
-            true => text.split(',').map(str::trim).collect(),
-            false => vec![text],
+        if text.starts_with('{') {
+            continue;
+        }
+        let parts: Vec<&str> = if is_list {
+            text.split(',').map(str::trim).collect()
+        } else {
+            vec![text]
         };
         let reject = |reason| Err(ConfigError::invalid_value(source, name, text, reason));
         if parts.iter().any(|part| part.ends_with('\r')) {
@@ -254,7 +210,7 @@ fn reject_stray_characters(settings: &SettingMap) -> Result<(), ConfigError> {
 }
 
 /// The current name of a setting. Adds a notice if `name` is deprecated; `spelling` is how the operator wrote it.
-fn current_name<'n>(name: &'n str, spelling: &str, notes: &mut Vec<Notice>) -> &'n str {
+pub(super) fn current_name<'n>(name: &'n str, spelling: &str, notes: &mut Vec<Notice>) -> &'n str {
     let Some(new) = unsupported::renamed(name) else {
         return name;
     };
@@ -266,7 +222,7 @@ fn current_name<'n>(name: &'n str, spelling: &str, notes: &mut Vec<Notice>) -> &
 }
 
 /// Adds a feature gate to the setting `feature-gates`.
-pub(super) fn add_gate(settings: &mut SettingMap, gate: &str, on: bool, source: Source) {
+fn add_gate(settings: &mut SettingMap, gate: &str, on: bool, source: Source) {
     let name = flags::FEATURE_GATES.name;
     let gate = format!("{gate}={on}");
     settings
@@ -303,21 +259,15 @@ fn unknown_flag(name: &str) -> ConfigError {
 const TRUE: [&str; 6] = ["1", "t", "T", "true", "TRUE", "True"];
 const FALSE: [&str; 6] = ["0", "f", "F", "false", "FALSE", "False"];
 
-fn switch(flag: &FlagSpec, value: Option<&str>) -> Result<bool, ConfigError> {
-    parse_bool(&Source::Flag, flag.name, value.unwrap_or("true"))
-}
-
 /// Parses a boolean as Go does.
 pub(super) fn parse_bool(source: &Source, name: &str, text: &str) -> Result<bool, ConfigError> {
     match text {
         text if TRUE.contains(&text) => Ok(true),
         text if FALSE.contains(&text) => Ok(false),
-        _ => Err(ConfigError::invalid_value(
-            source,
-            name,
-            text,
-            "expected true or false",
-        )),
+        _ => {
+            let reason = "expected true or false";
+            Err(ConfigError::invalid_value(source, name, text, reason))
+        }
     }
 }
 
@@ -360,13 +310,8 @@ fn parse_environment(
         let known = flags::find(&name).filter(|flag| flag.kind != ValueKind::Switch && is_exact);
         match known {
             Some(flag) => {
-                variables.insert(
-                    flag.name,
-                    RawSetting {
-                        text,
-                        source: Source::Environment,
-                    },
-                );
+                let source = Source::Environment;
+                variables.insert(flag.name, RawSetting { text, source });
             }
             None => notes.extend(unsupported_variable(variable, &name, &text)?),
         }
@@ -380,20 +325,11 @@ fn unsupported_variable(
     text: &str,
 ) -> Result<Option<Notice>, ConfigError> {
     let is_disabled = FALSE.contains(&text) || text == "*";
+    let invalid = |reason| ConfigError::invalid_value(&Source::Environment, name, text, reason);
     match unsupported::classify(name) {
         UnsupportedKind::Rejected if is_disabled => Ok(None),
-        UnsupportedKind::Rejected => Err(ConfigError::invalid_value(
-            &Source::Environment,
-            name,
-            text,
-            unsupported::REJECTED_ADVICE,
-        )),
-        _ if unsupported::enables_proxy(name, text) => Err(ConfigError::invalid_value(
-            &Source::Environment,
-            name,
-            text,
-            NO_PROXY,
-        )),
+        UnsupportedKind::Rejected => Err(invalid(unsupported::REJECTED_ADVICE)),
+        _ if unsupported::enables_proxy(name, text) => Err(invalid(NO_PROXY)),
         UnsupportedKind::Ignored | UnsupportedKind::IgnoredBoolean => {
             Ok(Some(Notice::FlagIgnored { name: variable }))
         }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::*;
+use crate::auth::{JwtOptions, TokenSetting};
 
 /// Reads the configuration from `arguments` and `environment`. Reading a configuration file returns the given content,
 /// whatever its path.
@@ -40,6 +41,25 @@ fn with_flags(arguments: &[&str]) -> Config {
 
 fn with_file(text: &str) -> Config {
     config(run(&["--config-file", "f.yml"], &[], Some(text)))
+}
+
+fn flags_error(arguments: &[&str]) -> String {
+    run(arguments, &[], None).expect_err("invalid flags")
+}
+
+#[track_caller]
+fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "{text:?} does not contain {part:?}");
+}
+
+#[track_caller]
+fn assert_starts_with(text: &str, start: &str) {
+    assert!(text.starts_with(start), "{text:?} lacks prefix {start:?}");
+}
+
+fn file_line(line: u64) -> Source {
+    let path = "f.yml".into();
+    Source::File { path, line }
 }
 
 fn count(number: u64) -> NonZeroU64 {
@@ -111,7 +131,7 @@ fn defaults_match_etcd() {
         warning_unary_request_duration: Duration::from_millis(300),
         lease_checkpoint: false,
         lease_checkpoint_persist: false,
-        auth_token: crate::auth::TokenSetting::Simple(Duration::from_secs(300)),
+        auth_token: TokenSetting::Simple(Duration::from_secs(300)),
         bcrypt_cost: 10,
         watch_progress_notify_interval: Duration::from_secs(600),
         heartbeat_interval: Duration::from_millis(100),
@@ -161,7 +181,7 @@ const ACCEPTED: &[Accepted] = &[
         "auth-token",
         "jwt,sign-method=HS256,priv-key=f,ttl=10m",
         |c| {
-            c.auth_token = crate::auth::TokenSetting::Jwt(crate::auth::JwtOptions {
+            c.auth_token = TokenSetting::Jwt(JwtOptions {
                 method: "HS256".into(),
                 public_key: None,
                 private_key: Some("f".into()),
@@ -173,7 +193,7 @@ const ACCEPTED: &[Accepted] = &[
     ("max-concurrent-streams", "0", |_| {}),
     ("auth-token-ttl", "0", |_| {}),
     ("auth-token-ttl", "60", |c| {
-        c.auth_token = crate::auth::TokenSetting::Simple(Duration::from_secs(60));
+        c.auth_token = TokenSetting::Simple(Duration::from_secs(60));
     }),
     ("auto-tls", "true", |c| {
         c.tls = Some(ListenTls::SelfSigned(1));
@@ -417,21 +437,10 @@ fn flag_env_variable_and_file_key_are_equivalent() {
         change(&mut expected);
         let case = format!("{name}={value}");
 
-        assert_eq!(
-            with_flags(&[&format!("--{name}={value}")]),
-            expected,
-            "--{case}"
-        );
-        assert_eq!(
-            with_flags(&separate_arguments(name, value)),
-            expected,
-            "--{name} {value}"
-        );
-        assert_eq!(
-            with_flags(&[&format!("-{name}={value}")]),
-            expected,
-            "-{case}"
-        );
+        let (long, short) = (format!("--{case}"), format!("-{case}"));
+        for arguments in [vec![&*long], separate_arguments(name, value), vec![&*short]] {
+            assert_eq!(with_flags(&arguments), expected, "{arguments:?}");
+        }
 
         let variable = error::environment_name(name);
         let mut by_variable = config(run(&[], &[(&variable, value)], None));
@@ -443,19 +452,15 @@ fn flag_env_variable_and_file_key_are_equivalent() {
         assert_eq!(by_variable, expected, "variable {case}");
 
         let mut by_key = with_file(&format!("{name}: \"{value}\"\n"));
-        assert_eq!(
-            by_key.notes.remove(0),
-            Notice::FileLoaded {
-                path: "f.yml".into()
-            }
-        );
+        let path = "f.yml".into();
+        assert_eq!(by_key.notes.remove(0), Notice::FileLoaded { path });
         assert_eq!(by_key, expected, "key {case}");
     }
 }
 
 /// Returns the flag and its value as two arguments. A boolean flag stays a single argument.
 fn separate_arguments(name: &str, value: &str) -> Vec<&'static str> {
-    let flag = flags::find(name).expect("a flag of ours");
+    let flag = flags::find(name).expect("a supported flag");
     let argument = match flag.kind {
         flag::ValueKind::Boolean => vec![format!("--{name}={value}")],
         _ => vec![format!("--{name}"), value.to_owned()],
@@ -463,252 +468,218 @@ fn separate_arguments(name: &str, value: &str) -> Vec<&'static str> {
     argument.into_iter().map(|text| &*text.leak()).collect()
 }
 
-/// Invalid values, with a part of the error that says what is allowed.
-const REJECTED: &[(&str, &str, &str)] = &[
+/// A part of the error that says what is allowed, and the invalid settings that cause this error.
+const REJECTED: &[(&str, &[&str])] = &[
     (
-        "listen-client-urls",
-        "127.0.0.1:2379",
         "URL scheme must be http",
+        &[
+            "listen-client-urls=127.0.0.1:2379",
+            "advertise-client-urls=h:2379",
+            "listen-metrics-urls=127.0.0.1:2381",
+        ],
     ),
     (
-        "listen-metrics-urls",
-        "https://127.0.0.1:2381",
         "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
+        &["listen-metrics-urls=https://127.0.0.1:2381"],
     ),
     (
-        "listen-client-http-urls",
-        "http://example.com:1",
         "expected IP in URL",
-    ),
-    ("grpc-keepalive-timeout", "soon", "expected a time"),
-    ("warning-apply-duration", "soon", "expected a time"),
-    ("warning-unary-request-duration", "soon", "expected a time"),
-    ("auto-tls", "perhaps", "expected true or false"),
-    ("key-file", "k", "KeyFile and CertFile must both be present"),
-    ("auth-token", "bearer", "auth: invalid auth options"),
-    ("auth-token-ttl", "-1", "from 0 to"),
-    ("socket-reuse-port", "perhaps", "expected true or false"),
-    ("initial-cluster", ",", "expected NAME=URL"),
-    ("bcrypt-cost", "x", "whole number"),
-    ("tls-min-version", "TLS1.1", "expected TLS1.2 or TLS1.3"),
-    ("self-signed-cert-validity", "0", "should be greater than 0"),
-    (
-        "cert-file",
-        "c",
-        "KeyFile and CertFile must both be present",
-    ),
-    ("enable-grpc-gateway", "perhaps", "expected true or false"),
-    ("status-page", "perhaps", "expected true or false"),
-    ("metrics-key-prefixes", "perhaps", "expected true or false"),
-    ("max-concurrent-streams", "-1", "from 0 to"),
-    ("grpc-keepalive-interval", "soon", "expected a time"),
-    (
-        "feature-gates",
-        "Nonsense=true",
-        "unrecognized feature gate: Nonsense",
+        &["listen-client-http-urls=http://example.com:1"],
     ),
     (
-        "feature-gates",
-        "LeaseCheckpoint",
-        "missing bool value for LeaseCheckpoint",
+        "expected a time",
+        &[
+            "grpc-keepalive-timeout=soon",
+            "warning-apply-duration=soon",
+            "warning-unary-request-duration=soon",
+            "grpc-keepalive-interval=soon",
+            "watch-progress-notify-interval=often",
+            "corrupt-check-time=often",
+        ],
     ),
     (
-        "feature-gates",
-        "LeaseCheckpointPersist=true",
-        "requires enabling feature gate LeaseCheckpoint",
-    ),
-    ("watch-progress-notify-interval", "often", "expected a time"),
-    ("advertise-client-urls", "h:2379", "URL scheme must be http"),
-    (
-        "listen-peer-urls",
-        "http://example.com:2380",
-        "expected IP in URL for binding",
-    ),
-    (
-        "listen-peer-urls",
-        "unix://",
-        "expected the path of a Unix socket",
-    ),
-    ("initial-advertise-peer-urls", "http://h", "host:port"),
-    (
-        "initial-advertise-peer-urls",
-        "http://h:1/p",
-        "must not contain a path",
-    ),
-    ("initial-cluster", "http://h:1", "expected NAME=URL"),
-    (
-        "initial-cluster",
-        "a=http://h:1,a=http://h:1",
-        "has duplicate url",
-    ),
-    (
-        "initial-cluster",
-        "a=http://h:1,b=http://h:1",
-        "initial cluster a=http://h:1,b=http://h:1 has duplicate url",
-    ),
-    ("discovery-srv", "a/b", "expected a part of a DNS name"),
-    ("discovery-srv-name", "x", "needs --discovery-srv"),
-    ("discovery-token", "t", "both --discovery-token and"),
-    ("discovery-endpoints", "a:1", "both --discovery-token and"),
-    ("strict-reconfig-check", "perhaps", "expected true or false"),
-    ("max-learners", "-1", "expected a whole number from 0 to"),
-    ("force-new-cluster", "perhaps", "expected true or false"),
-    ("corrupt-check-time", "often", "expected a time"),
-    (
-        "compact-hash-check-time",
-        "0s",
-        "--compact-hash-check-time must be >0 (set to 0s)",
-    ),
-    (
-        "listen-peer-urls",
-        "https://127.0.0.1:2380",
-        "KeyFile and CertFile are not presented: set --peer-cert-file",
-    ),
-    (
-        "peer-cert-file",
-        "c",
-        "KeyFile and CertFile must both be present; set --peer-cert-file and --peer-key-file",
-    ),
-    (
-        "peer-key-file",
-        "k",
-        "KeyFile and CertFile must both be present",
-    ),
-    (
-        "peer-client-cert-file",
-        "c",
-        "set --peer-client-cert-file and --peer-client-key-file",
-    ),
-    (
-        "peer-client-key-file",
-        "k",
-        "KeyFile and CertFile must both be present",
-    ),
-    ("peer-auto-tls", "perhaps", "expected true or false"),
-    (
-        "peer-skip-client-san-verification",
-        "perhaps",
         "expected true or false",
+        &[
+            "auto-tls=perhaps",
+            "socket-reuse-port=perhaps",
+            "enable-grpc-gateway=perhaps",
+            "status-page=perhaps",
+            "metrics-key-prefixes=perhaps",
+            "strict-reconfig-check=perhaps",
+            "force-new-cluster=perhaps",
+            "peer-auto-tls=perhaps",
+            "peer-skip-client-san-verification=perhaps",
+            "space-return=maybe",
+            "nospace-auto-disarm=maybe",
+        ],
     ),
-    ("initial-cluster-state", "foo", "expected new or existing"),
-    ("space-return", "maybe", "expected true or false"),
     (
-        "space-return-pages",
-        "0",
+        "KeyFile and CertFile must both be present",
+        &[
+            "key-file=k",
+            "cert-file=c",
+            "peer-key-file=k",
+            "peer-client-key-file=k",
+        ],
+    ),
+    ("auth: invalid auth options", &["auth-token=bearer"]),
+    (
+        "from 0 to",
+        &["auth-token-ttl=-1", "max-concurrent-streams=-1"],
+    ),
+    (
+        "expected NAME=URL",
+        &["initial-cluster=,", "initial-cluster=http://h:1"],
+    ),
+    ("whole number", &["bcrypt-cost=x"]),
+    ("expected TLS1.2 or TLS1.3", &["tls-min-version=TLS1.1"]),
+    ("should be greater than 0", &["self-signed-cert-validity=0"]),
+    (
+        "unrecognized feature gate: Nonsense",
+        &["feature-gates=Nonsense=true"],
+    ),
+    (
+        "missing bool value for LeaseCheckpoint",
+        &["feature-gates=LeaseCheckpoint"],
+    ),
+    (
+        "requires enabling feature gate LeaseCheckpoint",
+        &["feature-gates=LeaseCheckpointPersist=true"],
+    ),
+    (
+        "expected IP in URL for binding",
+        &["listen-peer-urls=http://example.com:2380"],
+    ),
+    (
+        "expected the path of a Unix socket",
+        &["listen-peer-urls=unix://"],
+    ),
+    ("host:port", &["initial-advertise-peer-urls=http://h"]),
+    (
+        "must not contain a path",
+        &["initial-advertise-peer-urls=http://h:1/p"],
+    ),
+    (
+        "has duplicate url",
+        &["initial-cluster=a=http://h:1,a=http://h:1"],
+    ),
+    (
+        "initial cluster a=http://h:1,b=http://h:1 has duplicate url",
+        &["initial-cluster=a=http://h:1,b=http://h:1"],
+    ),
+    ("expected a part of a DNS name", &["discovery-srv=a/b"]),
+    ("needs --discovery-srv", &["discovery-srv-name=x"]),
+    (
+        "both --discovery-token and",
+        &["discovery-token=t", "discovery-endpoints=a:1"],
+    ),
+    (
+        "expected a whole number from 0 to",
+        &[
+            "max-learners=-1",
+            "answer-memory-bytes=-1",
+            "bootstrap-defrag-threshold-megabytes=-1",
+            "snapshot-count=-1",
+            "compaction-batch-limit=-1",
+            "snapshot-catchup-entries=-1",
+            "max-snapshots=many",
+            "max-wals=4294967296",
+            "backend-batch-limit=-5",
+        ],
+    ),
+    (
+        "--compact-hash-check-time must be >0 (set to 0s)",
+        &["compact-hash-check-time=0s"],
+    ),
+    (
+        "KeyFile and CertFile are not presented: set --peer-cert-file",
+        &["listen-peer-urls=https://127.0.0.1:2380"],
+    ),
+    (
+        "KeyFile and CertFile must both be present; set --peer-cert-file and --peer-key-file",
+        &["peer-cert-file=c"],
+    ),
+    (
+        "set --peer-client-cert-file and --peer-client-key-file",
+        &["peer-client-cert-file=c"],
+    ),
+    ("expected new or existing", &["initial-cluster-state=foo"]),
+    (
         "expected a whole number from 1 to",
+        &[
+            "space-return-pages=0",
+            "max-request-bytes=0",
+            "max-txn-ops=-1",
+            "max-txn-ops=1.5",
+        ],
     ),
     (
-        "space-return-disk-share",
-        "101",
         "expected a whole number from 1 to 100",
+        &["space-return-disk-share=101"],
     ),
-    ("nospace-auto-disarm", "maybe", "expected true or false"),
     (
-        "quota-backend-bytes",
-        "abc",
         "expected a whole number of bytes",
+        &[
+            "quota-backend-bytes=abc",
+            "quota-backend-bytes=9223372036854775808",
+        ],
     ),
     (
-        "quota-backend-bytes",
-        "9223372036854775808",
-        "expected a whole number of bytes",
-    ),
-    (
-        "max-request-bytes",
-        "0",
-        "expected a whole number from 1 to",
-    ),
-    (
-        "answer-memory-bytes",
-        "-1",
-        "expected a whole number from 0 to",
-    ),
-    ("max-txn-ops", "-1", "expected a whole number from 1 to"),
-    (
-        "bootstrap-defrag-threshold-megabytes",
-        "-1",
-        "expected a whole number from 0 to",
-    ),
-    ("max-txn-ops", "1.5", "expected a whole number from 1 to"),
-    (
-        "auto-compaction-mode",
-        "foo",
         "unknown auto-compaction-mode \"foo\"",
+        &["auto-compaction-mode=foo"],
     ),
     (
-        "auto-compaction-retention",
-        "foo",
         "time: invalid duration \"foo\"",
+        &["auto-compaction-retention=foo"],
     ),
     (
-        "auto-compaction-retention",
-        "-1",
         "time: missing unit in duration \"-1\"",
+        &["auto-compaction-retention=-1"],
     ),
-    ("auto-compaction-retention", "999999999", "expected at most"),
+    ("expected at most", &["auto-compaction-retention=999999999"]),
     (
-        "heartbeat-interval",
-        "0",
         "--heartbeat-interval must be >0 (set to 0ms)",
+        &["heartbeat-interval=0"],
     ),
     (
-        "heartbeat-interval",
-        "300",
         "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[300ms]",
+        &["heartbeat-interval=300"],
     ),
     (
-        "election-timeout",
-        "0",
         "--election-timeout must be >0 (set to 0ms)",
+        &["election-timeout=0"],
     ),
-    ("election-timeout", "499", "should be at least as 5 times"),
+    ("should be at least as 5 times", &["election-timeout=499"]),
     (
-        "election-timeout",
-        "50001",
         "--election-timeout[50001ms] is too long, and should be set less than 50000ms",
-    ),
-    ("snapshot-count", "-1", "expected a whole number from 0 to"),
-    (
-        "compaction-batch-limit",
-        "-1",
-        "expected a whole number from 0 to",
-    ),
-    ("compaction-sleep-interval", "10", "missing unit"),
-    (
-        "snapshot-catchup-entries",
-        "-1",
-        "expected a whole number from 0 to",
-    ),
-    ("max-snapshots", "many", "expected a whole number from 0 to"),
-    (
-        "max-wals",
-        "4294967296",
-        "expected a whole number from 0 to",
-    ),
-    ("backend-batch-interval", "10", "missing unit"),
-    (
-        "backend-batch-limit",
-        "-5",
-        "expected a whole number from 0 to",
+        &["election-timeout=50001"],
     ),
     (
-        "log-outputs",
-        "default,/tmp/a",
+        "missing unit",
+        &["compaction-sleep-interval=10", "backend-batch-interval=10"],
+    ),
+    (
         "multi logoutput for \"default\" is not supported yet",
+        &["log-outputs=default,/tmp/a"],
     ),
-    ("log-outputs", "stderr,", "one of the outputs is empty"),
-    ("log-level", "loud", "unrecognized level: \"loud\""),
-    ("log-format", "xml", "supported values json, console, text"),
-    (
-        "listen-metrics-urls",
-        "127.0.0.1:2381",
-        "URL scheme must be http",
-    ),
+    ("one of the outputs is empty", &["log-outputs=stderr,"]),
+    ("unrecognized level: \"loud\"", &["log-level=loud"]),
+    ("supported values json, console, text", &["log-format=xml"]),
 ];
+
+/// The name, value and expected error of each setting in [`REJECTED`].
+fn rejected() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
+    REJECTED.iter().flat_map(|&(allowed, settings)| {
+        settings.iter().map(move |setting| {
+            let (name, value) = setting.split_once('=').expect("NAME=VALUE");
+            (name, value, allowed)
+        })
+    })
+}
 
 #[test]
 fn invalid_value_error_names_setting_and_allowed_values() {
-    for (name, value, allowed) in REJECTED {
+    for (name, value, allowed) in rejected() {
         let variable = error::environment_name(name);
         let cases = [
             (
@@ -730,14 +701,8 @@ fn invalid_value_error_names_setting_and_allowed_values() {
         ];
         for (start, result) in cases {
             let text = result.expect_err(name);
-            assert!(
-                text.starts_with(&start),
-                "{text:?} does not start with {start:?}"
-            );
-            assert!(
-                text.contains(allowed),
-                "{text:?} does not contain {allowed:?}"
-            );
+            assert_starts_with(&text, &start);
+            assert_contains(&text, allowed);
         }
     }
 }
@@ -823,7 +788,7 @@ fn every_flag_has_valid_and_invalid_test_values() {
             continue;
         }
         let accepted = ACCEPTED.iter().any(|(name, ..)| *name == flag.name);
-        let refused = REJECTED.iter().any(|(name, ..)| *name == flag.name);
+        let refused = rejected().any(|(name, ..)| name == flag.name);
         assert!(
             accepted || tested_separately.contains(&flag.name),
             "no good value of {}",
@@ -842,17 +807,10 @@ fn name_sets_default_data_dir_and_initial_member() {
     let config = with_flags(&["--name", "m1"]);
     assert_eq!(config.data_dir, PathBuf::from("m1.etcd"));
     assert_eq!(config.initial_cluster[0].name, "m1");
-    assert_eq!(
-        config.notes,
-        [Notice::DefaultDataDir {
-            path: "m1.etcd".into()
-        }]
-    );
-    assert!(
-        with_flags(&["--name=default"])
-            .notes
-            .contains(&Notice::DefaultName)
-    );
+    let path = "m1.etcd".into();
+    assert_eq!(config.notes, [Notice::DefaultDataDir { path }]);
+    let config = with_flags(&["--name=default"]);
+    assert!(config.notes.contains(&Notice::DefaultName));
 }
 
 #[test]
@@ -867,21 +825,11 @@ fn listen_client_urls_require_advertise_client_urls() {
         [client_url("http://example.com:2379")]
     );
     let listen = "http://0.0.0.0:2379";
-    for (text, result) in [
-        (
-            "--listen-client-urls",
-            run(&["--listen-client-urls", listen], &[], None),
-        ),
-        (
-            "ETCD_LISTEN_CLIENT_URLS",
-            run(&[], &[("ETCD_LISTEN_CLIENT_URLS", listen)], None),
-        ),
-    ] {
-        let error = result.expect_err(text);
-        assert!(
-            error.contains("--advertise-client-urls is required"),
-            "{error}"
-        );
+    let by_flag = run(&["--listen-client-urls", listen], &[], None);
+    let by_variable = run(&[], &[("ETCD_LISTEN_CLIENT_URLS", listen)], None);
+    for result in [by_flag, by_variable] {
+        let error = result.expect_err("no advertised URLs");
+        assert_contains(&error, "--advertise-client-urls is required");
     }
     // In a file, the advertised client URLs keep their default even if the listen URLs are set.
     let config = with_file(&format!("listen-client-urls: {listen}\n"));
@@ -938,10 +886,8 @@ fn default_advertise_urls_use_host_address() {
 
 #[test]
 fn last_repeated_flag_wins() {
-    assert_eq!(
-        with_flags(&["--max-txn-ops=1", "--max-txn-ops=2"]).max_txn_ops,
-        2
-    );
+    let config = with_flags(&["--max-txn-ops=1", "--max-txn-ops=2"]);
+    assert_eq!(config.max_txn_ops, 2);
 }
 
 #[test]
@@ -953,8 +899,8 @@ fn empty_value_counts_as_unset() {
 #[test]
 fn setting_both_flag_and_env_variable_is_rejected() {
     let text = run(&["--name=a"], &[("ETCD_NAME", "a")], None).expect_err("conflict");
-    assert!(text.contains("ETCD_NAME is shadowed"), "{text}");
-    assert!(text.contains("--name"), "{text}");
+    assert_contains(&text, "ETCD_NAME is shadowed");
+    assert_contains(&text, "--name");
 }
 
 #[test]
@@ -967,10 +913,8 @@ fn config_file_overrides_flags_and_variables() {
         ("ETCD_CERT_FILE", "c"),
     ];
     let config_of_file = config(run(&arguments, &environment, file));
-    assert_eq!(
-        (config_of_file.name.as_str(), config_of_file.max_txn_ops),
-        ("of-file", 128)
-    );
+    assert_eq!(config_of_file.name, "of-file");
+    assert_eq!(config_of_file.max_txn_ops, 128);
 
     let named_by_variable = config(run(&[], &[("ETCD_CONFIG_FILE", "f.yml")], file));
     assert_eq!(named_by_variable.name, "of-file");
@@ -979,17 +923,14 @@ fn config_file_overrides_flags_and_variables() {
 #[test]
 fn missing_or_invalid_file_error_names_the_file() {
     let text = run(&["--config-file=f.yml"], &[], None).expect_err("missing");
-    assert!(
-        text.starts_with("cannot read --config-file f.yml: "),
-        "{text}"
-    );
+    assert_starts_with(&text, "cannot read --config-file f.yml: ");
     let text = run(&["--config-file=f.yml"], &[], Some("name: [\n")).expect_err("broken");
-    assert!(text.starts_with("f.yml:"), "{text}");
+    assert_starts_with(&text, "f.yml:");
     let text = run(&["--config-file=f.yml"], &[], Some("- a\n")).expect_err("a list");
-    assert!(text.starts_with("f.yml:1: not a YAML mapping"), "{text}");
+    assert_starts_with(&text, "f.yml:1: not a YAML mapping");
     let endless = format!("peer-urls: [{}]", "a,".repeat(100_000));
     let text = run(&["--config-file=f.yml"], &[], Some(&endless)).expect_err("endless");
-    assert!(text.starts_with("f.yml: more than 10000 values"), "{text}");
+    assert_starts_with(&text, "f.yml: more than 10000 values");
 }
 
 #[test]
@@ -1017,15 +958,9 @@ fn config_file_accepts_etcd_and_yaml_value_forms() {
     assert_eq!(with_file("{\"name\": \"json\"}").name, "json");
     assert_eq!(with_file("").name, "default");
     let text = run(&["--config-file=f"], &[], Some("max-txn-ops: true\n")).expect_err("boolean");
-    assert!(
-        text.starts_with("f:1: max-txn-ops: true: expected"),
-        "{text}"
-    );
+    assert_starts_with(&text, "f:1: max-txn-ops: true: expected");
     let text = run(&["--config-file=f"], &[], Some("name: {a: b}\n")).expect_err("mapping");
-    assert!(
-        text.starts_with("f:1: name: {a: b}: expected one value"),
-        "{text}"
-    );
+    assert_starts_with(&text, "f:1: name: {a: b}: expected one value");
 }
 
 #[test]
@@ -1033,10 +968,7 @@ fn unknown_keys_are_reported_with_line_number() {
     let config = with_file("name: m\ndata-dir: d\nx-common: here\nlogger: zap\n");
     let ignored = |key: &str, line| Notice::KeyIgnored {
         key: key.into(),
-        source: Source::File {
-            path: "f.yml".into(),
-            line,
-        },
+        source: file_line(line),
     };
     assert_eq!(
         config.notes[1..],
@@ -1064,10 +996,7 @@ fn file_keys_are_case_insensitive() {
 fn last_duplicate_key_wins_with_warning() {
     let repeated = |key: &str, line| Notice::KeyRepeated {
         key: key.into(),
-        source: Source::File {
-            path: "f.yml".into(),
-            line,
-        },
+        source: file_line(line),
     };
     let config = with_file("data-dir: d\nname: a\nname: b\nname: c\n");
     assert_eq!(config.name, "c");
@@ -1101,37 +1030,28 @@ fn numbers_and_booleans_parse_as_in_etcd() {
     assert!(!with_file("strict-reconfig-check: no\n").strict_reconfig_check);
     for text in ["1.10", "yes"] {
         let error = file_error(&format!("name: {text}\n"));
-        assert!(error.contains("use quotes"), "{error}");
+        assert_contains(&error, "use quotes");
     }
 }
 
 /// Ignoring `data_dir` would start the member in a new, empty directory.
 #[test]
 fn misspelled_file_key_is_rejected() {
-    let cases = [
-        ("data_dir: /d\n", "data_dir: /d", "data-dir"),
-        ("DataDir: /d\n", "DataDir: /d", "data-dir"),
-        (
-            "quota-backend-byte: 1\n",
-            "quota-backend-byte: 1",
-            "quota-backend-bytes",
-        ),
-        (
-            "peer-transport-securty: {cert-file: c}\n",
-            "peer-transport-securty: {cert-file: c}",
-            "peer-transport-security",
-        ),
-        (
-            "client-transport-security: {trusted_ca_file: c}\n",
-            "trusted_ca_file: c",
-            "trusted-ca-file",
-        ),
-    ];
-    for (text, input, meant) in cases {
+    let check = |text: &str, input: &str, meant: &str| {
         let expected = format!("1: {input}: unknown setting; did you mean {meant}?");
-        let error = file_error(text);
-        assert!(error.starts_with(&expected), "{error}");
+        assert_starts_with(&file_error(&format!("{text}\n")), &expected);
+    };
+    let section = "peer-transport-securty: {cert-file: c}";
+    for (text, meant) in [
+        ("data_dir: /d", "data-dir"),
+        ("DataDir: /d", "data-dir"),
+        ("quota-backend-byte: 1", "quota-backend-bytes"),
+        (section, "peer-transport-security"),
+    ] {
+        check(text, text, meant);
     }
+    let nested = "client-transport-security: {trusted_ca_file: c}";
+    check(nested, "trusted_ca_file: c", "trusted-ca-file");
     with_file("data_dir:\n");
 }
 
@@ -1146,7 +1066,7 @@ fn proxy_mode_is_rejected() {
     ];
     for error in errors {
         let text = error.expect_err("a proxy");
-        assert!(text.contains("proxy mode is not supported"), "{text}");
+        assert_contains(&text, "proxy mode is not supported");
     }
     for flags in [&["--proxy=off"][..], &["--proxy", "off"]] {
         with_flags(flags);
@@ -1161,17 +1081,14 @@ fn stray_quotes_and_line_endings_are_rejected() {
         run(&[], &variable, None).expect_err(value)
     };
     let text = error("/d\r");
-    assert!(
-        text.starts_with(r"ETCD_DATA_DIR=/d\r: it ends in a carriage return"),
-        "{text}"
-    );
+    assert_starts_with(&text, r"ETCD_DATA_DIR=/d\r: it ends in a carriage return");
     assert!(error("/d\n").contains("contains a line break"));
     for quoted in ["\"/d\"", "'/d'"] {
         assert!(error(quoted).contains("quotation marks"), "{quoted}");
     }
     let cluster = [("ETCD_INITIAL_CLUSTER", "a=\"http://h:1\"")];
     let text = run(&[], &cluster, None).expect_err("quotes within a list");
-    assert!(text.contains("quotation marks"), "{text}");
+    assert_contains(&text, "quotation marks");
     // White space around the parts of a list is ignored.
     let urls = [
         (
@@ -1185,22 +1102,15 @@ fn stray_quotes_and_line_endings_are_rejected() {
 
 #[test]
 fn v2_discovery_is_rejected_unless_blank() {
-    let text = run(
-        &["--config-file=f"],
-        &[],
-        Some("discovery: http://example.com/token\n"),
-    );
-    let text = text.expect_err("another cluster");
-    assert!(
-        text.contains("discovery") && text.contains("--discovery-token"),
-        "{text}"
-    );
+    let text = file_error("discovery: http://example.com/token\n");
+    assert_contains(&text, "discovery");
+    assert_contains(&text, "--discovery-token");
     with_file("discovery:\ndiscovery-token: ''\n");
     let text = run(&[], &[("ETCD_DISCOVERY", "t")], None).expect_err("another cluster");
-    assert!(text.starts_with("ETCD_DISCOVERY=t: "), "{text}");
-    let text = run(&["--discovery=t"], &[], None).expect_err("not ours");
+    assert_starts_with(&text, "ETCD_DISCOVERY=t: ");
+    let text = flags_error(&["--discovery=t"]);
     let expected = "flag provided but not defined: --discovery; discovery through etcd's v2 API";
-    assert!(text.starts_with(expected), "{text}");
+    assert_starts_with(&text, expected);
 }
 
 #[test]
@@ -1247,17 +1157,11 @@ fn discovery_requires_token_and_endpoints() {
 
     let refused = |more: &[&str], reason: &str| {
         let flags = ["--discovery-token=t", "--discovery-endpoints=a:1"];
-        let text = run(&[&flags[..], more].concat(), &[], None).expect_err(reason);
-        assert!(text.contains(reason), "{text}");
+        assert_contains(&flags_error(&[&flags[..], more].concat()), reason);
     };
-    refused(
-        &["--initial-cluster=a=http://h:1"],
-        "multiple discovery or bootstrap flags",
-    );
-    refused(
-        &["--discovery-srv=a.b"],
-        "multiple discovery or bootstrap flags",
-    );
+    let multiple = "multiple discovery or bootstrap flags";
+    refused(&["--initial-cluster=a=http://h:1"], multiple);
+    refused(&["--discovery-srv=a.b"], multiple);
     refused(&["--discovery-password=secret"], "needs --discovery-user");
     refused(&["--discovery-cert=c"], "must both be present");
     let variables = [
@@ -1266,7 +1170,7 @@ fn discovery_requires_token_and_endpoints() {
         ("ETCD_DISCOVERY_USER", "root"),
         ("ETCD_DISCOVERY_PASSWORD", "secret"),
     ];
-    let config = crate::config::tests::config(run(&[], &variables, None));
+    let config = self::config(run(&[], &variables, None));
     assert!(!format!("{config:?}").contains("secret"));
 }
 
@@ -1278,8 +1182,7 @@ fn discovery_srv_excludes_initial_cluster() {
         suffix: Some("east".into()),
     };
     assert_eq!(config.discovery_srv, Some(expected));
-    let both = ["--discovery-srv=a.b", "--initial-cluster=a=http://h:1"];
-    let text = run(&both, &[], None).expect_err("two sources");
+    let text = flags_error(&["--discovery-srv=a.b", "--initial-cluster=a=http://h:1"]);
     let expected = "--discovery-srv=a.b: multiple discovery or bootstrap flags are set. Choose one \
                     of \"initial-cluster\" or \"discovery-srv\"";
     assert_eq!(text, expected);
@@ -1307,6 +1210,11 @@ fn ignored_etcd_flags_are_accepted_with_warning() {
 
 #[test]
 fn deprecated_names_work_with_warning() {
+    let check = |config: &Config| {
+        let interval = config.watch_progress_notify_interval;
+        assert_eq!(interval, Duration::from_secs(5));
+        assert!(config.lease_checkpoint);
+    };
     let flags = [
         "--name=m",
         "--data-dir=d",
@@ -1314,11 +1222,7 @@ fn deprecated_names_work_with_warning() {
         "--experimental-enable-lease-checkpoint",
     ];
     let config = with_flags(&flags);
-    assert_eq!(
-        config.watch_progress_notify_interval,
-        Duration::from_secs(5)
-    );
-    assert!(config.lease_checkpoint);
+    check(&config);
     let renamed = |old: &str| Notice::Renamed {
         old: old.into(),
         new: "--watch-progress-notify-interval".into(),
@@ -1330,19 +1234,10 @@ fn deprecated_names_work_with_warning() {
         ("ETCD_EXPERIMENTAL_ENABLE_LEASE_CHECKPOINT", "true"),
     ];
     let config = self::config(run(&["--name=m", "--data-dir=d"], &variables, None));
-    assert_eq!(
-        config.watch_progress_notify_interval,
-        Duration::from_secs(5)
-    );
-    assert!(config.lease_checkpoint);
+    check(&config);
     let file = "experimental-watch-progress-notify-interval: 5s\n\
                 experimental-enable-lease-checkpoint: true\n";
-    let config = with_file(file);
-    assert_eq!(
-        config.watch_progress_notify_interval,
-        Duration::from_secs(5)
-    );
-    assert!(config.lease_checkpoint);
+    check(&with_file(file));
 }
 
 #[test]
@@ -1437,14 +1332,10 @@ fn peer_tls_is_set_by_flags_or_file_section() {
         url: "http://localhost:2380".into()
     }));
 
-    let text = run(
-        &["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"],
-        &[],
-        None,
-    );
-    assert!(
-        text.expect_err("both")
-            .contains("AllowedCNs and AllowedHostnames are mutually exclusive")
+    let text = flags_error(&["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"]);
+    assert_contains(
+        &text,
+        "AllowedCNs and AllowedHostnames are mutually exclusive",
     );
 }
 
@@ -1468,7 +1359,7 @@ fn deprecated_corruption_check_flags_work() {
 
 #[test]
 fn unknown_flag_is_rejected_with_suggestion() {
-    let error = |argument: &str| run(&[argument], &[], None).expect_err(argument);
+    let error = |argument: &str| flags_error(&[argument]);
     assert_eq!(
         error("--data-dri=x"),
         "flag provided but not defined: --data-dri; did you mean --data-dir?"
@@ -1526,12 +1417,9 @@ fn help_and_version_ignore_other_settings() {
     }
     let printed = run(&["--version"], &[], None);
     assert!(matches!(printed, Ok(Invocation::Print(text)) if text.contains(ETCD_VERSION)));
-    assert!(
-        with_flags(&["--version=false"])
-            .notes
-            .contains(&Notice::DefaultName)
-    );
-    let text = run(&["--version=perhaps"], &[], None).expect_err("no boolean");
+    let config = with_flags(&["--version=false"]);
+    assert!(config.notes.contains(&Notice::DefaultName));
+    let text = flags_error(&["--version=perhaps"]);
     assert_eq!(text, "--version=perhaps: expected true or false");
 }
 
@@ -1549,11 +1437,10 @@ fn revision_mode_retention_is_a_revision_count() {
     assert_eq!(config(with("0")).auto_compaction, AutoCompaction::Off);
     for bad in ["1h", "-1", "-1000", "-9223372036854775808"] {
         let text = with(bad).expect_err("no number of revisions");
-        assert!(text.contains("error parsing CompactionRetention"), "{text}");
+        assert_contains(&text, "error parsing CompactionRetention");
     }
     for bad in ["-1", "-1h", "-1ns", "-2562047h"] {
-        let retention = format!("--auto-compaction-retention={bad}");
-        run(&[&retention], &[], None).expect_err("no time to keep anything");
+        flags_error(&[&format!("--auto-compaction-retention={bad}")]);
     }
 }
 
@@ -1561,23 +1448,18 @@ fn revision_mode_retention_is_a_revision_count() {
 fn inconsistent_bootstrap_settings_are_rejected() {
     let error = |arguments: &[&str]| check_bootstrap(&with_flags(arguments)).expect_err("disagree");
     let text = error(&["--name=a", "--initial-cluster=b=http://localhost:2380"]);
-    assert!(text.contains("couldn't find local name \"a\""), "{text}");
+    assert_contains(&text, "couldn't find local name \"a\"");
     let text = error(&["--initial-cluster=default=http://h:1"]);
-    assert!(
-        text.contains(
-            "--initial-cluster has http://h:1 but missing from \
-             --initial-advertise-peer-urls=http://localhost:2380"
-        ),
-        "{text}"
+    assert_contains(
+        &text,
+        "--initial-cluster has http://h:1 but missing from \
+             --initial-advertise-peer-urls=http://localhost:2380",
     );
     let text = error(&[
         "--initial-cluster=default=http://h:1",
         "--initial-advertise-peer-urls=http://h:1,http://h:2",
     ]);
-    assert!(
-        text.contains("--initial-advertise-peer-urls has http://h:2"),
-        "{text}"
-    );
+    assert_contains(&text, "--initial-advertise-peer-urls has http://h:2");
     let agreed = with_flags(&[
         "--name=a",
         "--initial-cluster=b=http://h:3,a=http://h:2,a=http://h:1",
@@ -1600,21 +1482,18 @@ fn non_utf8_input_is_rejected() {
 fn config_file_encoding_and_size_are_checked() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let path = dir.path().join("holdfast.yml");
-    std::fs::write(&path, "name: real\n").expect("write");
     let argument = OsString::from(format!("--config-file={}", path.display()));
-    let invocation = Config::from_process(std::slice::from_ref(&argument), &[]);
-    assert_eq!(
-        config(invocation.map_err(|error| error.to_string())).name,
-        "real"
-    );
+    let load = |bytes: &[u8]| {
+        std::fs::write(&path, bytes).expect("write");
+        let invocation = Config::from_process(std::slice::from_ref(&argument), &[]);
+        invocation.map_err(|error| error.to_string())
+    };
+    assert_eq!(config(load(b"name: real\n")).name, "real");
     let units = "\u{feff}name: größe\n".encode_utf16();
     let little: Vec<u8> = units.clone().flat_map(u16::to_le_bytes).collect();
     let big: Vec<u8> = units.flat_map(u16::to_be_bytes).collect();
     for bytes in [&little, &big] {
-        std::fs::write(&path, bytes).expect("write");
-        let invocation = Config::from_process(std::slice::from_ref(&argument), &[]);
-        let read = config(invocation.map_err(|error| error.to_string()));
-        assert_eq!(read.name, "größe");
+        assert_eq!(config(load(bytes)).name, "größe");
     }
     // These files cannot be decoded: they lack a byte order mark, are truncated within a character, or are in Latin-1.
     for bytes in [
@@ -1622,9 +1501,7 @@ fn config_file_encoding_and_size_are_checked() {
         &little[..little.len() - 1],
         b"name: gr\xf6\xdfe\n",
     ] {
-        std::fs::write(&path, bytes).expect("write");
-        let error = Config::from_process(std::slice::from_ref(&argument), &[]);
-        let error = error.expect_err("no text").to_string();
+        let error = load(bytes).expect_err("not text");
         assert!(
             error.ends_with("it is not UTF-8 text; save it as UTF-8"),
             "{error}"

@@ -64,13 +64,11 @@ impl Config {
         match raw::collect(arguments, environment, read_file)? {
             RawInvocation::Print(text) => Ok(Invocation::Print(text)),
             RawInvocation::Serve(settings) => {
-                let config =
-                    Config::check(&settings).map_err(|error| {
-                        match Notice::unknown_keys(&settings.notes) {
-                            Some(keys) => ConfigError::new(format!("{error}; {keys}")),
-                            None => error,
-                        }
-                    })?;
+                let add_unknown_keys = |error| match Notice::unknown_keys(&settings.notes) {
+                    Some(keys) => ConfigError::new(format!("{error}; {keys}")),
+                    None => error,
+                };
+                let config = Config::check(&settings).map_err(add_unknown_keys)?;
                 Ok(Invocation::Serve(Box::new(config)))
             }
         }
@@ -519,11 +517,10 @@ fn auth_token(
             "pub-key" => options.public_key = Some(PathBuf::from(value)),
             "priv-key" => options.private_key = Some(PathBuf::from(value)),
             "ttl" => {
-                let parsed = duration::parse(value).map_err(|reason| {
+                options.lifetime = duration::parse(value).map_err(|reason| {
                     let reason = format!("ttl: {reason}; expected a time such as 10m");
                     flag.invalid(settings, reason)
                 })?;
-                options.lifetime = parsed;
             }
             _ => notes.push(Notice::TokenOptionUnknown {
                 name: name.to_owned(),

@@ -35,10 +35,8 @@ impl Caller {
     /// Accepts any existing user, and any caller while auth is off. A signed token or a certificate may name a user
     /// that no longer exists. etcd accepts such a caller, but Holdfast does not.
     pub(crate) fn require_user(&self, state: &AppliedState) -> Result<(), Status> {
-        state
-            .auth
-            .check_user(self.identity())
-            .map_err(from_request_error)?;
+        let checked = state.auth.check_user(self.identity());
+        checked.map_err(from_request_error)?;
         match self.identity() {
             Some(identity) if state.auth.get_user(&identity.user).is_none() => {
                 Err(from_request_error(RequestError::PermissionDenied))
@@ -49,10 +47,8 @@ impl Caller {
 
     /// Accepts users with the role `root`, and any caller while auth is off.
     pub(crate) fn require_root(&self, state: &AppliedState) -> Result<(), Status> {
-        state
-            .auth
-            .check_root(self.identity())
-            .map_err(from_request_error)
+        let checked = state.auth.check_root(self.identity());
+        checked.map_err(from_request_error)
     }
 
     /// Accepts callers that may read `key`, or the whole range given by a request's `key` and `range_end`.

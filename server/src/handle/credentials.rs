@@ -85,15 +85,11 @@ pub(crate) struct Credentials {
 impl Credentials {
     pub(crate) fn from_request<T>(request: &Request<T>) -> Cow<'_, Credentials> {
         let extensions = request.extensions();
-        extensions.get().map_or_else(
-            || {
-                Cow::Owned(
-                    CallMetadata::from_headers(request.metadata().as_ref())
-                        .credentials(extensions.get()),
-                )
-            },
-            Cow::Borrowed,
-        )
+        if let Some(credentials) = extensions.get() {
+            return Cow::Borrowed(credentials);
+        }
+        let metadata = CallMetadata::from_headers(request.metadata().as_ref());
+        Cow::Owned(metadata.credentials(extensions.get()))
     }
 }
 

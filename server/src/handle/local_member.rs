@@ -12,9 +12,9 @@ use consensus::{NodeId, Progress, Term};
 use mvcc::Revision;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
-    AlarmRequest, CompactionRequest, InternalRaftRequest, Request as OldRequest, ResponseHeader,
+    AlarmRequest, CompactionRequest, InternalRaftRequest, Request as V2Request, ResponseHeader,
 };
-use state_machine::{Alarm, AlarmKind, ApplyError, CommandResult, MemberId};
+use state_machine::{Alarm, AlarmKind, ApplyError, CommandResult, MemberId, RequestError};
 use storage::disk::Disk;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -270,13 +270,8 @@ impl LocalMember {
     pub(crate) fn is_learner(&self) -> bool {
         let own = self.identity.member;
         // Fast path: the leader is never a learner.
-        self.consensus.leader() != own.0
-            && self
-                .views
-                .load()
-                .members
-                .get(own)
-                .is_some_and(|own| own.learner)
+        let is_learner = |state: &AppliedState| state.members.get(own).is_some_and(|it| it.learner);
+        self.consensus.leader() != own.0 && is_learner(&self.views.load())
     }
 
     /// Whether this member leads and has applied everything committed in earlier terms.
@@ -301,17 +296,14 @@ impl LocalMember {
         let current = view.revision();
         let requested = (revision != Revision(0)).then_some(revision);
         let metrics = self.metrics.clone();
-        let hash = tokio::task::spawn_blocking(move || {
+        let hash = status::run_blocking(move || {
             let started = clock::monotonic();
             let hash = view.hash(requested);
             let took = clock::monotonic() - started;
             metrics.mvcc.hash_rev_duration.observe(took.as_secs_f64());
             hash
         });
-        let hash = hash
-            .await
-            .map_err(|lost| status::from_join_error(&lost))?
-            .map_err(|error| self.handle_read_error(error))?;
+        let hash = hash.await?.map_err(|error| self.handle_read_error(error))?;
         Ok(HashKv {
             current,
             revision: hash.revision,
@@ -399,12 +391,9 @@ impl LocalMember {
     }
 
     /// Submits a request of etcd's v2 API to the log.
-    pub(crate) async fn submit_v2(&self, request: OldRequest) -> Result<(), Status> {
+    pub(crate) async fn submit_v2(&self, request: V2Request) -> Result<(), Status> {
         let applied = self.requests.submit_v2(request).await?;
-        applied
-            .result
-            .map(|_| ())
-            .map_err(status::from_request_error)
+        applied.result.map(drop).map_err(status::from_request_error)
     }
 
     /// Like [`LocalMember::submit`], for a request that passed [`LocalMember::check_quota`] with the same `cost`. If
@@ -439,13 +428,8 @@ impl LocalMember {
             member: self.identity.member,
             kind: AlarmKind::NoSpace,
         };
-        if !self
-            .views
-            .load()
-            .alarms
-            .iter()
-            .any(|active| active == alarm)
-        {
+        let is_raised = self.views.load().alarms.iter().any(|it| it == alarm);
+        if !is_raised {
             tracing::warn!(
                 "quota-size-bytes" = self.limits.quota,
                 "quota-size" = self.limits.quota.map(format_size),
@@ -465,9 +449,7 @@ impl LocalMember {
             };
             self.submit(&Caller::member(), request).await?;
         }
-        Err(status::from_request_error(
-            state_machine::RequestError::NoSpace,
-        ))
+        Err(status::from_request_error(RequestError::NoSpace))
     }
 
     /// Compacts the store, so that `revision` becomes the oldest readable revision. Returns the store's revision after

@@ -2,7 +2,11 @@
 
 use state_machine::RequestError;
 use tokio::task::JoinError;
-use tonic::{Code, Status};
+use tonic::Code::{
+    DataLoss, FailedPrecondition, InvalidArgument, NotFound, OutOfRange, PermissionDenied,
+    ResourceExhausted, Unavailable, Unknown,
+};
+use tonic::Status;
 
 use crate::rpc::response_memory::ResponseMemoryError;
 use crate::threads::requests::SubmitError;
@@ -54,7 +58,6 @@ pub enum BadRequest {
 
 impl From<BadRequest> for Status {
     fn from(bad: BadRequest) -> Status {
-        use Code::{FailedPrecondition, InvalidArgument, Unavailable, Unknown};
         let (code, text) = match bad {
             BadRequest::EmptyKey => (InvalidArgument, "etcdserver: key is not provided"),
             BadRequest::ValueProvided => (InvalidArgument, "etcdserver: value is provided"),
@@ -124,103 +127,91 @@ pub(crate) fn from_join_error(error: &JoinError) -> Status {
     }
 }
 
+/// Runs `work` on a blocking thread, and maps a panic or cancellation to a status.
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| from_join_error(&error))
+}
+
 /// The status for a response whose memory cannot be reserved.
 pub(crate) fn from_memory_error(error: ResponseMemoryError) -> Status {
-    Status::new(Code::ResourceExhausted, error.to_string())
+    Status::new(ResourceExhausted, error.to_string())
 }
 
 /// Maps a request error of the state machine to the status that the client receives.
-pub(crate) fn from_request_error(refusal: RequestError) -> Status {
-    let (code, text) = match refusal {
+pub(crate) fn from_request_error(error: RequestError) -> Status {
+    let (code, text) = match error {
         RequestError::Compacted => (
-            Code::OutOfRange,
+            OutOfRange,
             "etcdserver: mvcc: required revision has been compacted",
         ),
         RequestError::FutureRevision => (
-            Code::OutOfRange,
+            OutOfRange,
             "etcdserver: mvcc: required revision is a future revision",
         ),
-        RequestError::KeyNotFound => (Code::InvalidArgument, "etcdserver: key not found"),
-        RequestError::LeaseNotFound => (Code::NotFound, "etcdserver: requested lease not found"),
-        RequestError::UserEmpty => (Code::InvalidArgument, "etcdserver: user name is empty"),
-        RequestError::UserNotFound => (Code::FailedPrecondition, "etcdserver: user name not found"),
-        RequestError::UserExists => (
-            Code::FailedPrecondition,
-            "etcdserver: user name already exists",
-        ),
-        RequestError::RoleEmpty => (Code::InvalidArgument, "etcdserver: role name is empty"),
-        RequestError::RoleNotFound => (Code::FailedPrecondition, "etcdserver: role name not found"),
-        RequestError::RoleExists => (
-            Code::FailedPrecondition,
-            "etcdserver: role name already exists",
-        ),
+        RequestError::KeyNotFound => (InvalidArgument, "etcdserver: key not found"),
+        RequestError::LeaseNotFound => (NotFound, "etcdserver: requested lease not found"),
+        RequestError::UserEmpty => (InvalidArgument, "etcdserver: user name is empty"),
+        RequestError::UserNotFound => (FailedPrecondition, "etcdserver: user name not found"),
+        RequestError::UserExists => (FailedPrecondition, "etcdserver: user name already exists"),
+        RequestError::RoleEmpty => (InvalidArgument, "etcdserver: role name is empty"),
+        RequestError::RoleNotFound => (FailedPrecondition, "etcdserver: role name not found"),
+        RequestError::RoleExists => (FailedPrecondition, "etcdserver: role name already exists"),
         RequestError::RoleNotGranted => (
-            Code::FailedPrecondition,
+            FailedPrecondition,
             "etcdserver: role is not granted to the user",
         ),
-        RequestError::PermissionNotGiven => {
-            (Code::InvalidArgument, "etcdserver: permission not given")
-        }
+        RequestError::PermissionNotGiven => (InvalidArgument, "etcdserver: permission not given"),
         RequestError::PermissionNotGranted => (
-            Code::FailedPrecondition,
+            FailedPrecondition,
             "etcdserver: permission is not granted to the role",
         ),
-        RequestError::PermissionDenied => (Code::PermissionDenied, "etcdserver: permission denied"),
-        RequestError::AuthOldRevision => (
-            Code::InvalidArgument,
-            "etcdserver: revision of auth store is old",
-        ),
+        RequestError::PermissionDenied => (PermissionDenied, "etcdserver: permission denied"),
+        RequestError::AuthOldRevision => {
+            (InvalidArgument, "etcdserver: revision of auth store is old")
+        }
         RequestError::AuthFailed => (
-            Code::InvalidArgument,
+            InvalidArgument,
             "etcdserver: authentication failed, invalid user ID or password",
         ),
         RequestError::AuthNotEnabled => (
-            Code::FailedPrecondition,
+            FailedPrecondition,
             "etcdserver: authentication is not enabled",
         ),
         RequestError::NoPasswordUser => (
-            Code::InvalidArgument,
+            InvalidArgument,
             "etcdserver: authentication failed, password was given for no password user",
         ),
-        RequestError::InvalidAuthMgmt => {
-            (Code::InvalidArgument, "etcdserver: invalid auth management")
-        }
-        RequestError::NoRootUser => (
-            Code::FailedPrecondition,
-            "etcdserver: root user does not exist",
-        ),
+        RequestError::InvalidAuthMgmt => (InvalidArgument, "etcdserver: invalid auth management"),
+        RequestError::NoRootUser => (FailedPrecondition, "etcdserver: root user does not exist"),
         RequestError::NoRootRole => (
-            Code::FailedPrecondition,
+            FailedPrecondition,
             "etcdserver: root user does not have root role",
         ),
-        RequestError::LeaseExists => (Code::FailedPrecondition, "etcdserver: lease already exists"),
-        RequestError::LeaseTtlTooLarge => (Code::OutOfRange, "etcdserver: too large lease TTL"),
+        RequestError::LeaseExists => (FailedPrecondition, "etcdserver: lease already exists"),
+        RequestError::LeaseTtlTooLarge => (OutOfRange, "etcdserver: too large lease TTL"),
         RequestError::NoSpace => (
-            Code::ResourceExhausted,
+            ResourceExhausted,
             "etcdserver: mvcc: database space exceeded",
         ),
-        RequestError::Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
-        RequestError::MemberExists => (
-            Code::FailedPrecondition,
-            "etcdserver: member ID already exist",
-        ),
-        RequestError::MemberNotFound => (Code::NotFound, "etcdserver: member not found"),
+        RequestError::Corrupt => (DataLoss, "etcdserver: corrupt cluster"),
+        RequestError::MemberExists => (FailedPrecondition, "etcdserver: member ID already exist"),
+        RequestError::MemberNotFound => (NotFound, "etcdserver: member not found"),
         RequestError::LastVoter => (
-            Code::Unknown,
+            Unknown,
             "etcdserver: re-configuration failed due to not enough started members",
         ),
         RequestError::MemberNotLearner => (
-            Code::FailedPrecondition,
+            FailedPrecondition,
             "etcdserver: can only promote a learner member",
         ),
         RequestError::TooManyLearners => (
-            Code::FailedPrecondition,
+            FailedPrecondition,
             "etcdserver: too many learner members in cluster",
         ),
-        RequestError::PeerUrlExists => (
-            Code::FailedPrecondition,
-            "etcdserver: Peer URLs already exists",
-        ),
+        RequestError::PeerUrlExists => (FailedPrecondition, "etcdserver: Peer URLs already exists"),
     };
     Status::new(code, text)
 }
@@ -228,27 +219,27 @@ pub(crate) fn from_request_error(refusal: RequestError) -> Status {
 impl From<SubmitError> for Status {
     fn from(reason: SubmitError) -> Status {
         let (code, text) = match reason {
-            SubmitError::TooLarge => (Code::InvalidArgument, "etcdserver: request is too large"),
+            SubmitError::TooLarge => (InvalidArgument, "etcdserver: request is too large"),
             // etcd's error table lists a different code for this message, but etcd actually sends this code.
-            SubmitError::TooManyRequests => (Code::Unknown, "etcdserver: too many requests"),
+            SubmitError::TooManyRequests => (Unknown, "etcdserver: too many requests"),
             // etcd silently drops such a change and leaves the caller waiting. Holdfast returns an error instead.
             SubmitError::MembersChanging => (
-                Code::Unavailable,
+                Unavailable,
                 "etcdserver: another membership change is not applied yet",
             ),
-            SubmitError::NoLeader => (Code::Unavailable, "etcdserver: no leader"),
-            SubmitError::TimedOut => (Code::Unavailable, "etcdserver: request timed out"),
+            SubmitError::NoLeader => (Unavailable, "etcdserver: no leader"),
+            SubmitError::TimedOut => (Unavailable, "etcdserver: request timed out"),
             SubmitError::LeaderFailed => (
-                Code::Unavailable,
+                Unavailable,
                 "etcdserver: request timed out, possibly due to previous leader failure",
             ),
             SubmitError::TransferTimedOut => (
-                Code::Unknown,
+                Unknown,
                 "etcdserver: request timed out, leader transfer took too long",
             ),
-            SubmitError::Stopped => (Code::Unavailable, "etcdserver: server stopped"),
+            SubmitError::Stopped => (Unavailable, "etcdserver: server stopped"),
             SubmitError::NotAppliedInTime => (
-                Code::Unavailable,
+                Unavailable,
                 "etcdserver: request timed out, waiting for the applied index took too long",
             ),
         };
@@ -265,10 +256,10 @@ mod tests {
         let stopped = tokio::spawn(std::future::pending::<()>());
         stopped.abort();
         let stopped = from_join_error(&stopped.await.expect_err("aborted"));
-        assert_eq!(stopped.code(), Code::Unavailable);
-        let failed = tokio::spawn(async { panic!("of interest to nobody else") });
+        assert_eq!(stopped.code(), Unavailable);
+        let failed = tokio::spawn(async { panic!("private detail") });
         let failed = from_join_error(&failed.await.expect_err("a panic"));
-        assert_eq!(failed.code(), Code::Internal);
-        assert!(!failed.message().contains("of interest"), "{failed}");
+        assert_eq!(failed.code(), tonic::Code::Internal);
+        assert!(!failed.message().contains("private detail"), "{failed}");
     }
 }

@@ -16,10 +16,9 @@ static DESCRIPTOR_POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
 });
 
 static METHODS: LazyLock<HashMap<String, RpcMethod, RandomState>> = LazyLock::new(|| {
-    let methods = DESCRIPTOR_POOL.services().flat_map(|service| {
-        let methods: Vec<_> = service.methods().collect();
-        methods
-    });
+    let methods = DESCRIPTOR_POOL
+        .services()
+        .flat_map(|service| service.methods().collect::<Vec<_>>());
     let calls = methods.enumerate().map(|(number, method)| {
         let call = RpcMethod::from_descriptor(method, number);
         (call.path.clone(), call)
@@ -137,19 +136,14 @@ mod tests {
     #[test]
     fn methods_are_found_by_grpc_path() {
         let streams = |path: &str| find(path).map(|call| call.streaming);
-        assert_eq!(streams("/etcdserverpb.KV/Put"), Some(StreamingMode::None));
-        assert_eq!(
-            streams("/etcdserverpb.KV/RangeStream"),
-            Some(StreamingMode::Server)
-        );
-        assert_eq!(
-            streams("/etcdserverpb.Watch/Watch"),
-            Some(StreamingMode::Both)
-        );
-        assert_eq!(
-            streams("/v3electionpb.Election/Campaign"),
-            Some(StreamingMode::None)
-        );
+        for (path, mode) in [
+            ("/etcdserverpb.KV/Put", StreamingMode::None),
+            ("/etcdserverpb.KV/RangeStream", StreamingMode::Server),
+            ("/etcdserverpb.Watch/Watch", StreamingMode::Both),
+            ("/v3electionpb.Election/Campaign", StreamingMode::None),
+        ] {
+            assert_eq!(streams(path), Some(mode), "{path}");
+        }
         assert_eq!(streams("/etcdserverpb.KV/Nonsense"), None);
         assert!(has_service("v3lockpb.Lock") && !has_service("v3lockpb.Key"));
     }

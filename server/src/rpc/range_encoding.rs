@@ -182,16 +182,14 @@ mod tests {
             let mut query = RangeQuery::new(KeyRange::All);
             query.limit = std::num::NonZeroUsize::new(limit);
             let found = OwnedRange {
-                result: store.range(&query).expect("an answer"),
+                result: store.range(&query).expect("readable"),
                 header: Some(ResponseHeader {
                     revision: 5 + pairs as i64 / 2,
                     ..Default::default()
                 }),
             };
-            let (length, expected) = (
-                found.encoded_len(),
-                wire::range(&found.result, found.header),
-            );
+            let length = found.encoded_len();
+            let expected = wire::range(&found.result, found.header);
             assert_eq!(expected.kvs.len(), pairs);
             let (message, rest) = found.encode(length, &mut headers, |all, here| {
                 assert_eq!((all, here == all), (length, pairs > 1));
@@ -200,17 +198,23 @@ mod tests {
             assert_eq!(rest.is_some(), pairs == 1);
             let message = [&message[..], &rest.unwrap_or_default()].concat();
             assert_eq!(message.len(), length);
-            assert_eq!(RangeResponse::decode(&message[..]).expect("good"), expected);
+            assert_eq!(
+                RangeResponse::decode(&message[..]).expect("valid"),
+                expected
+            );
 
             let view = store.view();
             let list = BorrowedRange {
-                list: view.records(&query).expect("an answer"),
+                list: view.records(&query).expect("readable"),
                 header: found.header,
             };
             assert_eq!(list.encoded_len(), length);
             let mut message = headers.encoded(list.header).to_vec();
             list.encode_content(&mut message);
-            assert_eq!(RangeResponse::decode(&message[..]).expect("good"), expected);
+            assert_eq!(
+                RangeResponse::decode(&message[..]).expect("valid"),
+                expected
+            );
         }
     }
 }

@@ -120,13 +120,6 @@ impl Drop for Reservation {
     }
 }
 
-impl MemoryPermit {
-    /// Whether any memory is reserved.
-    pub(crate) fn is_reserved(&self) -> bool {
-        self.0.is_some()
-    }
-}
-
 /// Why a response gets no memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ResponseMemoryError {
@@ -218,12 +211,8 @@ impl ResponseMemory {
     /// Adds a waiter, unless the queue is stalled.
     fn enqueue(&self) -> Option<Waiter<'_>> {
         let mut waiters = self.waiters();
-        if waiters
-            .last_progress
-            .get_or_insert_with(time::Instant::now)
-            .elapsed()
-            >= STALL_MAX
-        {
+        let since = waiters.last_progress.get_or_insert_with(time::Instant::now);
+        if since.elapsed() >= STALL_MAX {
             return None;
         }
         waiters.count += 1;
@@ -252,7 +241,7 @@ impl ResponseMemory {
         match bytes {
             0..COUNTED_FROM_BYTES => Ok(None),
             COUNTED_FROM_BYTES..=RESPONSE_BYTES_MAX => {
-                let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("of 31 bits");
+                let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("at most 31 bits");
                 Ok(Some(units.min(self.units)))
             }
             _ => Err(ResponseMemoryError::TooLarge { bytes }),
@@ -274,6 +263,11 @@ impl AsRef<[u8]> for ReservedBytes {
 }
 
 impl MemoryPermit {
+    /// Whether any memory is reserved.
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Wraps `bytes` so that they hold this permit. The connection may keep the bytes long after the response itself is
     /// dropped.
     pub(crate) fn attach_to(&self, bytes: Bytes) -> Bytes {
@@ -299,10 +293,7 @@ impl MemoryPermit {
 
     /// Whether this permit is large enough for a response that has since grown to `bytes`.
     pub(crate) fn covers(&self, bytes: u64, memory: &ResponseMemory) -> bool {
-        let own = self
-            .0
-            .as_ref()
-            .map_or(0, |taken| taken.permit.num_permits());
+        let own = self.0.as_ref().map_or(0, |it| it.permit.num_permits());
         match memory.units(bytes) {
             Ok(None) => true,
             Ok(Some(units)) => own >= units as usize,
@@ -373,27 +364,27 @@ mod tests {
     #[tokio::test]
     async fn permits_reserve_and_release_memory() {
         let memory = ResponseMemory::new(3 * MIB);
-        let first = memory.acquire(2 * MIB).await.expect("room");
-        assert!(memory.try_acquire(2 * MIB).expect("later").is_none());
+        let first = memory.acquire(2 * MIB).await.expect("free");
+        assert!(memory.try_acquire(2 * MIB).expect("valid").is_none());
         let small = memory.try_acquire(COUNTED_FROM_BYTES - 1).expect("small");
         assert!(small.is_some_and(|small| small.0.is_none()));
-        let second = memory.try_acquire(MIB).expect("room").expect("the rest");
+        let second = memory.try_acquire(MIB).expect("free").expect("the rest");
         assert!(second.covers(MIB, &memory) && !second.covers(2 * MIB, &memory));
         drop((first.clone(), second));
-        assert!(memory.try_acquire(2 * MIB).expect("later").is_none());
+        assert!(memory.try_acquire(2 * MIB).expect("valid").is_none());
         let bytes = first.attach_to(Bytes::from_static(b"of it"));
         drop(first);
         let part = bytes.slice(..2);
         drop(bytes);
         assert_eq!(part, "of");
-        assert!(memory.try_acquire(2 * MIB).expect("later").is_none());
+        assert!(memory.try_acquire(2 * MIB).expect("valid").is_none());
         drop(part);
         let all = memory
             .try_acquire(100 * MIB)
             .expect("alone")
             .expect("all of it");
         assert!(all.covers(100 * MIB, &memory));
-        assert!(memory.try_acquire(MIB).expect("later").is_none());
+        assert!(memory.try_acquire(MIB).expect("valid").is_none());
         let refused = memory.acquire(1 << 31).await.expect_err("too large");
         let text = "grpc: trying to send message larger than max (2147483648 vs. 2147483647)";
         assert_eq!(refused.to_string(), text);
@@ -403,9 +394,9 @@ mod tests {
     async fn connection_is_notified_only_when_its_response_is_unread_past_its_deadline() {
         let memory = ResponseMemory::new(30 * MIB);
         let (small, large) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let first = memory.acquire(MIB).await.expect("room");
+        let first = memory.acquire(MIB).await.expect("free");
         first.mark_sending(&small);
-        let second = memory.acquire(20 * MIB).await.expect("room");
+        let second = memory.acquire(20 * MIB).await.expect("free");
         second.mark_sending(&large);
         let is_notified = async |connection: &Notify| {
             let notified = time::timeout(Duration::ZERO, connection.notified());
@@ -424,7 +415,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn wait_for_memory_times_out() {
         let memory = ResponseMemory::new(MIB);
-        let held = memory.acquire(MIB).await.expect("free memory");
+        let held = memory.acquire(MIB).await.expect("free");
         let start = time::Instant::now();
         let refused_after = async |delay| {
             time::sleep(delay).await;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
-use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use tokio::sync::mpsc;
@@ -13,6 +12,7 @@ use tonic::{Request, Status};
 use super::frames::{FrameBuffer, PREFIX_BYTES};
 use super::session::WatchSession;
 use super::{CHUNK_QUEUE_MAX, ResponseChunk, run};
+use crate::api::kv::decode;
 use crate::handle::local_member::LocalMember;
 
 /// A single watcher. Dropping this value ends the watch.
@@ -49,10 +49,7 @@ impl InProcessWatch {
     pub(in crate::api) async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
             if let Some(message) = self.take_message() {
-                let response = WatchResponse::decode(message);
-                return response
-                    .map(Some)
-                    .map_err(|error| Status::internal(error.to_string()));
+                return decode(message).map(Some);
             }
             match self.chunks.recv().await {
                 Some(ResponseChunk::Data(data)) => self.buffer.extend_from_slice(&data),

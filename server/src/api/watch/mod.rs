@@ -11,7 +11,6 @@ mod responses;
 mod session;
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,20 +18,19 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt};
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Request, Response};
-use http_body_util::StreamBody;
+use http::{Request, Response};
 use hyper::body::Frame;
-use prost::Message;
 use proto::etcdserverpb::WatchRequest;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::{Codec, CompressionEncoding, Streaming};
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
+use super::kv::decode;
+use super::kv_service::{grpc_response, trailers};
 use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::http::{CallBody, ResponseSink, StreamHandler};
 use frames::{CHUNK_BYTES, FrameBuffer};
@@ -67,8 +65,7 @@ impl StreamHandler for InlineWatch {
     fn receive(&mut self, message: Result<Bytes, Status>) {
         self.requests.push_back(message.and_then(|message| {
             // Copy the message: a watcher retains its keys, and must not pin the whole read buffer.
-            let request = WatchRequest::decode(Bytes::copy_from_slice(&message));
-            request.map_err(|error| Status::internal(error.to_string()))
+            decode(Bytes::copy_from_slice(&message))
         }));
     }
 
@@ -162,10 +159,8 @@ async fn send_copies(chunks: Vec<Bytes>, client: &mpsc::Sender<ResponseChunk>) {
 /// Serves one call of `etcdserverpb.Watch/Watch`.
 pub(super) fn serve(member: Arc<LocalMember>, request: Request<CallBody>) -> Response<Body> {
     let (head, body) = request.into_parts();
-    let is_gzip = head
-        .headers
-        .get("grpc-encoding")
-        .is_some_and(|name| name == "gzip");
+    let encoding = head.headers.get("grpc-encoding");
+    let is_gzip = encoding.is_some_and(|name| name == "gzip");
     let encoding = is_gzip.then_some(CompressionEncoding::Gzip);
     let metadata = MetadataMap::from_headers(head.headers);
     let caller = tonic::Request::from_parts(metadata, head.extensions, ());
@@ -180,27 +175,9 @@ pub(super) fn serve(member: Arc<LocalMember>, request: Request<CallBody>) -> Res
         tokio::spawn(run(session, requests, FrameBuffer::new(is_gzip), sender));
         ReceiverStream::new(receiver)
     };
-    let frames = chunks.flatten_stream().map(|item| {
-        Ok::<_, Infallible>(match item {
-            ResponseChunk::Data(data) => Frame::data(data),
-            ResponseChunk::End(status) => Frame::trailers(trailers(&status)),
-        })
+    let frames = chunks.flatten_stream().map(|chunk| match chunk {
+        ResponseChunk::Data(data) => Frame::data(data),
+        ResponseChunk::End(status) => Frame::trailers(trailers(&status)),
     });
-    let mut response = Response::new(Body::new(StreamBody::new(frames)));
-    let content_type = HeaderValue::from_static("application/grpc");
-    response.headers_mut().insert(CONTENT_TYPE, content_type);
-    if is_gzip {
-        let gzip = HeaderValue::from_static("gzip");
-        response.headers_mut().insert("grpc-encoding", gzip);
-    }
-    response
-}
-
-fn trailers(status: &Status) -> HeaderMap {
-    let mut trailers = HeaderMap::new();
-    if status.add_header(&mut trailers).is_err() {
-        let unknown = HeaderValue::from(Code::Unknown as i32);
-        trailers.insert("grpc-status", unknown);
-    }
-    trailers
+    grpc_response(frames, is_gzip)
 }

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use mvcc::{ChangePosition, KeyValue, LeaseId, RecordKey, Revision};
 use prost::Message;
 use proto::leasepb;
-use state_machine::{StateMachine, StateMachineSettings, schema};
+use state_machine::{StateMachine, schema};
 use storage::{Bucket, CheckSummary, Committed};
 
-use crate::commands::CommandError;
+use crate::commands::{CommandError, READ_ONLY_SETTINGS};
 
 /// Maximum number of bytes of a key that an error message shows.
 const DISPLAY_BYTES_MAX: usize = 64;
@@ -88,13 +88,8 @@ pub(super) fn check_contents(
     let bump_records = u64::from(counts.was_bumped);
 
     // 3. Everything else that is read at startup: the index, members, users, alarms, marks.
-    let settings = StateMachineSettings {
-        lease_ttl_min: 1,
-        persist_lease_checkpoints: false,
-        learners_max: 1,
-    };
-    let machine = StateMachine::open(committed.clone(), settings).map_err(|fault| {
-        let failure = CommandError::from(fault);
+    let machine = StateMachine::open(committed.clone(), READ_ONLY_SETTINGS).map_err(|error| {
+        let failure = CommandError::from(error);
         CommandError::data(format!("{} is damaged: {failure}", path.display()))
     })?;
     let view = machine.view();
@@ -130,7 +125,7 @@ impl BucketLocation<'_> {
     fn damaged(&self, stored_key: &[u8], shown_key: &str, what: &str) -> CommandError {
         let page = match self.bucket.page_of(stored_key) {
             Ok(page) => page.to_string(),
-            Err(fault) => fault.to_string(),
+            Err(error) => error.to_string(),
         };
         CommandError::data(format!(
             "{} is damaged: {page}: bucket {}, {shown_key}: {what}",
@@ -200,10 +195,7 @@ fn check_history(
             }
         }
     }
-    match first {
-        None => Ok(counts),
-        Some((_, failure)) => Err(failure),
-    }
+    first.map_or(Ok(counts), |(_, failure)| Err(failure))
 }
 
 /// The state of one hash partition of the keys, after the records read so far.
@@ -297,14 +289,11 @@ impl HistoryChecker {
         leases: &HashSet<LeaseId>,
     ) -> Result<(), CommandError> {
         // Report the orphan that comes first in the file, so that the result is deterministic.
+        let is_missing = |lease| !leases.contains(&lease);
         let orphan = self
             .keys
             .iter()
-            .filter(|(_, metadata)| {
-                metadata
-                    .active_lease()
-                    .is_some_and(|lease| !leases.contains(&lease))
-            })
+            .filter(|(_, metadata)| metadata.active_lease().is_some_and(is_missing))
             .min_by_key(|(_, metadata)| metadata.at);
         let Some((key, metadata)) = orphan else {
             return Ok(());
@@ -322,15 +311,8 @@ impl HistoryChecker {
     }
 
     fn add_to(&self, counts: &mut RecordCounts) {
-        let live = self
-            .keys
-            .values()
-            .filter(|metadata| !metadata.at.tombstone)
-            .count();
-        let leased = self
-            .keys
-            .values()
-            .filter(|metadata| metadata.active_lease().is_some());
+        let live = self.keys.values().filter(|it| !it.at.tombstone).count();
+        let leased = self.keys.values().filter_map(KeyMetadata::active_lease);
         counts.records = self.records;
         counts.live_keys += live as u64;
         counts.leased_keys += leased.count() as u64;

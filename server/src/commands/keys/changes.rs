@@ -1,7 +1,6 @@
 //! Fetches the changes of keys with their times and authors, which only Holdfast records.
 
 use std::collections::HashMap;
-use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -10,7 +9,7 @@ use proto::holdfastpb::{PastChange, PastChangesRequest, PastPlace};
 use proto::mvccpb::KeyValue;
 use tonic::Code;
 
-use super::KeySelector;
+use super::{KeySelector, display};
 use crate::commands::client::Connection;
 use crate::commands::{CommandError, time_format};
 
@@ -101,25 +100,14 @@ pub(super) fn pair(change: &PastChange) -> Option<&KeyValue> {
 /// The time and author of a change, where known, each preceded by `separator`.
 pub(in crate::commands) fn format_time_and_author(change: &PastChange, separator: &str) -> String {
     let mut text = String::new();
-    // Writing to a String cannot fail.
     if change.second != 0 {
-        let bound = if change.is_upper_bound {
-            " or earlier"
-        } else {
-            ""
-        };
-        let _ = write!(
-            text,
-            "{separator}{}{bound}",
-            time_format::format_utc(change.second)
-        );
+        text += &format!("{separator}{}", time_format::format_utc(change.second));
+        if change.is_upper_bound {
+            text += " or earlier";
+        }
     }
     if !change.user.is_empty() {
-        let _ = write!(
-            text,
-            "{separator}by {}",
-            super::display::key(change.user.as_bytes())
-        );
+        text += &format!("{separator}by {}", display::key(change.user.as_bytes()));
     }
     text
 }

@@ -204,24 +204,17 @@ fn format_text(usage: &UsageReport, database: &DatabaseSize) -> String {
     if !usage.writers.is_empty() {
         let writers = usage.writers.iter().take(WRITERS_MAX);
         let writers = writers.map(|it| {
-            format!(
-                "{} {}",
-                display::key(it.user.as_bytes()),
-                it.writes_last_minute
-            )
+            let user = display::key(it.user.as_bytes());
+            format!("{user} {}", it.writes_last_minute)
         });
         let writers = writers.collect::<Vec<_>>().join(", ");
         let _ = writeln!(text, "written in the last minute by: {writers}");
     }
     let size = |bytes: i64| binary_size(u64::try_from(bytes).unwrap_or_default());
+    let used = size(database.used);
     let _ = match database.quota {
-        ..=0 => writeln!(text, "database: {} in use", size(database.used)),
-        quota => writeln!(
-            text,
-            "database: {} of {} in use",
-            size(database.used),
-            size(quota)
-        ),
+        ..=0 => writeln!(text, "database: {used} in use"),
+        quota => writeln!(text, "database: {used} of {} in use", size(quota)),
     };
     text
 }

@@ -139,10 +139,8 @@ pub(in crate::commands) fn format_lines(changes: &[PastChange], show_keys: bool)
         } else {
             format!("version {}  {}", pair.version, display::value(&pair.value))
         };
-        let (revision, about) = (
-            pair.mod_revision,
-            changes::format_time_and_author(change, "  "),
-        );
+        let revision = pair.mod_revision;
+        let about = changes::format_time_and_author(change, "  ");
         // Writing to a String cannot fail.
         let _ = writeln!(text, "revision {revision}{about}{key}  {what}");
     }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use storage::StorageError;
-use storage::disk::{Disk, File, OpenMode};
+use storage::disk::{Disk, File, OpenMode, parent_dir};
 
 use crate::commands::CommandError;
 
@@ -136,7 +136,7 @@ impl SnapshotWriter {
         let (file, part) = match open_stream(target)? {
             Some(file) => (file, None),
             None => {
-                let part = part_path(target);
+                let part = with_suffix(target, ".part");
                 let file = open_part(&part).map_err(StorageError::io("create", &part))?;
                 let file = file.ok_or_else(|| {
                     CommandError::environment(format!(
@@ -201,9 +201,9 @@ impl SnapshotWriter {
             fs::rename(part, &self.target).map_err(StorageError::io("rename", part))?;
             self.part = None;
             let dir = parent_dir(&self.target);
-            fs::File::open(&dir)
+            fs::File::open(dir)
                 .and_then(|dir| dir.sync_all())
-                .map_err(StorageError::io("sync", &dir))?;
+                .map_err(StorageError::io("sync", dir))?;
         }
         Ok(self.size)
     }
@@ -255,11 +255,10 @@ fn open_stream(path: &Path) -> Result<Option<fs::File>, CommandError> {
     }
 }
 
-/// The temporary name of an incomplete file.
-fn part_path(target: &Path) -> PathBuf {
-    let mut part = target.as_os_str().to_owned();
-    part.push(".part");
-    PathBuf::from(part)
+pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    PathBuf::from(name)
 }
 
 /// Opens, locks and truncates the temporary file; `None` if another process is writing it.
@@ -282,11 +281,6 @@ fn open_part(path: &Path) -> io::Result<Option<fs::File>> {
             return Ok(Some(file));
         }
     }
-}
-
-/// The directory of a file.
-pub(super) fn parent_dir(path: &Path) -> PathBuf {
-    storage::disk::parent_dir(path).to_owned()
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -325,11 +319,8 @@ mod tests {
         assert_eq!(names(), 1, "no temporary file is left");
 
         // The chunks may have any size.
-        save(
-            &target,
-            &[&database[..1], &database[1..], &hash[..5], &hash[5..]],
-        )
-        .unwrap();
+        let chunks = [&database[..1], &database[1..], &hash[..5], &hash[5..]];
+        save(&target, &chunks).unwrap();
         assert_eq!(fs::metadata(&target).unwrap().len(), 4096 + 32);
         assert_eq!(fs::metadata(&target).unwrap().mode() & 0o777, 0o600);
         assert_eq!(names(), 1);

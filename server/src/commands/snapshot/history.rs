@@ -79,11 +79,7 @@ fn matching_changes(
     second: Option<i64>,
     keys: &KeyRange,
 ) -> Vec<PastChange> {
-    let user = changes
-        .authors
-        .into_iter()
-        .next()
-        .map(|authored| authored.user);
+    let user = changes.authors.into_iter().next().map(|it| it.user);
     let events = changes.keys.iter().flat_map(|changed| &changed.events);
     let events = events.filter(|event| keys.contains(event.pair.key()));
     let change = |event| PastChange {

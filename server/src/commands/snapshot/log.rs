@@ -15,7 +15,7 @@ use storage::disk::Disk;
 use storage::{StorageError, Store};
 
 use super::archive::{LogArchive, ReplayEnd};
-use super::file::SnapshotFile;
+use super::file::{SnapshotFile, with_suffix};
 use super::rebuild::copy_database;
 use crate::commands::{CommandError, time_format};
 
@@ -57,10 +57,8 @@ impl ReplaySources {
         }
         let modified = fs::metadata(&self.file).and_then(|metadata| metadata.modified());
         let modified = modified.map_err(StorageError::io("examine", &self.file))?;
-        Ok(modified
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_secs())
+        let since_epoch = modified.duration_since(UNIX_EPOCH);
+        Ok(since_epoch.unwrap_or_default().as_secs())
     }
 }
 
@@ -69,9 +67,7 @@ pub(super) struct ScratchDatabase(PathBuf);
 
 impl ScratchDatabase {
     pub(super) fn beside(output: &Path) -> Result<ScratchDatabase, CommandError> {
-        let mut path = output.as_os_str().to_owned();
-        path.push(".replaying");
-        let path = PathBuf::from(path);
+        let path = with_suffix(output, ".replaying");
         match fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(StorageError::io("remove", &path)(error).into())
@@ -149,7 +145,7 @@ impl Replay {
             settings,
             has_v2_requests: false,
         };
-        let pace = ApplyOptions {
+        let options = ApplyOptions {
             commit_interval: Duration::MAX,
             commit_operations: COMMIT_OPERATIONS,
             snapshot_count: u64::MAX,
@@ -157,7 +153,7 @@ impl Replay {
             compaction_pause: Duration::ZERO,
         };
         Ok(Replay {
-            apply_loop: ApplyLoop::new(init, pace),
+            apply_loop: ApplyLoop::new(init, options),
             store,
             entries: 0,
             second: None,

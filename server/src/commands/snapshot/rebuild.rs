@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 use member::{create_dir_durably, to_wal_entry};
 use mvcc::Revision;
-use state_machine::{NewCluster, StateMachine, StateMachineSettings};
-use storage::disk::{Disk, OpenMode};
+use state_machine::{NewCluster, StateMachine};
+use storage::disk::{Disk, OpenMode, parent_dir};
 use storage::raft_snapshot::RaftSnapshot;
 use storage::wal::{self, HardState, Index, NodeId, Record, Term};
 use storage::{Committed, StorageError, Store, open_read_only};
 
-use super::file::{ADVICE, SnapshotFile, parent_dir};
-use crate::commands::CommandError;
+use super::file::{ADVICE, SnapshotFile, with_suffix};
+use crate::commands::{CommandError, READ_ONLY_SETTINGS};
 use crate::config::identity::NodeIdentity;
 use crate::startup::bootstrap::bootstrap_entries;
 use crate::startup::data_dir::DataDirPaths;
@@ -74,28 +74,24 @@ pub(super) fn rebuild(disk: &Arc<dyn Disk>, plan: &RestorePlan) -> Result<Revisi
     let revision = check_snapshot(&**disk, plan, &snapshot)?;
 
     // 2. Restore everything under temporary names.
-    let made = targets
+    let store = targets
         .clear(&**disk)
         .map_err(CommandError::from)
-        .and_then(|()| restore_to_staging(disk, plan, &targets, &snapshot, revision));
-    let store = match made {
-        Ok(store) => store,
-        Err(failure) => {
+        .and_then(|()| restore_to_staging(disk, plan, &targets, &snapshot, revision))
+        .inspect_err(|_| {
             // Ignore a cleanup error and report the original error. The next attempt removes any remaining files.
             let _ = targets.clear(&**disk);
-            return Err(failure);
-        }
-    };
+        })?;
 
     // 3. Rename the directories. The data directory comes first, because a server refuses to start
     //    while the log is missing, but would start with an empty store if only the log existed.
-    if let Err(fault) = targets.data.rename_into_place(&**disk) {
+    if let Err(error) = targets.data.rename_into_place(&**disk) {
         let _ = targets.clear(&**disk);
-        return Err(fault.into());
+        return Err(error.into());
     }
     if let Some(wal) = &targets.wal {
-        wal.rename_into_place(&**disk).map_err(|fault| {
-            CommandError::from(fault).with_advice(&format!(
+        wal.rename_into_place(&**disk).map_err(|error| {
+            CommandError::from(error).with_advice(&format!(
                 "{} was created without its log; remove it before the next attempt",
                 targets.data.dir.display()
             ))
@@ -149,8 +145,8 @@ impl TargetDir {
             rename(&self.staging, &self.dir)?;
             let parent = parent_dir(&self.dir);
             return disk
-                .sync_dir(&parent)
-                .map_err(StorageError::io("sync", &parent));
+                .sync_dir(parent)
+                .map_err(StorageError::io("sync", parent));
         }
         let names = disk
             .list(&self.staging)
@@ -230,12 +226,6 @@ impl TargetDirs {
     }
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    PathBuf::from(name)
-}
-
 /// Verifies the whole backup: its hash, its pages, and everything that is read at startup. Returns the first revision
 /// of the new cluster.
 fn check_snapshot(
@@ -273,11 +263,10 @@ impl Backup {
         snapshot: &SnapshotFile,
         hash_check: HashCheck,
     ) -> Result<Backup, CommandError> {
-        match hash_check {
-            HashCheck::Required => snapshot.check_hash()?,
-            HashCheck::Skipped => {}
+        if hash_check == HashCheck::Required {
+            snapshot.check_hash()?;
         }
-        let unusable = |fault: StorageError| CommandError::from(fault).with_advice(ADVICE);
+        let unusable = |error: StorageError| CommandError::from(error).with_advice(ADVICE);
         let (committed, _lock) = open_read_only(disk, path).map_err(unusable)?;
         if committed.size() > snapshot.database_bytes() {
             let what = format!(
@@ -288,15 +277,11 @@ impl Backup {
             return Err(unusable(StorageError::damaged(path, what)));
         }
         storage::check(&committed).map_err(unusable)?;
-        let settings = StateMachineSettings {
-            lease_ttl_min: 1,
-            persist_lease_checkpoints: false,
-            learners_max: 1,
-        };
-        let machine = StateMachine::open(committed.clone(), settings).map_err(|fault| {
-            let path = path.display();
-            CommandError::data(format!("{path} is damaged: {fault}"))
-        })?;
+        let machine =
+            StateMachine::open(committed.clone(), READ_ONLY_SETTINGS).map_err(|error| {
+                let path = path.display();
+                CommandError::data(format!("{path} is damaged: {error}"))
+            })?;
         let revision = machine.view().revision();
         Ok(Backup {
             committed,
@@ -387,7 +372,7 @@ fn create_log(
     raft: &RaftSnapshot,
     path: &Path,
 ) -> Result<(), StorageError> {
-    create_dir_durably(disk, &parent_dir(path))?;
+    create_dir_durably(disk, parent_dir(path))?;
     let members = plan.cluster.members();
     let entries = bootstrap_entries(members.to_vec());
     let state = HardState {
@@ -430,12 +415,8 @@ mod tests {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let path = Path::new("/db");
         let mut store = Store::create(shared.clone(), path).unwrap();
-        let settings = StateMachineSettings {
-            lease_ttl_min: 1,
-            persist_lease_checkpoints: false,
-            learners_max: 1,
-        };
-        let mut machine = StateMachine::open(store.committed().clone(), settings).unwrap();
+        let mut machine =
+            StateMachine::open(store.committed().clone(), READ_ONLY_SETTINGS).unwrap();
         for number in 0..20_u8 {
             let mut change = machine.store().write_txn();
             change.put(&[b'k', number], &vec![number; 700], None);
@@ -490,107 +471,94 @@ mod tests {
         check::check(disk, &paths).unwrap();
     }
 
-    #[test]
-    fn restore_is_atomic_and_retryable_after_any_crash() {
-        let plan = plan(None);
+    /// Restores `plan` to a disk from `new_disk`, and cuts the power at each disk call in turn, until the restore
+    /// succeeds. Calls `check` with the disk after the crash, whether the restore succeeded, and a name of the case.
+    /// Returns the number of attempts.
+    fn crash_at_every_call(
+        plan: &RestorePlan,
+        new_disk: impl Fn() -> SimulatedDisk,
+        check: impl Fn(&SimulatedDisk, bool, &str),
+    ) -> u64 {
         let mut call = 0;
         loop {
             call += 1;
-            let disk = disk_with_backup();
+            let disk = new_disk();
             disk.stop_at(disk.calls() + call);
-            let done = rebuild_on(&disk, &plan).is_ok();
+            let done = rebuild_on(&disk, plan).is_ok();
             for loss in (0..5).map(PowerLoss::Random) {
-                let found = disk.crash(loss);
-                let there = found.exists(Path::new(DATA)).unwrap();
-                assert!(there || !done, "call {call}, {loss:?}");
-                if !there {
-                    let revision = rebuild_on(&found, &plan).unwrap();
-                    assert_eq!(revision, Revision(1_021));
-                }
-                check_complete(&found, None);
-                let names = found.list(Path::new("/")).unwrap();
-                assert_eq!(names, ["backup", "data", "db", "logs"], "call {call}");
+                check(&disk.crash(loss), done, &format!("call {call}, {loss:?}"));
             }
             if done {
-                break;
+                return call;
             }
         }
-        assert!(call > 20);
+    }
+
+    fn exists(disk: &SimulatedDisk, path: &str) -> bool {
+        disk.exists(Path::new(path)).unwrap()
+    }
+
+    #[test]
+    fn restore_is_atomic_and_retryable_after_any_crash() {
+        let plan = plan(None);
+        let calls = crash_at_every_call(&plan, disk_with_backup, |found, done, case| {
+            if !exists(found, DATA) {
+                assert!(!done, "{case}");
+                assert_eq!(rebuild_on(found, &plan).unwrap(), Revision(1_021));
+            }
+            check_complete(found, None);
+            let names = found.list(Path::new("/")).unwrap();
+            assert_eq!(names, ["backup", "data", "db", "logs"], "{case}");
+        });
+        assert!(calls > 20);
     }
 
     /// The existing empty directory could be a mounted volume, for example.
     #[test]
     fn existing_empty_dir_is_filled_in_place() {
+        let new_disk = || {
+            let disk = disk_with_backup();
+            for dir in [DATA, "/data/lost+found", WAL] {
+                disk.create_dir(Path::new(dir)).unwrap();
+            }
+            for dir in ["/", DATA, "/logs"] {
+                disk.sync_dir(Path::new(dir)).unwrap();
+            }
+            disk
+        };
         for wal_dir in [None, Some(WAL)] {
             let plan = plan(wal_dir);
-            let mut call = 0;
-            loop {
-                call += 1;
-                let disk = disk_with_backup();
-                for dir in [DATA, "/data/lost+found", WAL] {
-                    disk.create_dir(Path::new(dir)).unwrap();
-                }
-                for dir in ["/", DATA, "/logs"] {
-                    disk.sync_dir(Path::new(dir)).unwrap();
-                }
-                disk.stop_at(disk.calls() + call);
-                let done = rebuild_on(&disk, &plan).is_ok();
-                for loss in (0..5).map(PowerLoss::Random) {
-                    let found = disk.crash(loss);
-                    let has = |path: &str| found.exists(Path::new(path)).unwrap();
-                    let has_log = wal_dir.is_none()
-                        || found
-                            .list(Path::new(WAL))
-                            .unwrap()
-                            .iter()
-                            .any(|name| name.ends_with(".wal"));
-                    match (has("/data/member"), has_log) {
-                        (true, true) => check_complete(&found, wal_dir),
-                        (true, false) => assert!(!done, "call {call}, {loss:?}"),
-                        (false, _) => {
-                            assert!(!done, "call {call}, {loss:?}");
-                            rebuild_on(&found, &plan).unwrap();
-                            check_complete(&found, wal_dir);
-                        }
-                    }
-                    if has("/data/member") && has_log && done {
-                        assert_eq!(
-                            found.list(Path::new(DATA)).unwrap(),
-                            ["lost+found", "member"]
-                        );
+            crash_at_every_call(&plan, new_disk, |found, done, case| {
+                let list = |dir: &str| found.list(Path::new(dir)).unwrap();
+                let has_log = wal_dir.is_none() || list(WAL).iter().any(|it| it.ends_with(".wal"));
+                match (exists(found, "/data/member"), has_log) {
+                    (true, true) => check_complete(found, wal_dir),
+                    (true, false) => assert!(!done, "{case}"),
+                    (false, _) => {
+                        assert!(!done, "{case}");
+                        rebuild_on(found, &plan).unwrap();
+                        check_complete(found, wal_dir);
                     }
                 }
                 if done {
-                    break;
+                    assert_eq!(list(DATA), ["lost+found", "member"]);
                 }
-            }
+            });
         }
     }
 
     #[test]
     fn separate_wal_dir_never_appears_before_data_dir() {
         let plan = plan(Some(WAL));
-        let mut call = 0;
-        loop {
-            call += 1;
-            let disk = disk_with_backup();
-            disk.stop_at(disk.calls() + call);
-            let done = rebuild_on(&disk, &plan).is_ok();
-            for loss in (0..5).map(PowerLoss::Random) {
-                let found = disk.crash(loss);
-                let exists = |path: &str| found.exists(Path::new(path)).unwrap();
-                match (exists(DATA), exists(WAL)) {
-                    (true, true) => check_complete(&found, Some(WAL)),
-                    (false, false) => drop(rebuild_on(&found, &plan).unwrap()),
-                    // The log must never appear before the data directory, because a server would then start with an
-                    // empty store.
-                    (data, _) => assert!(data && !done, "call {call}, {loss:?}"),
-                }
+        crash_at_every_call(&plan, disk_with_backup, |found, done, case| {
+            match (exists(found, DATA), exists(found, WAL)) {
+                (true, true) => check_complete(found, Some(WAL)),
+                (false, false) => drop(rebuild_on(found, &plan).unwrap()),
+                // The log must never appear before the data directory, because a server would then start with an empty
+                // store.
+                (data, _) => assert!(data && !done, "{case}"),
             }
-            if done {
-                break;
-            }
-        }
+        });
     }
 
     #[test]
@@ -634,7 +602,7 @@ mod tests {
                 (Err(failure), Some(expected)) => {
                     let text = failure.to_string();
                     assert!(text.starts_with(expected), "{text}");
-                    assert!(!disk.exists(Path::new(DATA)).unwrap());
+                    assert!(!exists(&disk, DATA));
                 }
                 (result, _) => panic!("{size} bytes: {result:?}"),
             }

@@ -42,17 +42,15 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let cut = until.map_or_else(|| archive.end(), |second| archive.end_at(second))?;
     replay.run(&archive, cut, |_, _| ())?;
     let Replay {
-        apply_loop: applying,
+        apply_loop,
         store,
         entries,
         second,
     } = replay;
     let next = cut.next;
-    let (revision, index) = (
-        applying.machine().view().revision().0,
-        applying.applied().index,
-    );
-    drop(applying);
+    let revision = apply_loop.machine().view().revision().0;
+    let index = apply_loop.applied().index;
+    drop(apply_loop);
     save::write(store.committed(), new)?;
     Ok(match arguments.write_out {
         TextOrJson::Simple => format!(

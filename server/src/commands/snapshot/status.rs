@@ -10,7 +10,7 @@ use storage::{Committed, open_read_only};
 
 use super::file::{ADVICE, SnapshotFile};
 use crate::commands::CommandError;
-use crate::commands::output_format::{self, Column, ColumnValue, OutputFormat};
+use crate::commands::output_format::{Column, ColumnValue, OutputFormat, format_columns};
 
 /// Show the hash, revision, number of keys and size of a backup or database file. As in etcdutl 3.5, all buckets are
 /// hashed and counted. The storage version is shown too if the file has one, as files of level 3.6 and later do. A
@@ -27,10 +27,7 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let status = SnapshotStatus::from_file(&RealDisk, &arguments.file)?;
-    Ok(output_format::format_columns(
-        arguments.write_out,
-        &status.columns(),
-    ))
+    Ok(format_columns(arguments.write_out, &status.columns()))
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -48,10 +45,9 @@ impl SnapshotStatus {
         if file.has_hash() {
             file.check_hash()?;
         }
-        let (committed, _lock) = open_read_only(disk, path)
-            .map_err(|error| CommandError::from(error).with_advice(ADVICE))?;
-        storage::check(&committed)
-            .map_err(|error| CommandError::from(error).with_advice(ADVICE))?;
+        let unusable = |error| CommandError::from(error).with_advice(ADVICE);
+        let (committed, _lock) = open_read_only(disk, path).map_err(unusable)?;
+        storage::check(&committed).map_err(unusable)?;
         SnapshotStatus::read(&committed)
     }
 
@@ -86,6 +82,7 @@ impl SnapshotStatus {
     }
 
     fn columns(&self) -> Vec<Column> {
+        use ColumnValue::{Bytes, Hash, Number, Text};
         let column = |title, json, field, value| Column {
             title,
             json,
@@ -93,28 +90,13 @@ impl SnapshotStatus {
             value,
         };
         let mut columns = vec![
-            column("hash", "hash", "Hash", ColumnValue::Hash(self.hash)),
-            column(
-                "revision",
-                "revision",
-                "Revision",
-                ColumnValue::Number(self.revision.0),
-            ),
-            column(
-                "total keys",
-                "totalKey",
-                "Keys",
-                ColumnValue::Number(self.keys),
-            ),
-            column(
-                "total size",
-                "totalSize",
-                "Size",
-                ColumnValue::Bytes(self.bytes),
-            ),
+            column("hash", "hash", "Hash", Hash(self.hash)),
+            column("revision", "revision", "Revision", Number(self.revision.0)),
+            column("total keys", "totalKey", "Keys", Number(self.keys)),
+            column("total size", "totalSize", "Size", Bytes(self.bytes)),
         ];
         if let Some(version) = &self.version {
-            let version = ColumnValue::Text(version.clone());
+            let version = Text(version.clone());
             columns.push(column("version", "version", "Version", version));
         }
         columns

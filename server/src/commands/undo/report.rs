@@ -42,14 +42,12 @@ impl<'a> Report<'a> {
     /// Formats the plan: the target, one line for each key, and the totals.
     pub(super) fn plan(&self, plan: &Plan) -> String {
         let time = self.target.second.map(time_format::format_with_age);
+        let snapshot = self.target.snapshot.as_ref();
         let mut text = format!(
             "Back to {}revision {}{}; planned at revision {}\n",
             time.map_or_else(String::new, |time| format!("{time}, ")),
             self.target.revision,
-            self.target
-                .snapshot
-                .as_ref()
-                .map_or("", |_| " of the snapshot"),
+            snapshot.map_or("", |_| " of the snapshot"),
             plan.revision
         );
         for step in &plan.steps {
