@@ -14,7 +14,7 @@ use bytes::Bytes;
 use consensus::{Entry, EntryKind, SnapshotReceived};
 use holdfast_tests::rng::Rng;
 use mvcc::{CompactionStep, View};
-use state_machine::{LeaseClocks, MemberChange, StateMachineSettings, schema};
+use state_machine::{AppliedEntry, LeaseClocks, MemberChange, StateMachineSettings, schema};
 use storage::{Batch, Committed, StorageError, Store, Vacuum, wal};
 
 use crate::data_dir::paths;
@@ -180,7 +180,7 @@ impl Member {
             if !self.can_apply() {
                 break;
             }
-            match self.applier.inbox.pop_front().expect("just seen") {
+            match self.applier.inbox.pop_front().expect("not empty") {
                 Effect::SendSnapshot(envelope) => self.applier.apply_loop.send_snapshot(envelope),
                 Effect::Install(received) => self.applier.installing = Some(received),
                 Effect::Apply(mut entries) => {
@@ -221,7 +221,7 @@ impl Member {
         &mut self,
         entry: &Entry,
         world: &mut World,
-    ) -> Result<Option<state_machine::AppliedEntry>, Failure> {
+    ) -> Result<Option<AppliedEntry>, Failure> {
         let is_new = entry.index.0 > self.applier.apply_loop.applied().index;
         let applied = match self.applier.apply_loop.apply(entry)? {
             ApplyOutcome::Applied(applied) => applied,
@@ -236,15 +236,10 @@ impl Member {
         Ok(applied)
     }
 
-    fn configure(
-        &mut self,
-        pending: PendingChange,
-    ) -> Result<state_machine::AppliedEntry, Failure> {
+    fn configure(&mut self, pending: PendingChange) -> Result<AppliedEntry, Failure> {
         let configuration = self.raft.apply_configuration(pending.change.as_ref())?;
-        let (applied, effective) = self
-            .applier
-            .apply_loop
-            .finish_member_change(pending, configuration);
+        let apply_loop = &mut self.applier.apply_loop;
+        let (applied, effective) = apply_loop.finish_member_change(pending, configuration);
         self.is_removed |=
             matches!(effective, Some(MemberChange::Remove(id)) if id.0 == self.instance.id);
         Ok(applied)

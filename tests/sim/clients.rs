@@ -417,8 +417,7 @@ impl World {
     }
 
     fn switch_host(&mut self, index: usize) {
-        let hosts: Vec<u64> = self.hosts.keys().copied().collect();
-        self.clients.all[index].host = self.rng.pick(&hosts);
+        self.clients.all[index].host = self.rng.pick(&self.host_ids());
     }
 
     /// The client waiting for this request, if any, abandons it and switches to another member.

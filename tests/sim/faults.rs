@@ -1,7 +1,8 @@
 //! Faults, injected one after the other during the first part of a run.
 
 use clap::ValueEnum;
-use consensus::{ConfigurationChangeKind, NodeId};
+use consensus::ConfigurationChangeKind::{AddLearnerNode, AddNode, RemoveNode};
+use consensus::{ConfigurationChange, NodeId};
 use member::ProposalContent;
 use storage::disk::simulated::FailedSync;
 
@@ -9,7 +10,7 @@ use crate::data_dir::conf_change;
 use crate::host::{Host, random_power_loss};
 use crate::member::{Member, UNTRACKED_ID};
 use crate::scenario::{CrashPoint, Fault, MILLISECOND, Micros};
-use crate::world::{Failure, World};
+use crate::world::{Failure, MemberInstance, World};
 
 /// The power fails within this many calls to the disk.
 const CALLS_MAX: u64 = 40;
@@ -130,30 +131,22 @@ impl World {
         let (instance, learner) = (leader.instance, leader.raft.status().learners.pop());
         let new_id = self.hosts.keys().max().expect("a host") + 1;
         let change = match learner {
-            Some(NodeId(id)) => conf_change(ConfigurationChangeKind::AddNode, id, true),
+            Some(NodeId(id)) => conf_change(AddNode, id, true),
             None if new_id <= HOSTS_MAX => {
                 self.add_host(new_id);
-                conf_change(ConfigurationChangeKind::AddLearnerNode, new_id, false)
+                conf_change(AddLearnerNode, new_id, false)
             }
             None => return Ok(()),
         };
-        let change = ProposalContent::Configuration(change);
-        self.send_input(instance, |member| {
-            member.propose(UNTRACKED_ID, change, None);
-        })
+        self.propose_change(instance, change)
     }
 
     /// Partitions the network, often by isolating a leader.
     fn partition(&mut self) {
         let alone = self.maybe_leader();
-        let ids: Vec<u64> = self.hosts.keys().copied().collect();
-        let side = |id| {
-            (
-                id,
-                alone.map_or_else(|| self.rng.one_in(2), |alone| alone == id),
-            )
-        };
-        let sides: Vec<(u64, bool)> = ids.into_iter().map(side).collect();
+        let ids = self.host_ids();
+        let mut side = |id| alone.map_or_else(|| self.rng.one_in(2), |alone| alone == id);
+        let sides: Vec<(u64, bool)> = ids.into_iter().map(|id| (id, side(id))).collect();
         for (from, one) in &sides {
             for (to, other) in &sides {
                 if one != other {
@@ -165,7 +158,7 @@ impl World {
     }
 
     fn cut_one_way(&mut self) {
-        let ids: Vec<u64> = self.hosts.keys().copied().collect();
+        let ids = self.host_ids();
         let (from, to) = (self.rng.pick(&ids), self.rng.pick(&ids));
         self.network.cut(from, to);
         self.heal_later();
@@ -197,7 +190,7 @@ impl World {
     }
 
     fn transfer_leadership(&mut self) -> Result<(), Failure> {
-        let ids: Vec<u64> = self.hosts.keys().copied().collect();
+        let ids = self.host_ids();
         let to = NodeId(self.rng.pick(&ids));
         match self.leader().map(|leader| leader.instance) {
             Some(instance) => {
@@ -209,10 +202,7 @@ impl World {
 
     /// The members that believe they are the leader.
     fn leaders(&self) -> impl Iterator<Item = &Member> {
-        let members = self
-            .hosts
-            .values()
-            .filter_map(|host| host.member.as_deref());
+        let members = self.hosts.values().filter_map(|it| it.member.as_deref());
         members.filter(|member| member.is_leader())
     }
 
@@ -235,25 +225,29 @@ impl World {
         let change = match self.rng.below(6) {
             0 | 1 if new_id <= HOSTS_MAX => {
                 self.add_host(new_id);
-                conf_change(ConfigurationChangeKind::AddLearnerNode, new_id, false)
+                conf_change(AddLearnerNode, new_id, false)
             }
             2 if new_id <= HOSTS_MAX => {
                 self.add_host(new_id);
-                conf_change(ConfigurationChangeKind::AddNode, new_id, false)
+                conf_change(AddNode, new_id, false)
             }
-            3 if self.may_remove(any_id) => {
-                conf_change(ConfigurationChangeKind::RemoveNode, any_id, false)
-            }
-            _ => conf_change(ConfigurationChangeKind::AddNode, any_id, true),
+            3 if self.may_remove(any_id) => conf_change(RemoveNode, any_id, false),
+            _ => conf_change(AddNode, any_id, true),
         };
         let running = self.running();
         let target = self.rng.pick(&running);
         self.log(|| format!("{target} receives {:?} of {}", change.kind, change.node_id));
         let instance = self.running_instance(target).expect("it runs");
+        self.propose_change(instance, change)
+    }
+
+    fn propose_change(
+        &mut self,
+        at: MemberInstance,
+        change: ConfigurationChange,
+    ) -> Result<(), Failure> {
         let change = ProposalContent::Configuration(change);
-        self.send_input(instance, |member| {
-            member.propose(UNTRACKED_ID, change, None);
-        })
+        self.send_input(at, |member| member.propose(UNTRACKED_ID, change, None))
     }
 
     fn may_remove(&mut self, id: u64) -> bool {
@@ -291,7 +285,7 @@ impl World {
             host.disk.resume();
         }
         // Starting a running host is a no-op.
-        for id in self.hosts.keys().copied().collect::<Vec<_>>() {
+        for id in self.host_ids() {
             self.after(0, move |world| world.start(id));
         }
     }

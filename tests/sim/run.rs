@@ -96,11 +96,11 @@ impl World {
         if members.is_empty() {
             return Ok(());
         }
-        for id in self.hosts.keys().copied().collect::<Vec<_>>() {
-            match members.contains(&id) {
-                true => self.start(id)?,
-                false if self.running_instance(id).is_some() => self.stop_host(id),
-                false => {}
+        for id in self.host_ids() {
+            if members.contains(&id) {
+                self.start(id)?;
+            } else if self.running_instance(id).is_some() {
+                self.stop_host(id);
             }
         }
         Ok(())
@@ -144,16 +144,9 @@ impl World {
         {
             return Some(format!("lease {lease:x} does not expire"));
         }
-        if let Some(client) = self
-            .clients
-            .all
-            .iter()
-            .find(|it| it.pending_request.is_some())
-        {
-            return Some(format!(
-                "request {:x?} is still waiting",
-                client.pending_request
-            ));
+        let mut pending = self.clients.all.iter().map(|it| it.pending_request);
+        if let Some(request) = pending.find(Option::is_some) {
+            return Some(format!("request {request:x?} is still waiting"));
         }
         let is_late = |watcher: &&Watcher| {
             let missed = self.model.changes(watcher.next, &watcher.keys);
@@ -180,7 +173,7 @@ impl World {
     fn check_all(&mut self) -> Result<(), Failure> {
         let all_applied = FINAL_DIGEST_OFFSET + self.model.last_index();
         for id in self.member_ids() {
-            let member = self.hosts[&id].member.as_ref().expect("it runs");
+            let member = self.hosts[&id].member.as_ref().expect("a running member");
             let revision = member.applier.view.revision();
             if revision.0 != self.model.revision() {
                 return Err(format!("member {id} ends at revision {revision}").into());
@@ -201,11 +194,7 @@ impl World {
             writes: self.clients.acknowledged_writes,
             reads: self.clients.reads,
             events: self.watchers.iter().map(|watcher| watcher.events).sum(),
-            starts: self
-                .hosts
-                .values()
-                .map(|host| host.instance.generation)
-                .sum(),
+            starts: self.hosts.values().map(|it| it.instance.generation).sum(),
             fingerprint: self.checks.fingerprint,
         }
     }

@@ -175,6 +175,10 @@ impl World {
         Some(host.instance)
     }
 
+    pub(crate) fn host_ids(&self) -> Vec<u64> {
+        self.hosts.keys().copied().collect()
+    }
+
     pub(crate) fn running(&self) -> Vec<u64> {
         let ids = self.hosts.keys().copied();
         ids.filter(|id| self.running_instance(*id).is_some())
@@ -318,7 +322,7 @@ impl World {
         let envelope = Envelope::decode(message)?;
         match self.running_instance(to) {
             // Errors are ignored: the message may be invalid, or its sender not known yet.
-            Some(who) => self.send_input(who, |member| drop(member.raft.step(envelope))),
+            Some(instance) => self.send_input(instance, |member| drop(member.raft.step(envelope))),
             None => Ok(()),
         }
     }

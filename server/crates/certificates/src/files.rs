@@ -49,10 +49,7 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Fi
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     match found {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        _ => Err(FileError::content(
-            path,
-            explain_invalid_pem(path, &bytes, PemKind::Certificate),
-        )),
+        _ => Err(invalid_pem(path, &bytes, PemKind::Certificate)),
     }
 }
 
@@ -62,10 +59,7 @@ pub fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError
     let is_encrypted = String::from_utf8_lossy(&bytes).contains(ENCRYPTED_HEADER);
     match PrivateKeyDer::from_pem_slice(&bytes) {
         Ok(key) if !is_encrypted => Ok(key),
-        _ => Err(FileError::content(
-            path,
-            explain_invalid_pem(path, &bytes, PemKind::Key),
-        )),
+        _ => Err(invalid_pem(path, &bytes, PemKind::Key)),
     }
 }
 
@@ -85,12 +79,16 @@ enum PemKind {
     Key,
 }
 
+fn invalid_pem(path: &Path, bytes: &[u8], expected: PemKind) -> FileError {
+    FileError::content(path, explain_invalid_pem(path, bytes, expected))
+}
+
 /// Explains why the file does not contain the `expected` kind of PEM block.
 fn explain_invalid_pem(path: &Path, bytes: &[u8], expected: PemKind) -> String {
     let text = String::from_utf8_lossy(bytes);
-    let expected_name = match expected {
-        PemKind::Certificate => "certificate",
-        PemKind::Key => "private key",
+    let (expected_name, option) = match expected {
+        PemKind::Certificate => ("certificate", "x509"),
+        PemKind::Key => ("private key", "pkey"),
     };
     let none = |why: &str| format!("no {expected_name} in PEM: {why}");
     if text.trim().is_empty() {
@@ -98,10 +96,6 @@ fn explain_invalid_pem(path: &Path, bytes: &[u8], expected: PemKind) -> String {
     }
     let labels: Vec<&str> = text.lines().filter_map(begin_label).collect();
     if labels.is_empty() {
-        let option = match expected {
-            PemKind::Certificate => "x509",
-            PemKind::Key => "pkey",
-        };
         let path = path.display();
         return none(&format!(
             "no line begins with -----BEGIN; if it is in DER, convert it: openssl {option} -inform DER -in {path} \

@@ -56,10 +56,8 @@ impl CertVerifier {
     /// Creates a verifier that trusts these certificates.
     #[must_use]
     pub fn new(trust_store: TrustStore) -> CertVerifier {
-        let subjects = trust_store
-            .anchors
-            .iter()
-            .filter(|_| trust_store.send_root_hints);
+        let anchors = trust_store.anchors.iter();
+        let subjects = anchors.filter(|_| trust_store.send_root_hints);
         CertVerifier {
             root_hints: subjects
                 .map(|anchor| DistinguishedName::in_sequence(anchor.subject.as_ref()))
@@ -154,28 +152,10 @@ impl CertVerifier {
         }
         Ok(())
     }
+}
 
-    fn verify_tls12(
-        &self,
-        message: &[u8],
-        end_entity: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let leaf = LeafCertificate::parse(end_entity)
-            .map_err(|_| to_rustls_error(webpki::Error::BadDer))?;
-        verify_tls12_signature(message, leaf.certificate(), signature, &self.algorithms)
-    }
-
-    fn verify_tls13(
-        &self,
-        message: &[u8],
-        end_entity: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let leaf = LeafCertificate::parse(end_entity)
-            .map_err(|_| to_rustls_error(webpki::Error::BadDer))?;
-        verify_tls13_signature(message, leaf.certificate(), signature, &self.algorithms)
-    }
+fn parse_leaf(end_entity: &CertificateDer<'_>) -> Result<LeafCertificate, rustls::Error> {
+    LeafCertificate::parse(end_entity).map_err(|_| to_rustls_error(webpki::Error::BadDer))
 }
 
 impl ClientCertVerifier for CertVerifier {
@@ -200,7 +180,8 @@ impl ClientCertVerifier for CertVerifier {
         end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verify_tls12(message, end_entity, signature)
+        let leaf = parse_leaf(end_entity)?;
+        verify_tls12_signature(message, leaf.certificate(), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -209,7 +190,8 @@ impl ClientCertVerifier for CertVerifier {
         end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verify_tls13(message, end_entity, signature)
+        let leaf = parse_leaf(end_entity)?;
+        verify_tls13_signature(message, leaf.certificate(), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -226,13 +208,8 @@ impl ServerCertVerifier for CertVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let result = self.verify(
-            end_entity,
-            intermediates,
-            CertUsage::Server,
-            Some(name),
-            now,
-        );
+        let usage = CertUsage::Server;
+        let result = self.verify(end_entity, intermediates, usage, Some(name), now);
         result.map_err(to_rustls_error)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -243,7 +220,8 @@ impl ServerCertVerifier for CertVerifier {
         end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verify_tls12(message, end_entity, signature)
+        let leaf = parse_leaf(end_entity)?;
+        verify_tls12_signature(message, leaf.certificate(), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -252,7 +230,8 @@ impl ServerCertVerifier for CertVerifier {
         end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verify_tls13(message, end_entity, signature)
+        let leaf = parse_leaf(end_entity)?;
+        verify_tls13_signature(message, leaf.certificate(), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

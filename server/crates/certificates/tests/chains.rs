@@ -2,11 +2,10 @@
 //! real etcd.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use certificates::{
-    CertVerifier, KeyPairError, TrustStore, certified_key, describe_handshake_error,
+    CertUsage, CertVerifier, KeyPairError, TrustStore, certified_key, describe_handshake_error,
     read_private_key,
 };
 use rcgen::{
@@ -20,6 +19,8 @@ use time::OffsetDateTime;
 
 const NOW: i64 = 1_800_000_000;
 const DAY: i64 = 86_400;
+/// The result of a successful check, in place of an error message.
+const ACCEPTED: &str = "accepted";
 
 /// A CA with its certificate.
 struct TestCa {
@@ -62,13 +63,9 @@ impl TestCa {
 
     fn issue(&self, params: CertificateParams) -> TestCa {
         let key = new_key();
-        let certificate = params
-            .signed_by(&key, &self.issuer)
-            .expect("signed")
-            .der()
-            .clone();
+        let signed = params.signed_by(&key, &self.issuer).expect("signed");
         TestCa {
-            certificate,
+            certificate: signed.der().clone(),
             issuer: Issuer::new(params, key),
         }
     }
@@ -117,7 +114,7 @@ fn split(der: &[u8]) -> (&[u8], &[u8]) {
 
 fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
-    let length = u16::try_from(content.len()).expect("a small one");
+    let length = u16::try_from(content.len()).expect("a short element");
     let head = match length {
         ..=127 => vec![tag, length as u8],
         128..=255 => vec![tag, 0x81, length as u8],
@@ -126,16 +123,10 @@ fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     [head, content].concat()
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Usage {
-    Client,
-    Server,
-}
-
 fn verify(
     trusted: &[&CertificateDer<'static>],
     chain: &[&CertificateDer<'static>],
-    usage: Usage,
+    usage: CertUsage,
 ) -> String {
     let mut authorities = TrustStore::default();
     for certificate in trusted {
@@ -146,21 +137,21 @@ fn verify(
     let name = ServerName::try_from("127.0.0.1").expect("a name");
     let verifier = CertVerifier::new(authorities);
     let result = match usage {
-        Usage::Client => verifier
+        CertUsage::Client => verifier
             .verify_client_cert(chain[0], &intermediates, now)
             .map(|_| ()),
-        Usage::Server => verifier
+        CertUsage::Server => verifier
             .verify_server_cert(chain[0], &intermediates, &name, &[], now)
             .map(|_| ()),
     };
     match result {
-        Ok(()) => "taken".to_owned(),
+        Ok(()) => ACCEPTED.to_owned(),
         Err(error) => describe_handshake_error(&io::Error::new(io::ErrorKind::InvalidData, error)),
     }
 }
 
 fn check(trusted: &[&CertificateDer<'static>], chain: &[&CertificateDer<'static>], expected: &str) {
-    let result = verify(trusted, chain, Usage::Client);
+    let result = verify(trusted, chain, CertUsage::Client);
     assert!(
         result.contains(expected),
         "{result:?} instead of {expected:?}"
@@ -180,7 +171,7 @@ fn chains_accepted_by_go_are_accepted() {
         root.leaf(|it| it.extended_key_usages = vec![Purpose::ServerAuth, Purpose::ClientAuth]),
     ];
     for leaf in &leaves {
-        check(&trusted, &[leaf], "taken");
+        check(&trusted, &[leaf], ACCEPTED);
     }
     // Directly trusted certificates: self-signed with and without CA:TRUE, and signed by an untrusted CA.
     let foreign = TestCa::root(ca_params("foreign"));
@@ -189,20 +180,13 @@ fn chains_accepted_by_go_are_accepted() {
         TestCa::root(params("self")).certificate,
         foreign.leaf(|_| {}),
     ] {
-        check(&[&own], &[&own], "taken");
-        assert_eq!(verify(&[&own], &[&own], Usage::Server), "taken");
+        check(&[&own], &[&own], ACCEPTED);
+        assert_eq!(verify(&[&own], &[&own], CertUsage::Server), ACCEPTED);
     }
     let intermediate = root.issue(ca_params("between"));
-    check(
-        &trusted,
-        &[&intermediate.leaf(|_| {}), &intermediate.certificate],
-        "taken",
-    );
-    check(
-        &trusted,
-        &[&intermediate.v1_leaf(), &intermediate.certificate],
-        "taken",
-    );
+    for leaf in [intermediate.leaf(|_| {}), intermediate.v1_leaf()] {
+        check(&trusted, &[&leaf, &intermediate.certificate], ACCEPTED);
+    }
 }
 
 #[test]
@@ -239,23 +223,23 @@ fn chains_rejected_by_go_fail_with_its_messages() {
     let no_authority = root.issue(params("between"));
     let signed_by_it = no_authority.leaf(|_| {});
     for trusted in [&root.certificate, &no_authority.certificate] {
-        let result = verify(
-            &[trusted],
-            &[&signed_by_it, &no_authority.certificate],
-            Usage::Client,
-        );
-        assert_ne!(result, "taken");
+        let chain = [&signed_by_it, &no_authority.certificate];
+        assert_ne!(verify(&[trusted], &chain, CertUsage::Client), ACCEPTED);
     }
-    let mut ended = ca_params("ended");
-    set_validity(&mut ended, -9, -1);
-    let ended = TestCa::root(ended);
-    check(&[&ended.certificate], &[&ended.leaf(|_| {})], "has expired");
-    let mut near = ca_params("near");
-    near.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    let near = TestCa::root(near);
-    let intermediate = near.issue(ca_params("between"));
+    let mut old_ca = ca_params("expired");
+    set_validity(&mut old_ca, -9, -1);
+    let old_ca = TestCa::root(old_ca);
     check(
-        &[&near.certificate],
+        &[&old_ca.certificate],
+        &[&old_ca.leaf(|_| {})],
+        "has expired",
+    );
+    let mut constrained = ca_params("constrained");
+    constrained.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    let constrained = TestCa::root(constrained);
+    let intermediate = constrained.issue(ca_params("between"));
+    check(
+        &[&constrained.certificate],
         &[&intermediate.leaf(|_| {}), &intermediate.certificate],
         "too many intermediates",
     );
@@ -266,18 +250,21 @@ fn server_certificate_must_match_dialed_name() {
     let root = TestCa::root(ca_params("root"));
     let trusted = [&root.certificate];
     assert_eq!(
-        verify(&trusted, &[&root.leaf(|_| {})], Usage::Server),
-        "taken"
+        verify(&trusted, &[&root.leaf(|_| {})], CertUsage::Server),
+        ACCEPTED
     );
     let elsewhere = CertificateParams::new(["elsewhere.example".to_owned()]).expect("a name");
     let names = elsewhere.subject_alt_names;
     let leaf = root.leaf(|it| it.subject_alt_names = names);
-    let result = verify(&trusted, &[&leaf], Usage::Server);
+    let result = verify(&trusted, &[&leaf], CertUsage::Server);
     assert!(
         result.contains("elsewhere.example") && result.ends_with("not 127.0.0.1"),
         "{result}"
     );
-    assert_ne!(verify(&trusted, &[&root.v1_leaf()], Usage::Server), "taken");
+    assert_ne!(
+        verify(&trusted, &[&root.v1_leaf()], CertUsage::Server),
+        ACCEPTED
+    );
 }
 
 /// A certificate with any changed byte is rejected without a panic.
@@ -289,13 +276,13 @@ fn tampered_certificate_is_rejected() {
             for change in [1, 0x80] {
                 let mut changed = leaf.to_vec();
                 changed[at] ^= change;
-                let result = verify(&[&root.certificate], &[&changed.into()], Usage::Client);
-                assert_ne!(result, "taken", "byte {at}");
+                let result = verify(&[&root.certificate], &[&changed.into()], CertUsage::Client);
+                assert_ne!(result, ACCEPTED, "byte {at}");
             }
             let cut = leaf[..at].to_vec();
             assert_ne!(
-                verify(&[&root.certificate], &[&cut.into()], Usage::Client),
-                "taken"
+                verify(&[&root.certificate], &[&cut.into()], CertUsage::Client),
+                ACCEPTED
             );
         }
     }
@@ -304,14 +291,10 @@ fn tampered_certificate_is_rejected() {
 #[test]
 fn key_matches_only_its_own_certificate() {
     let (own, other) = (new_key(), new_key());
-    let certificate = params("leaf")
-        .self_signed(&own)
-        .expect("signed")
-        .der()
-        .clone();
+    let certificate = params("leaf").self_signed(&own).expect("signed");
     let fits = |key: &KeyPair| {
         let der = rustls::pki_types::PrivatePkcs8KeyDer::from(key.serialize_der());
-        certified_key(vec![certificate.clone()], der.into()).map(|_| ())
+        certified_key(vec![certificate.der().clone()], der.into()).map(|_| ())
     };
     assert_eq!(fits(&own), Ok(()));
     assert_eq!(fits(&other), Err(KeyPairError::Mismatch));
@@ -327,13 +310,8 @@ fn invalid_pem_error_explains_the_fix() {
     let old = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA\n\
                -----END RSA PRIVATE KEY-----\n";
     let new = pem.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
-    let key_of = |path: &Path| {
-        read_private_key(path)
-            .map(|_| ())
-            .map_err(|error| error.to_string())
-    };
     for (content, expected) in [
-        (&*pem, "taken"),
+        (&*pem, ACCEPTED),
         (cut, "truncated: the END line is missing"),
         (old, "openssl pkey -in"),
         (&*new, "the key is encrypted"),
@@ -346,7 +324,7 @@ fn invalid_pem_error_explains_the_fix() {
         ),
     ] {
         std::fs::write(&path, content).expect("written");
-        let result = key_of(&path).map_or_else(|said| said, |()| "taken".to_owned());
+        let result = read_private_key(&path).map_or_else(|it| it.to_string(), |_| ACCEPTED.into());
         assert!(
             result.contains(expected),
             "{result:?} instead of {expected:?}"

@@ -308,10 +308,10 @@ fn append_error(message: &eraftpb::Message) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use raft::eraftpb::MessageType::*;
 
     use super::*;
     use crate::log::{Entry, EntryKind, HardState};
-    use crate::members::ConfState;
     use crate::node::{InitialState, Node, Options, SnapshotMark};
     use crate::wire::kind_from_wire;
 
@@ -356,11 +356,7 @@ mod tests {
             msg_type: kind,
             from: 2,
             to: 1,
-            term: if kind == MessageType::MsgPropose {
-                0
-            } else {
-                2
-            },
+            term: if kind == MsgPropose { 0 } else { 2 },
             ..Default::default()
         }
     }
@@ -377,40 +373,28 @@ mod tests {
     fn messages_that_would_panic_raft_are_rejected() {
         type Corrupt = fn(&mut eraftpb::Message);
         let cases: [(MessageType, Corrupt, &str); 14] = [
+            (MsgHeartbeat, |m| m.commit = 6, "heartbeat commits 6"),
+            (MsgHeartbeat, |m| m.term = 0, "term 0"),
+            (MsgPropose, |_| {}, "without entries"),
+            (MsgPropose, |m| m.term = 2, "term 2"),
+            (MsgAppend, |m| m.index = u64::MAX, "out of range"),
+            (MsgAppend, |m| m.index = 9, "entry 9 of term 0"),
+            (MsgAppend, |m| m.log_term = 3, "above term"),
             (
-                MessageType::MsgHeartbeat,
-                |m| m.commit = 6,
-                "heartbeat commits 6",
-            ),
-            (MessageType::MsgHeartbeat, |m| m.term = 0, "term 0"),
-            (MessageType::MsgPropose, |_| {}, "without entries"),
-            (MessageType::MsgPropose, |m| m.term = 2, "term 2"),
-            (
-                MessageType::MsgAppend,
-                |m| m.index = u64::MAX,
-                "out of range",
-            ),
-            (MessageType::MsgAppend, |m| m.index = 9, "entry 9 of term 0"),
-            (MessageType::MsgAppend, |m| m.log_term = 3, "above term"),
-            (
-                MessageType::MsgAppend,
+                MsgAppend,
                 |m| m.entries = vec![raft_entry(9, 2)].into(),
                 "follows",
             ),
             (
-                MessageType::MsgAppend,
+                MsgAppend,
                 |m| m.entries = vec![raft_entry(1, 3)].into(),
                 "of term 3",
             ),
-            (
-                MessageType::MsgAppendResponse,
-                |m| m.index = 6,
-                "the log ends at 5",
-            ),
-            (MessageType::MsgSnapshot, |_| {}, "an empty snapshot"),
-            (MessageType::MsgReadIndex, |_| {}, "term 2"),
-            (MessageType::MsgReadIndexResp, |_| {}, "0 contexts"),
-            (MessageType::MsgHup, |_| {}, "type 0"),
+            (MsgAppendResponse, |m| m.index = 6, "the log ends at 5"),
+            (MsgSnapshot, |_| {}, "an empty snapshot"),
+            (MsgReadIndex, |_| {}, "term 2"),
+            (MsgReadIndexResp, |_| {}, "0 contexts"),
+            (MsgHup, |_| {}, "type 0"),
         ];
         for (kind, corrupt, expected) in cases {
             let mut corrupted = message(kind);
@@ -422,7 +406,7 @@ mod tests {
 
     #[test]
     fn messages_for_or_from_the_wrong_member_are_refused() {
-        let mut wrong = message(MessageType::MsgHeartbeat);
+        let mut wrong = message(MsgHeartbeat);
         wrong.to = 3;
         let error = EnvelopeError::WrongRecipient {
             to: NodeId(3),
@@ -430,12 +414,12 @@ mod tests {
         };
         assert_eq!(node().step(Envelope(wrong)), Err(error));
         for from in [0, 1, u64::MAX] {
-            let mut wrong = message(MessageType::MsgHeartbeat);
+            let mut wrong = message(MsgHeartbeat);
             wrong.from = from;
             let error = EnvelopeError::InvalidSender(NodeId(from));
             assert_eq!(node().step(Envelope(wrong)), Err(error));
         }
-        let mut non_member = message(MessageType::MsgAppendResponse);
+        let mut non_member = message(MsgAppendResponse);
         non_member.from = 9;
         let error = EnvelopeError::UnknownMember(NodeId(9));
         assert_eq!(node().step(Envelope(non_member)), Err(error));
@@ -444,7 +428,7 @@ mod tests {
     #[test]
     fn forwarded_conf_change_keeps_etcd_encoding() {
         let mut node = node();
-        let mut heartbeat = message(MessageType::MsgHeartbeat);
+        let mut heartbeat = message(MsgHeartbeat);
         heartbeat.commit = 5;
         node.step(Envelope(heartbeat)).unwrap();
         let data = Bytes::from_static(&[0x08, 5, 0x10, 3, 0x18, 4]);
@@ -452,9 +436,7 @@ mod tests {
         node.propose_configuration(&change).unwrap();
         let work = node.next_work().unwrap();
         let mut sent = work.messages.iter().chain(&work.messages_after_sync);
-        let forwarded = sent
-            .find(|sent| sent.0.msg_type == MessageType::MsgPropose)
-            .unwrap();
+        let forwarded = sent.find(|sent| sent.0.msg_type == MsgPropose).unwrap();
         assert_eq!(forwarded.to(), NodeId(2));
         assert_eq!(forwarded.0.entries[0].data, data);
         assert!(forwarded.0.entries[0].context.is_empty());
@@ -497,7 +479,7 @@ mod tests {
                 reject_hint, reject, entries: entries.into(), context: context.into(),
                 ..Default::default()
             };
-            if message.msg_type == MessageType::MsgSnapshot {
+            if message.msg_type == MsgSnapshot {
                 message.set_snapshot(snapshot);
             }
             message
@@ -533,9 +515,9 @@ mod tests {
         node.campaign();
         drain_work(&mut node);
         for kind in [
-            MessageType::MsgRequestPreVoteResponse,
-            MessageType::MsgRequestVoteResponse,
-            MessageType::MsgAppendResponse,
+            MsgRequestPreVoteResponse,
+            MsgRequestVoteResponse,
+            MsgAppendResponse,
         ] {
             respond(&mut node, kind, 2, 6);
             drain_work(&mut node);
@@ -559,11 +541,11 @@ mod tests {
     #[test]
     fn resent_append_has_correct_previous_index() {
         let mut node = leader();
-        respond(&mut node, MessageType::MsgAppendResponse, 3, 6);
+        respond(&mut node, MsgAppendResponse, 3, 6);
         drain_work(&mut node);
         node.propose(Bytes::from_static(b"lost")).unwrap();
         drain_work(&mut node);
-        respond(&mut node, MessageType::MsgAppendResponse, 3, 7);
+        respond(&mut node, MsgAppendResponse, 3, 7);
         node.report_unreachable(NodeId(2));
         node.propose(Bytes::from_static(b"next")).unwrap();
         let mut sent = drain_work(&mut node);
@@ -577,13 +559,7 @@ mod tests {
     #[test]
     fn large_appends_are_split_at_size_limit() {
         let lengths = |sent: &[eraftpb::Message]| -> Vec<Vec<usize>> {
-            let of = |message: &eraftpb::Message| {
-                message
-                    .entries
-                    .iter()
-                    .map(|entry| entry.data.len())
-                    .collect()
-            };
+            let of = |it: &eraftpb::Message| it.entries.iter().map(|it| it.data.len()).collect();
             sent.iter().map(of).collect()
         };
         let third = APPEND_BYTES_MAX / 3;

@@ -341,16 +341,13 @@ impl AppendWriter {
             out.put_u8(FRAME_ENTRIES);
             out.put_u64(message.entries.len() as u64);
             for entry in message.entries.iter().map(entry_to_wire) {
-                out.put_u64(entry.encoded_len() as u64);
-                entry.encode(out).expect("the buffer grows");
+                put_length_prefixed(&entry, out);
             }
             out.put_u64(message.commit);
             self.index = self.index.saturating_add(message.entries.len() as u64);
         } else {
-            let message = to_wire(message);
             out.put_u8(FRAME_MESSAGE);
-            out.put_u64(message.encoded_len() as u64);
-            message.encode(out).expect("the buffer grows");
+            write_length_prefixed(envelope, out);
             (self.term, self.index) = end_of(envelope);
         }
     }
@@ -427,8 +424,7 @@ impl AppendReader {
                 let Some(body) = peek_length_prefix(received, 1)? else {
                     return Ok(None);
                 };
-                received.advance(1);
-                received.advance(size_of::<u64>());
+                received.advance(1 + size_of::<u64>());
                 let envelope = Envelope::decode(received.split_to(body).freeze())?;
                 if !envelope.is_append() {
                     return Err(MalformedMessage::NotAppend(
@@ -509,9 +505,7 @@ impl AppendReader {
 
 /// Encodes a message for the message stream or the head of a snapshot: `u64 size, Message`.
 pub fn write_length_prefixed(envelope: &Envelope, out: &mut BytesMut) {
-    let message = to_wire(envelope.message());
-    out.put_u64(message.encoded_len() as u64);
-    message.encode(out).expect("the buffer grows");
+    put_length_prefixed(&to_wire(envelope.message()), out);
 }
 
 /// Encodes the keepalive message of the message stream: a heartbeat without a sender.
@@ -522,6 +516,10 @@ pub fn write_length_prefixed_heartbeat(out: &mut BytesMut) {
         from: Some(0),
         ..Message::default()
     };
+    put_length_prefixed(&message, out);
+}
+
+fn put_length_prefixed(message: &impl prost::Message, out: &mut BytesMut) {
     out.put_u64(message.encoded_len() as u64);
     message.encode(out).expect("the buffer grows");
 }
@@ -559,10 +557,7 @@ fn peek_length_prefix(received: &[u8], at: usize) -> Result<Option<usize>, Malfo
 }
 
 fn peek_u64(received: &[u8], at: usize) -> Option<u64> {
-    let bytes = received.get(at..at + size_of::<u64>())?;
-    Some(u64::from_be_bytes(
-        bytes.try_into().expect("the slice has eight bytes"),
-    ))
+    Some(u64::from_be_bytes(*received.get(at..)?.first_chunk()?))
 }
 
 /// The kind of a message, which determines the stream that carries it.
@@ -617,11 +612,8 @@ impl Envelope {
 
     /// The size of the message's entries in bytes.
     pub fn entry_bytes(&self) -> usize {
-        self.message()
-            .entries
-            .iter()
-            .map(|entry| entry.data.len())
-            .sum()
+        let entries = self.message().entries.iter();
+        entries.map(|entry| entry.data.len()).sum()
     }
 
     /// The sender's term; 0 in proposals and read requests.

@@ -305,9 +305,7 @@ impl<W> ApplyLoop<W> {
         let is_effective = pending.is_new && pending.result.is_ok();
         if is_effective {
             let ids = |ids: &[NodeId]| ids.iter().map(|id| MemberId(id.0)).collect::<Vec<_>>();
-            let ConfState {
-                voters, learners, ..
-            } = &self.configuration;
+            let ConfState { voters, learners } = &self.configuration;
             self.machine.set_configuration(&ids(voters), &ids(learners));
         }
         let applied = AppliedEntry {
@@ -384,10 +382,7 @@ impl<W> ApplyLoop<W> {
     #[must_use]
     pub fn next_due(&self, is_disk_busy: bool) -> Option<Duration> {
         let commit_due = self.commit_due.filter(|_| !is_disk_busy);
-        [commit_due, self.compaction_due]
-            .into_iter()
-            .flatten()
-            .min()
+        commit_due.into_iter().chain(self.compaction_due).min()
     }
 
     /// The next commit, if one is due and the disk is idle.
@@ -445,10 +440,7 @@ impl<W> ApplyLoop<W> {
 
     /// Whether the log after the last raft snapshot is longer than it should be.
     fn is_log_long(&self, position: LogPosition) -> bool {
-        position.index
-            > self
-                .snapshot_index
-                .saturating_add(self.options.snapshot_count)
+        position.index.saturating_sub(self.snapshot_index) > self.options.snapshot_count
     }
 
     fn is_snapshot_due(&mut self, position: LogPosition) -> bool {

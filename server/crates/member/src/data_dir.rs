@@ -315,13 +315,9 @@ fn check_storage_version(
 ) -> Result<(), DataDirError> {
     let supported_version = version_numbers(supported);
     let file = store.committed().bucket(schema::META)?;
-    let file = file
-        .map(|meta| meta.get(schema::STORAGE_VERSION))
-        .transpose()?;
-    let file = file.flatten();
-    let file = file
-        .as_deref()
-        .and_then(|text| std::str::from_utf8(text).ok());
+    let file = file.map(|meta| meta.get(schema::STORAGE_VERSION));
+    let file = file.transpose()?.flatten();
+    let file = file.as_deref().and_then(|it| std::str::from_utf8(it).ok());
     let cluster = machine.members();
     let newest = [file, cluster.version()]
         .into_iter()

@@ -153,10 +153,7 @@ impl Journal {
         snapshot: &RaftSnapshot,
         on_step: impl FnMut(SaveStep),
     ) -> Result<(), StorageError> {
-        let RetentionOptions {
-            disk, snapshot_dir, ..
-        } = &self.files;
-        snapshot.save_with_progress(&**disk, snapshot_dir, on_step)?;
+        snapshot.save_with_progress(&*self.files.disk, &self.files.snapshot_dir, on_step)?;
         self.log.save_snapshot(&snapshot.mark())
     }
 
@@ -165,12 +162,7 @@ impl Journal {
     /// # Errors
     /// When the disk fails.
     pub fn purge_snapshots(&self) -> Result<(), StorageError> {
-        let RetentionOptions {
-            disk,
-            snapshot_dir,
-            snapshots_max,
-            ..
-        } = &self.files;
-        raft_snapshot::purge(&**disk, snapshot_dir, *snapshots_max).map(drop)
+        let files = &self.files;
+        raft_snapshot::purge(&*files.disk, &files.snapshot_dir, files.snapshots_max).map(drop)
     }
 }

@@ -72,11 +72,7 @@ impl<R> ReadBatcher<R> {
     /// Abandons the request in flight if it has waited too long for a response. [`ReadBatcher::send_request`] then
     /// sends a new request.
     pub fn tick(&mut self, now: Duration) {
-        if self
-            .in_flight
-            .as_ref()
-            .is_some_and(|in_flight| in_flight.retry_at <= now)
-        {
+        if self.in_flight.as_ref().is_some_and(|it| it.retry_at <= now) {
             self.abandon_request();
         }
     }

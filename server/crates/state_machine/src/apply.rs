@@ -168,15 +168,11 @@ impl StateMachine {
         let mut leases = Leases::load(&committed, settings.lease_ttl_min)?;
         let mut missing = Vec::new();
         for name in schema::ALL_BUCKETS {
-            if committed
-                .bucket(name)
-                .map_err(StateMachineError::from)?
-                .is_none()
-            {
+            if committed.bucket(name)?.is_none() {
                 missing.push(name);
             }
         }
-        let opened = Store::open(committed).map_err(StateMachineError::from)?;
+        let opened = Store::open(committed)?;
         for (key, lease) in opened.attached {
             leases.attach(&key, Some(lease));
         }
@@ -345,8 +341,8 @@ impl StateMachine {
         let before = self.store.revision();
         let result = match self.execute(command.request, command.identity.as_ref()) {
             Ok(result) => Ok(result),
-            Err(ApplyError::Rejected(refusal)) => Err(refusal),
-            Err(ApplyError::Fatal(fault)) => return Err(fault),
+            Err(ApplyError::Rejected(error)) => Err(error),
+            Err(ApplyError::Fatal(error)) => return Err(error),
         };
         if let Some(identity) = command.identity {
             self.record_author(before, identity.user);
@@ -432,11 +428,8 @@ impl StateMachine {
                 (schema::CONSISTENT_INDEX, self.applied.index),
                 (schema::TERM, self.applied.term),
             ] {
-                batch.put(
-                    schema::META,
-                    Bytes::from_static(key),
-                    schema::encode_u64(value),
-                );
+                let value = schema::encode_u64(value);
+                batch.put(schema::META, Bytes::from_static(key), value);
             }
         }
         self.saved = self.applied;
@@ -640,14 +633,12 @@ impl StateMachine {
 }
 
 pub(crate) fn has_put(txn: &Txn) -> bool {
-    txn.success
-        .iter()
-        .chain(&txn.failure)
-        .any(|operation| match operation {
-            Operation::Put(_) => true,
-            Operation::Txn(txn) => has_put(txn),
-            Operation::Range(_) | Operation::DeleteRange(_) => false,
-        })
+    let mut operations = txn.success.iter().chain(&txn.failure);
+    operations.any(|operation| match operation {
+        Operation::Put(_) => true,
+        Operation::Txn(txn) => has_put(txn),
+        Operation::Range(_) | Operation::DeleteRange(_) => false,
+    })
 }
 
 /// Encodes the record of the raft configuration.

@@ -1,6 +1,6 @@
 //! Puts and deletions.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use mvcc::{DeletedKey, KeyRange, LeaseId, WriteTxn};
 
 use crate::command::{DeleteRange, Put, PutLease};
@@ -88,12 +88,14 @@ pub(crate) fn needs_previous(put: &Put) -> bool {
     put.value.is_none() || put.lease == PutLease::Keep
 }
 
+/// The next key in byte order.
+pub(crate) fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
 /// The part of a range after `key`, which must be in the range.
 pub(crate) fn range_after(keys: &KeyRange, key: &[u8]) -> KeyRange {
-    let mut next = BytesMut::with_capacity(key.len() + 1);
-    next.put_slice(key);
-    next.put_u8(0);
-    let from = next.freeze();
+    let from = successor(key);
     match keys {
         KeyRange::Single(_) => KeyRange::Range {
             from: from.clone(),

@@ -253,7 +253,7 @@ impl LeaseClocks {
             let Some(&(check_at, id)) = due.filter(|_| expired.len() < EXPIRED_BATCH_MAX) else {
                 break;
             };
-            let clock = self.leases.get_mut(&id).expect("each look has a lease");
+            let clock = self.leases.get_mut(&id).expect("each check has a lease");
             let expiry = clock.expiry(leadership);
             if expiry > check_at {
                 clock.reschedule_check(id, expiry, &mut self.checks);
@@ -310,12 +310,17 @@ mod tests {
     const CHECK_INTERVAL: Duration = Duration::from_millis(500);
     const START: Duration = Duration::from_secs(1_000_000);
 
-    fn leader_with(leases: &[(i64, i64)], now: Duration) -> LeaseClocks {
+    fn after(seconds: u64) -> Duration {
+        START + Duration::from_secs(seconds)
+    }
+
+    /// A leader since [`START`] with these leases, given as ID and TTL.
+    fn leader_with(leases: &[(i64, i64)]) -> LeaseClocks {
         let mut clocks = LeaseClocks::default();
         for &(id, ttl) in leases {
-            clocks.grant(LeaseId(id), ttl, now);
+            clocks.grant(LeaseId(id), ttl, START);
         }
-        clocks.start_leading(1, now);
+        clocks.start_leading(1, START);
         clocks
     }
 
@@ -326,9 +331,7 @@ mod tests {
     /// [LE-4], [E4]
     #[test]
     fn expired_leases_are_returned_in_order_and_retried() {
-        let now = START;
-        let after = |seconds| now + Duration::from_secs(seconds);
-        let mut clocks = leader_with(&[(1, 30), (2, 10), (3, 20)], now);
+        let mut clocks = leader_with(&[(1, 30), (2, 10), (3, 20)]);
         assert!(clocks.expired(after(9), RETRY).is_empty());
         assert_eq!(ids(clocks.expired(after(20), RETRY)), [2, 3]);
         assert!(clocks.expired(after(26), RETRY).is_empty());
@@ -343,9 +346,8 @@ mod tests {
     #[test]
     fn expiry_scan_skips_renewed_leases_in_bounded_steps() {
         const RENEWED: i64 = 2500;
-        let after = |seconds| START + Duration::from_secs(seconds);
         let leases: Vec<(i64, i64)> = (1..=RENEWED + 900).map(|id| (id, 2)).collect();
-        let mut clocks = leader_with(&leases, START);
+        let mut clocks = leader_with(&leases);
         for id in 1..=RENEWED {
             clocks.renew(LeaseId(id), after(1));
         }
@@ -361,36 +363,26 @@ mod tests {
     /// [LE-5]
     #[test]
     fn renewal_resets_ttl_unless_expired() {
-        let now = START;
-        let after = |seconds| now + Duration::from_secs(seconds);
-        let mut clocks = leader_with(&[(1, 10)], now);
-        assert!(matches!(
+        let mut clocks = leader_with(&[(1, 10)]);
+        assert_eq!(
             clocks.renew(LeaseId(1), after(9)),
             LeaseRenewal::Renewed(10)
-        ));
+        );
         assert!(clocks.expired(after(18), RETRY).is_empty());
         assert_eq!(clocks.renew(LeaseId(1), after(19)), LeaseRenewal::Expired);
         clocks.remove(LeaseId(1));
-        assert!(matches!(
-            clocks.renew(LeaseId(1), after(19)),
-            LeaseRenewal::Unknown
-        ));
+        assert_eq!(clocks.renew(LeaseId(1), after(19)), LeaseRenewal::Unknown);
     }
 
     /// [LE-11]
     #[test]
     fn new_leader_resumes_from_last_checkpoint() {
-        let now = START;
-        let after = |seconds| now + Duration::from_secs(seconds);
-        let mut clocks = leader_with(&[(1, 100), (2, 100)], now);
-        clocks.checkpoint(LeaseId(2), 40, now);
-        assert_eq!(clocks.time_to_live(LeaseId(2), now), Some((100, 100)));
+        let mut clocks = leader_with(&[(1, 100), (2, 100)]);
+        clocks.checkpoint(LeaseId(2), 40, START);
+        assert_eq!(clocks.time_to_live(LeaseId(2), START), Some((100, 100)));
         clocks.stop_leading();
         assert!(clocks.expired(after(1000), RETRY).is_empty());
-        assert!(matches!(
-            clocks.renew(LeaseId(1), now),
-            LeaseRenewal::NotPrimary
-        ));
+        assert_eq!(clocks.renew(LeaseId(1), START), LeaseRenewal::NotPrimary);
         clocks.start_leading(2, after(500));
         assert_eq!(ids(clocks.expired(after(540), RETRY)), [2]);
         assert_eq!(
@@ -402,8 +394,7 @@ mod tests {
     /// [LE-11]
     #[test]
     fn a_new_leader_ignores_the_expiries_of_its_earlier_leadership() {
-        let after = |seconds| START + Duration::from_secs(seconds);
-        let mut clocks = leader_with(&[(1, 10)], START);
+        let mut clocks = leader_with(&[(1, 10)]);
         clocks.renew(LeaseId(1), after(1));
         clocks.stop_leading();
         clocks.start_leading(3, after(50));
@@ -414,22 +405,21 @@ mod tests {
     /// [LE-12]
     #[test]
     fn long_leases_are_checkpointed_once_per_interval() {
-        let now = START;
         let mut leases: Vec<(i64, i64)> = (1..=2500).map(|id| (id, 3600)).collect();
         leases[0].1 = 60;
-        let mut clocks = leader_with(&leases, now);
-        assert_eq!(clocks.checkpoints(now), None);
-        let later = now + CHECKPOINT_INTERVAL;
+        let mut clocks = leader_with(&leases);
+        assert_eq!(clocks.checkpoints(START), None);
+        let later = START + CHECKPOINT_INTERVAL;
         let steps: Vec<_> = std::iter::from_fn(|| clocks.checkpoints(later)).collect();
         assert_eq!(steps.len(), 3);
         let long = (2..=2500).map(|id| (LeaseId(id), 3300));
         assert_eq!(steps.concat(), Vec::from_iter(long));
         assert_eq!(clocks.checkpoints(later), None);
         clocks.checkpoint(LeaseId(2), 3300, later);
-        assert!(matches!(
+        assert_eq!(
             clocks.renew(LeaseId(2), later),
             LeaseRenewal::NeedsCheckpointReset(1)
-        ));
+        );
     }
 
     /// The lease clocks of three members, which receive the same changes from the log.
@@ -510,9 +500,8 @@ mod tests {
         for since_checkpoint in [1, 100, 299] {
             let since_checkpoint = Duration::from_secs(since_checkpoint);
             let tenure = CHECKPOINT_INTERVAL + since_checkpoint;
-            let start = START;
             let lifetime =
-                Cluster::with_lease(3600, true, start).run_until_expiry(tenure, CHANGES, start);
+                Cluster::with_lease(3600, true, START).run_until_expiry(tenure, CHANGES, START);
             assert!(lifetime >= ttl, "{lifetime:?}");
             // Checkpoints round seconds up, and the leader checks only at intervals, so the lease may expire slightly
             // late.
@@ -521,7 +510,7 @@ mod tests {
             assert!(lifetime <= ttl + late, "{since_checkpoint:?}: {lifetime:?}");
 
             let without =
-                Cluster::with_lease(3600, false, start).run_until_expiry(tenure, CHANGES, start);
+                Cluster::with_lease(3600, false, START).run_until_expiry(tenure, CHANGES, START);
             assert!(without >= ttl + CHANGES * tenure, "{without:?}");
         }
     }
@@ -529,22 +518,15 @@ mod tests {
     /// [E2] A renewal also holds under later leaders: they do not use a checkpoint from before the renewal.
     #[test]
     fn renewed_lease_keeps_full_ttl_after_leader_change() {
-        let start = START;
-        let mut cluster = Cluster::with_lease(3600, true, start);
-        assert!(!cluster.check_expiry(start));
-        let now = start + 2 * CHECKPOINT_INTERVAL;
+        let mut cluster = Cluster::with_lease(3600, true, START);
+        assert!(!cluster.check_expiry(START));
+        let now = START + 2 * CHECKPOINT_INTERVAL;
         assert!(!cluster.check_expiry(now));
         cluster.next_leader(now);
         let renewal = cluster.clocks[cluster.leader].renew(LEASE, now);
         assert!(matches!(renewal, LeaseRenewal::NeedsCheckpointReset(2)));
-        let remaining = 0;
-        cluster.log(
-            LeaseChange::Checkpointed {
-                id: LEASE,
-                remaining,
-            },
-            now,
-        );
+        let (id, remaining) = (LEASE, 0);
+        cluster.log(LeaseChange::Checkpointed { id, remaining }, now);
         let renewal = cluster.clocks[cluster.leader].renew(LEASE, now);
         assert!(matches!(renewal, LeaseRenewal::Renewed(3600)));
         cluster.next_leader(now);
@@ -566,12 +548,11 @@ mod tests {
         }
         const STEPS: [Step; 4] = [Step::Grant, Step::Renew, Step::Revoke, Step::Wait];
         const LENGTH: u32 = 7;
-        let start = START;
         for number in 0..STEPS.len().pow(LENGTH) {
             let order =
                 (0..LENGTH).map(|digit| STEPS[number / STEPS.len().pow(digit) % STEPS.len()]);
-            let mut clocks = leader_with(&[], start);
-            let mut now = start;
+            let mut clocks = leader_with(&[]);
+            let mut now = START;
             // The expected expiry time; `None` while the lease does not exist.
             let mut lives_until = None;
             for step in order.clone() {

@@ -142,25 +142,21 @@ impl Members {
             for pair in bucket.range(&[])? {
                 let (key, value) = pair?;
                 let id = parse_id(schema::MEMBERS, &key)?;
-                let member: Member = serde_json::from_slice(&value).map_err(|error| {
-                    StateMachineError::invalid_record(schema::MEMBERS, &key, &error)
-                })?;
+                let invalid = |reason: &dyn fmt::Display| {
+                    StateMachineError::invalid_record(schema::MEMBERS, &key, reason)
+                };
+                let member: Member =
+                    serde_json::from_slice(&value).map_err(|error| invalid(&error))?;
                 if member.id != id {
-                    let reason = format!("its JSON has the ID {}", member.id);
-                    return Err(StateMachineError::invalid_record(
-                        schema::MEMBERS,
-                        &key,
-                        &reason,
-                    ));
+                    return Err(invalid(&format!("its JSON has the ID {}", member.id)));
                 }
                 loaded.members.insert(id, member);
             }
         }
         if let Some(bucket) = committed.bucket(schema::MEMBERS_REMOVED)? {
             for pair in bucket.range(&[])? {
-                loaded
-                    .removed
-                    .insert(parse_id(schema::MEMBERS_REMOVED, &pair?.0)?);
+                let id = parse_id(schema::MEMBERS_REMOVED, &pair?.0)?;
+                loaded.removed.insert(id);
             }
         }
         if let Some(bucket) = committed.bucket(schema::CLUSTER)? {
@@ -286,9 +282,7 @@ impl Members {
     fn at_log_start(&self, log_start: &LogStart<'_>) -> Members {
         let from_snapshot = Members::from_v2_tree(log_start.tree);
         let member_entry = |id: &MemberId, learner| {
-            let known = from_snapshot
-                .as_ref()
-                .and_then(|from_snapshot| from_snapshot.get(*id));
+            let known = from_snapshot.as_ref().and_then(|it| it.get(*id));
             let known = known.or_else(|| self.get(*id)).cloned();
             let member = known.unwrap_or_else(|| Member {
                 id: *id,
@@ -341,13 +335,9 @@ impl Members {
     }
 
     fn check_urls(&self, new: &Member) -> Result<(), RequestError> {
-        let taken = self.iter().filter(|other| other.id != new.id).any(|other| {
-            other
-                .peer_urls
-                .iter()
-                .any(|url| new.peer_urls.contains(url))
-        });
-        if taken {
+        let others = self.iter().filter(|other| other.id != new.id);
+        let mut taken = others.flat_map(|other| &other.peer_urls);
+        if taken.any(|url| new.peer_urls.contains(url)) {
             Err(RequestError::PeerUrlExists)
         } else {
             Ok(())
@@ -368,11 +358,8 @@ impl Members {
                 self.members.remove(&id);
                 self.removed.insert(id);
                 batch.delete(schema::MEMBERS, id.to_string().into());
-                batch.put(
-                    schema::MEMBERS_REMOVED,
-                    id.to_string().into(),
-                    Bytes::from("removed"),
-                );
+                let mark = Bytes::from("removed");
+                batch.put(schema::MEMBERS_REMOVED, id.to_string().into(), mark);
             }
         }
     }
@@ -461,9 +448,8 @@ impl Members {
         let tree: serde_json::Value = serde_json::from_slice(tree).ok()?;
         let cluster = &tree["Root"]["Children"]["0"]["Children"];
         let children = |dir: &str| cluster[dir]["Children"].as_object();
-        let id = |text: &str| u64::from_str_radix(text, 16).ok().map(MemberId);
         let member = |(text, node): (&String, &serde_json::Value)| {
-            let id = id(text)?;
+            let id = hex_id(text)?;
             let part = |name: &str| -> Option<Children> {
                 serde_json::from_str(node["Children"][name]["Value"].as_str()?).ok()
             };
@@ -475,7 +461,7 @@ impl Members {
         };
         let removed = children("removed_members").into_iter().flatten();
         Some(Members {
-            removed: removed.filter_map(|(text, _)| id(text)).collect(),
+            removed: removed.filter_map(|(text, _)| hex_id(text)).collect(),
             ..Members::from_members(children("members")?.iter().filter_map(member))
         })
     }
@@ -565,17 +551,13 @@ pub fn go_json(value: &impl Serialize) -> String {
 }
 
 fn parse_id(bucket: &str, key: &[u8]) -> Result<MemberId, StateMachineError> {
-    std::str::from_utf8(key)
-        .ok()
-        .and_then(|text| u64::from_str_radix(text, 16).ok())
-        .map(MemberId)
-        .ok_or_else(|| {
-            StateMachineError::invalid_record(
-                bucket,
-                key,
-                &"the key is not a hexadecimal member ID",
-            )
-        })
+    let reason = "the key is not a hexadecimal member ID";
+    let id = std::str::from_utf8(key).ok().and_then(hex_id);
+    id.ok_or_else(|| StateMachineError::invalid_record(bucket, key, &reason))
+}
+
+fn hex_id(text: &str) -> Option<MemberId> {
+    u64::from_str_radix(text, 16).ok().map(MemberId)
 }
 
 /// Major and minor number of a version `X.Y` or `X.Y.Z`. A suffix after `-` or `+` is ignored.
@@ -590,6 +572,7 @@ pub fn version_numbers(text: &str) -> Option<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use super::MemberChange::{Add, Promote, Remove};
     use super::*;
 
     fn member(id: u64, name: &str, url: &str) -> Member {
@@ -617,24 +600,18 @@ mod tests {
     #[test]
     fn changes_are_validated_against_current_members() {
         let mut members = Members::default();
-        let mut batch = Batch::new();
+        let batch = &mut Batch::new();
         let first = member(1, "a", "http://a:2380");
-        assert_eq!(members.check(&MemberChange::Add(first.clone())), Ok(()));
-        members.apply(MemberChange::Add(first.clone()), &mut batch);
+        assert_eq!(members.check(&Add(first.clone())), Ok(()));
+        members.apply(Add(first.clone()), batch);
         let refused = [
-            (MemberChange::Add(first), RequestError::MemberExists),
+            (Add(first), RequestError::MemberExists),
             (
-                MemberChange::Add(member(2, "b", "http://a:2380")),
+                Add(member(2, "b", "http://a:2380")),
                 RequestError::PeerUrlExists,
             ),
-            (
-                MemberChange::Remove(MemberId(3)),
-                RequestError::MemberNotFound,
-            ),
-            (
-                MemberChange::Promote(MemberId(1)),
-                RequestError::MemberNotLearner,
-            ),
+            (Remove(MemberId(3)), RequestError::MemberNotFound),
+            (Promote(MemberId(1)), RequestError::MemberNotLearner),
         ];
         for (change, request_error) in refused {
             assert_eq!(members.check(&change), Err(request_error), "{change:?}");
@@ -643,35 +620,26 @@ mod tests {
             learner: true,
             ..member(4, "d", "http://d:2380")
         };
-        members.apply(MemberChange::Add(learner), &mut batch);
-        let removal = MemberChange::Remove(MemberId(1));
+        members.apply(Add(learner), batch);
+        let removal = Remove(MemberId(1));
         assert_eq!(members.check(&removal), Err(RequestError::LastVoter));
-        let removal_of_learner = MemberChange::Remove(MemberId(4));
+        let removal_of_learner = Remove(MemberId(4));
         assert_eq!(members.check(&removal_of_learner), Ok(()));
-        members.apply(
-            MemberChange::Add(member(2, "b", "http://b:2380")),
-            &mut batch,
-        );
+        members.apply(Add(member(2, "b", "http://b:2380")), batch);
         assert_eq!(members.check(&removal), Ok(()));
-        members.apply(removal, &mut batch);
-        let readded = MemberChange::Add(member(1, "a", "http://a:2380"));
+        members.apply(removal, batch);
+        let readded = Add(member(1, "a", "http://a:2380"));
         assert_eq!(members.check(&readded), Err(RequestError::MemberNotFound));
     }
 
     #[test]
     fn v2_tree_lists_members_removed_ids_and_version() {
         let mut members = Members::default();
-        let mut batch = Batch::new();
-        members.apply(
-            MemberChange::Add(member(0xabc, "n<1>", "http://a:2380")),
-            &mut batch,
-        );
-        members.apply(
-            MemberChange::Add(member(0xdef, "", "http://b:2380")),
-            &mut batch,
-        );
-        members.apply(MemberChange::Remove(MemberId(0xdef)), &mut batch);
-        members.set_version("3.5.0".to_owned(), &Downgrade::default(), &mut batch);
+        let batch = &mut Batch::new();
+        members.apply(Add(member(0xabc, "n<1>", "http://a:2380")), batch);
+        members.apply(Add(member(0xdef, "", "http://b:2380")), batch);
+        members.apply(Remove(MemberId(0xdef)), batch);
+        members.set_version("3.5.0".to_owned(), &Downgrade::default(), batch);
         let text = members.to_v2_tree(9);
         let tree: serde_json::Value = serde_json::from_slice(&text).expect("valid JSON");
         let cluster = &tree["Root"]["Children"]["0"]["Children"];
@@ -680,12 +648,8 @@ mod tests {
             attributes["raftAttributes"]["Value"],
             r#"{"peerURLs":["http://a:2380"]}"#
         );
-        assert!(
-            attributes["attributes"]["Value"]
-                .as_str()
-                .expect("text")
-                .contains(r"n\u003c1\u003e")
-        );
+        let published = attributes["attributes"]["Value"].as_str().expect("text");
+        assert!(published.contains(r"n\u003c1\u003e"));
         assert_eq!(
             cluster["removed_members"]["Children"]["def"]["Value"],
             "removed"

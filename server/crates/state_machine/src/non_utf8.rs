@@ -49,10 +49,7 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
 
 /// The bytes that [`escape`] made this string from.
 pub(crate) fn unescape(text: &str) -> Cow<'_, [u8]> {
-    if !text
-        .chars()
-        .any(|character| escaped_byte(character).is_some())
-    {
+    if !text.chars().any(|it| escaped_byte(it).is_some()) {
         return Cow::Borrowed(text.as_bytes());
     }
     let mut bytes = Vec::with_capacity(text.len());
@@ -218,7 +215,7 @@ mod tests {
                 ..Default::default()
             };
             let data = request.encode_to_vec();
-            let escaped = escaped_message(REQUEST, &data).expect("it is one");
+            let escaped = escaped_message(REQUEST, &data).expect("a valid request");
             prop_assert!(InternalRaftRequest::decode(&escaped[..]).is_ok());
             prop_assert_eq!(unescaped_message(REQUEST, escaped), data);
         }

@@ -1,18 +1,21 @@
 //! Applies log entries and checks their effect on the state.
 
+mod common;
+
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mvcc::{KeyRange, LeaseId, RangeQuery, Revision};
+use mvcc::{KeyRange, KeyValue, LeaseId, RangeQuery, Revision};
 use prost::Message;
-use proto::etcdserverpb::compare::TargetUnion;
+use proto::etcdserverpb::compare::TargetUnion::{
+    self, CreateRevision, ModRevision, Value, Version,
+};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{
     AlarmRequest, AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest, CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest,
-    LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
-    RangeRequest, RequestHeader, RequestOp, TxnRequest,
+    AuthUserGrantRoleRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseCheckpoint,
+    LeaseCheckpointRequest, PutRequest, RangeRequest, RequestHeader, RequestOp, TxnRequest,
 };
 use proto::membershippb::{
     Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest,
@@ -22,9 +25,12 @@ use state_machine::{
     LogStart, LoggedEntry, Member, MemberChange, MemberId, PasswordCheck, Request, RequestError,
     RequestId, StateMachine, StateMachineSettings, TxnResult, read_position, schema,
 };
-use storage::disk::Disk;
 use storage::disk::simulated::SimulatedDisk;
-use storage::{Store, check};
+use storage::{Committed, Store, check};
+
+use crate::common::{
+    compaction, delete_request, lease_grant, lease_revoke, member, op, put_request, txn_of,
+};
 
 const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 2,
@@ -43,8 +49,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         let disk = SimulatedDisk::new();
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let store = Store::create(shared, Path::new("/db")).expect("created");
+        let store = Store::create(Arc::new(disk.clone()), Path::new("/db")).expect("created");
         let machine = StateMachine::open(store.committed().clone(), SETTINGS).expect("empty");
         Fixture {
             disk,
@@ -70,50 +75,40 @@ impl Fixture {
             username: user.to_owned(),
             auth_revision,
         });
-        let data = InternalRaftRequest { header, ..request }.encode_to_vec();
-        let position = LogPosition {
-            index: self.next,
-            term: 2,
-        };
-        self.next += 1;
-        let applied = self
-            .machine
-            .apply(position, &data.into())
-            .expect("no fault");
-        let applied = applied.expect("not applied before");
+        let applied = self.apply_next(InternalRaftRequest { header, ..request }.encode_to_vec());
         assert_eq!(applied.id, RequestId(899 + self.next));
         applied
     }
 
+    fn apply_next(&mut self, data: Vec<u8>) -> AppliedEntry {
+        let applied = self.apply_at(self.next, &data.into());
+        self.next += 1;
+        applied.expect("not applied before")
+    }
+
+    fn apply_at(&mut self, index: u64, data: &Bytes) -> Option<AppliedEntry> {
+        let applied = self.machine.apply(LogPosition { index, term: 2 }, data);
+        applied.expect("no fatal error")
+    }
+
     fn put(&mut self, key: &str, value: &str) -> AppliedEntry {
-        self.apply(InternalRaftRequest {
-            put: Some(put(key, value)),
-            ..Default::default()
-        })
+        self.apply(put_request(put(key, value)))
     }
 
     fn txn(&mut self, txn: TxnRequest) -> Result<TxnResult, RequestError> {
-        match self
-            .apply(InternalRaftRequest {
-                txn: Some(txn),
-                ..Default::default()
-            })
-            .result
-        {
-            Ok(CommandResult::Txn(result)) => Ok(result),
-            Ok(other) => panic!("{other:?}"),
-            Err(request_error) => Err(request_error),
+        let request = InternalRaftRequest {
+            txn: Some(txn),
+            ..Default::default()
+        };
+        match self.apply(request).result? {
+            CommandResult::Txn(result) => Ok(result),
+            other => panic!("{other:?}"),
         }
     }
 
     fn commit(&mut self) {
-        let batch = self.machine.take_batch();
-        let committed = self
-            .store
-            .as_mut()
-            .unwrap()
-            .commit(batch)
-            .expect("committed");
+        let store = self.store.as_mut().expect("open");
+        let committed = store.commit(self.machine.take_batch()).expect("committed");
         check(&committed).expect("valid");
         self.machine
             .store()
@@ -124,24 +119,51 @@ impl Fixture {
     /// Reopens the database. Uncommitted changes are lost.
     fn reopen(&mut self) {
         drop(self.store.take());
-        let shared: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let store = Store::open(shared, Path::new("/db")).expect("opened");
+        let store = Store::open(Arc::new(self.disk.clone()), Path::new("/db")).expect("opened");
         self.machine = StateMachine::open(store.committed().clone(), SETTINGS).expect("valid");
         self.store = Some(store);
     }
 
-    fn keys(&mut self) -> Vec<(String, String)> {
-        let result = self
-            .machine
-            .view()
-            .range(&RangeQuery::new(KeyRange::All))
-            .expect("readable");
+    fn commit_and_reopen(&mut self) {
+        self.commit();
+        self.reopen();
+    }
+
+    fn committed(&self) -> &Committed {
+        self.store.as_ref().expect("open").committed()
+    }
+
+    fn keys(&self) -> Vec<(String, String)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
-        result
-            .pairs
-            .iter()
-            .map(|pair| (text(pair.key()), text(pair.value())))
-            .collect()
+        let as_text = |pair: &KeyValue| (text(pair.key()), text(pair.value()));
+        all_pairs(&self.machine).iter().map(as_text).collect()
+    }
+}
+
+fn all_pairs(machine: &StateMachine) -> Vec<KeyValue> {
+    let all = machine.view().range(&RangeQuery::new(KeyRange::All));
+    all.expect("readable").pairs
+}
+
+fn set_version(version: &str) -> InternalRaftRequest {
+    InternalRaftRequest {
+        cluster_version_set: Some(ClusterVersionSetRequest {
+            ver: version.to_owned(),
+        }),
+        ..Default::default()
+    }
+}
+
+fn set_attributes(member_id: u64, name: &str, client_url: &str) -> InternalRaftRequest {
+    InternalRaftRequest {
+        cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
+            member_id,
+            member_attributes: Some(Attributes {
+                name: name.to_owned(),
+                client_urls: vec![client_url.to_owned()],
+            }),
+        }),
+        ..Default::default()
     }
 }
 
@@ -154,20 +176,16 @@ fn put(key: &str, value: &str) -> PutRequest {
 }
 
 fn put_op(key: &str, value: &str) -> RequestOp {
-    RequestOp {
-        request: Some(Op::RequestPut(put(key, value))),
-    }
+    op(Op::RequestPut(put(key, value)))
 }
 
 fn range_op(key: &str, revision: i64) -> RequestOp {
     let key = Bytes::from(key.to_owned());
-    RequestOp {
-        request: Some(Op::RequestRange(RangeRequest {
-            key,
-            revision,
-            ..Default::default()
-        })),
-    }
+    op(Op::RequestRange(RangeRequest {
+        key,
+        revision,
+        ..Default::default()
+    }))
 }
 
 /// A compare: key, range end, target, result, operand.
@@ -192,30 +210,22 @@ fn etcd_3_5_and_3_6_entries_decode_identically() {
         dir: Some(false),
         ..Default::default()
     };
-    let as_v3 = |old: Command| {
+    // Checks that the v3 request `new` with this ID decodes to the same command as a v2 request.
+    let check_same = |old: Command, id, new: InternalRaftRequest| {
         assert!(old.is_v2_request);
-        let is_of_old_api = false;
-        Ok(Command {
-            is_v2_request: is_of_old_api,
+        let header = Some(RequestHeader {
+            id,
+            ..Default::default()
+        });
+        let data = InternalRaftRequest { header, ..new }.encode_to_vec();
+        let expected = Command {
+            is_v2_request: false,
             ..old
-        })
+        };
+        assert_eq!(Command::decode(&data.into()), Ok(expected));
     };
     let old = Command::decode(&attributes.encode_to_vec().into()).expect("readable");
-    let new = InternalRaftRequest {
-        header: Some(RequestHeader {
-            id: 7,
-            ..Default::default()
-        }),
-        cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
-            member_id: 0xab12,
-            member_attributes: Some(Attributes {
-                name: "n1".to_owned(),
-                client_urls: vec!["http://a:2379".to_owned()],
-            }),
-        }),
-        ..Default::default()
-    };
-    assert_eq!(Command::decode(&new.encode_to_vec().into()), as_v3(old));
+    check_same(old, 7, set_attributes(0xab12, "n1", "http://a:2379"));
     let version = proto::etcdserverpb::Request {
         id: Some(8),
         method: Some("PUT".to_owned()),
@@ -225,17 +235,7 @@ fn etcd_3_5_and_3_6_entries_decode_identically() {
     };
     let old = Command::decode(&version.encode_to_vec().into()).expect("readable");
     assert_eq!(old.request, Request::SetClusterVersion("3.5.0".to_owned()));
-    let new = InternalRaftRequest {
-        header: Some(RequestHeader {
-            id: 8,
-            ..Default::default()
-        }),
-        cluster_version_set: Some(ClusterVersionSetRequest {
-            ver: "3.5.0".to_owned(),
-        }),
-        ..Default::default()
-    };
-    assert_eq!(Command::decode(&new.encode_to_vec().into()), as_v3(old));
+    check_same(old, 8, set_version("3.5.0"));
 }
 
 #[test]
@@ -282,26 +282,12 @@ fn redelivered_entry_is_applied_once() {
     fixture.reopen();
     assert_eq!(fixture.machine.applied(), LogPosition { index: 2, term: 2 });
     assert_eq!(fixture.keys(), [("a".to_owned(), "2".to_owned())]);
-    let data = InternalRaftRequest {
-        put: Some(put("a", "again")),
-        ..Default::default()
-    };
-    let data: Bytes = data.encode_to_vec().into();
+    let data: Bytes = put_request(put("a", "again")).encode_to_vec().into();
     for index in 1..=2 {
-        let applied = fixture
-            .machine
-            .apply(LogPosition { index, term: 2 }, &data)
-            .expect("no fault");
-        assert!(applied.is_none());
+        assert!(fixture.apply_at(index, &data).is_none());
     }
     assert_eq!(fixture.keys(), [("a".to_owned(), "2".to_owned())]);
-    assert!(
-        fixture
-            .machine
-            .apply(LogPosition { index: 3, term: 2 }, &data)
-            .expect("no fault")
-            .is_some()
-    );
+    assert!(fixture.apply_at(3, &data).is_some());
     assert_eq!(fixture.machine.store().revision(), Revision(4));
 }
 
@@ -312,51 +298,32 @@ fn applied_index_commits_atomically_with_data() {
     for number in 0..20 {
         fixture.put("key", &number.to_string());
         fixture.commit();
-        let committed = fixture.store.as_ref().unwrap().committed().clone();
+        let committed = fixture.committed().clone();
         assert_eq!(
             read_position(&committed).expect("readable").index,
             number + 1
         );
         let reopened = StateMachine::open(committed, SETTINGS).expect("valid");
-        let result = reopened
-            .view()
-            .range(&RangeQuery::new(KeyRange::All))
-            .expect("readable");
-        assert_eq!(result.pairs[0].value(), number.to_string().as_bytes());
-    }
-}
-
-/// A request to put a key with a lease.
-fn put_with_lease(key: &str, lease: i64) -> PutRequest {
-    PutRequest {
-        lease,
-        ..put(key, "v")
+        let pairs = all_pairs(&reopened);
+        assert_eq!(pairs[0].value(), number.to_string().as_bytes());
     }
 }
 
 impl Fixture {
     fn grant(&mut self, id: i64, ttl: i64) -> Result<CommandResult, RequestError> {
-        self.apply(InternalRaftRequest {
-            lease_grant: Some(LeaseGrantRequest { id, ttl }),
-            ..Default::default()
-        })
-        .result
+        self.apply(lease_grant(id, ttl)).result
     }
 
     fn revoke(&mut self, id: i64) -> Result<CommandResult, RequestError> {
-        self.apply(InternalRaftRequest {
-            lease_revoke: Some(LeaseRevokeRequest { id }),
-            ..Default::default()
-        })
-        .result
+        self.apply(lease_revoke(id)).result
     }
 
     fn put_with_lease(&mut self, key: &str, lease: i64) -> Result<CommandResult, RequestError> {
-        self.apply(InternalRaftRequest {
-            put: Some(put_with_lease(key, lease)),
-            ..Default::default()
-        })
-        .result
+        let put = PutRequest {
+            lease,
+            ..put(key, "v")
+        };
+        self.apply(put_request(put)).result
     }
 
     fn keys_of(&self, lease: i64) -> Vec<Bytes> {
@@ -386,13 +353,7 @@ fn lease_revoke_deletes_keys_in_one_revision() {
     // A put without a lease detaches the key, a put with another lease moves it, and a deletion detaches it.
     fixture.put("a", "free");
     fixture.put_with_lease("d", -8).expect("the lease exists");
-    fixture.apply(InternalRaftRequest {
-        delete_range: Some(DeleteRangeRequest {
-            key: "c".into(),
-            ..Default::default()
-        }),
-        ..Default::default()
-    });
+    fixture.apply(delete_request("c"));
     assert_eq!(fixture.keys_of(7), ["b"]);
     fixture.put_with_lease("bb", 7).expect("the lease exists");
     let before = fixture.machine.store().revision();
@@ -431,29 +392,22 @@ fn leases_and_attached_keys_survive_restart() {
             ..Default::default()
         })
     };
-    checkpoint(&mut fixture).result.expect("noted");
+    checkpoint(&mut fixture).result.expect("checkpointed");
     let lease = fixture.machine.leases().get(LeaseId(7)).expect("exists");
     assert_eq!(lease.remaining, Some(30));
-    fixture.commit();
-    fixture.reopen();
+    fixture.commit_and_reopen();
     assert_eq!(fixture.machine.leases().len(), 1);
     assert_eq!(fixture.keys_of(7), ["a"]);
     let lease = fixture.machine.leases().get(LeaseId(7)).expect("exists");
     // Clusters before 3.6 do not persist checkpoints.
     assert_eq!((lease.ttl, lease.remaining), (60, None));
 
-    fixture.apply(InternalRaftRequest {
-        cluster_version_set: Some(ClusterVersionSetRequest {
-            ver: "3.6.0".to_owned(),
-        }),
-        ..Default::default()
-    });
-    checkpoint(&mut fixture).result.expect("noted");
-    fixture.commit();
-    fixture.reopen();
+    fixture.apply(set_version("3.6.0"));
+    checkpoint(&mut fixture).result.expect("checkpointed");
+    fixture.commit_and_reopen();
     let lease = fixture.machine.leases().get(LeaseId(7)).expect("exists");
     assert_eq!(lease.remaining, Some(30));
-    let committed = fixture.store.as_ref().unwrap().committed().clone();
+    let committed = fixture.committed().clone();
     let longer = StateMachineSettings {
         lease_ttl_min: 90,
         ..SETTINGS
@@ -466,13 +420,6 @@ fn leases_and_attached_keys_survive_restart() {
 /// still have their original attributes (most 3.5 releases), or belong to the cluster from which a backup was taken.
 #[test]
 fn members_are_rebuilt_from_snapshot_and_log() {
-    let member = |id, learner| Member {
-        id: MemberId(id),
-        peer_urls: vec![format!("http://{id}:2380")],
-        learner,
-        name: String::new(),
-        client_urls: Vec::new(),
-    };
     let first = [
         MemberChange::Add(member(1, false)),
         MemberChange::Add(member(2, true)),
@@ -487,7 +434,7 @@ fn members_are_rebuilt_from_snapshot_and_log() {
         fixture.machine.apply_member_change(position, change)
     };
     for it in first.clone() {
-        change(&mut fixture, it).expect("it fits");
+        change(&mut fixture, it).expect("accepted");
     }
     let at_snapshot = fixture.machine.members();
     let tree = at_snapshot.to_v2_tree(4);
@@ -506,23 +453,13 @@ fn members_are_rebuilt_from_snapshot_and_log() {
         MemberChange::Add(member(5, true)),
         MemberChange::Add(member(6, true)),
     ];
-    let fits = after_snapshot
+    let accepted = after_snapshot
         .clone()
         .map(|it| change(&mut fixture, it).is_ok());
-    assert_eq!(fits, [true, true, false, true, true, false]);
-    let attributes = InternalRaftRequest {
-        cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
-            member_id: 2,
-            member_attributes: Some(Attributes {
-                name: "two".to_owned(),
-                client_urls: vec!["http://2:2379".to_owned()],
-            }),
-        }),
-        ..Default::default()
-    };
+    assert_eq!(accepted, [true, true, false, true, true, false]);
+    let attributes = set_attributes(2, "two", "http://2:2379");
     let named: Bytes = attributes.encode_to_vec().into();
-    let position = LogPosition { index: 11, term: 2 };
-    fixture.machine.apply(position, &named).expect("no fault");
+    fixture.apply_at(11, &named);
     let expected = fixture.machine.members();
 
     let log_start = LogStart {
@@ -541,35 +478,16 @@ fn members_are_rebuilt_from_snapshot_and_log() {
         .chain(log());
     assert!(!fixture.machine.rebuild_members(&LogStart::default(), all));
     // Only the promotion has been applied so far.
-    assert!(
-        fixture
-            .machine
-            .rebuild_members(&log_start, changes().into_iter().take(1))
-    );
-    fixture.commit();
-    fixture.reopen();
-    let ids = |fixture: &Fixture| {
-        fixture
-            .machine
-            .members()
-            .iter()
-            .map(|it| it.id.0)
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(ids(&fixture), [1, 2]);
-    assert!(
-        !fixture
-            .machine
-            .members()
-            .get(MemberId(2))
-            .expect("exists")
-            .learner
-    );
-    assert!(!fixture.machine.members().is_removed(MemberId(3)));
+    let promotion = changes().into_iter().take(1);
+    assert!(fixture.machine.rebuild_members(&log_start, promotion));
+    fixture.commit_and_reopen();
+    let members = fixture.machine.members();
+    assert_eq!(Vec::from_iter(members.iter().map(|it| it.id.0)), [1, 2]);
+    assert!(!members.get(MemberId(2)).expect("exists").learner);
+    assert!(!members.is_removed(MemberId(3)));
     // The members of another cluster are replaced.
     assert!(fixture.machine.rebuild_members(&log_start, log()));
-    fixture.commit();
-    fixture.reopen();
+    fixture.commit_and_reopen();
     assert_eq!(fixture.machine.members(), expected);
     // Without etcd's v2 store the names come from the database.
     let bare = LogStart {
@@ -577,12 +495,8 @@ fn members_are_rebuilt_from_snapshot_and_log() {
         ..log_start
     };
     fixture.machine.rebuild_members(&bare, []);
-    let second = fixture
-        .machine
-        .members()
-        .get(MemberId(2))
-        .cloned()
-        .expect("exists");
+    let members = fixture.machine.members();
+    let second = members.get(MemberId(2)).expect("exists");
     assert_eq!((second.name.as_str(), second.learner), ("two", true));
 }
 
@@ -595,40 +509,22 @@ fn txn_compares_use_state_before_txn_and_check_every_key_in_range() {
     const EQUAL: i32 = 0;
     const GREATER: i32 = 1;
     const NOT_EQUAL: i32 = 3;
-    let value = |text: &str| Some(TargetUnion::Value(Bytes::from(text.to_owned())));
+    let value = |text: &str| Some(Value(Bytes::from(text.to_owned())));
     let cases = [
-        (
-            compare("a", "", 0, EQUAL, Some(TargetUnion::Version(1))),
-            true,
-        ),
-        (
-            compare("b", "", 0, EQUAL, Some(TargetUnion::Version(2))),
-            true,
-        ),
-        (
-            compare("a", "c", 0, GREATER, Some(TargetUnion::Version(0))),
-            true,
-        ),
-        (
-            compare("a", "c", 0, GREATER, Some(TargetUnion::Version(1))),
-            false,
-        ),
+        (compare("a", "", 0, EQUAL, Some(Version(1))), true),
+        (compare("b", "", 0, EQUAL, Some(Version(2))), true),
+        (compare("a", "c", 0, GREATER, Some(Version(0))), true),
+        (compare("a", "c", 0, GREATER, Some(Version(1))), false),
         (compare("a", "", 3, EQUAL, value("1")), true),
         (compare("a", "", 3, NOT_EQUAL, value("2")), true),
         // For a missing key the numeric fields are 0, and every value compare fails.
-        (
-            compare("x", "", 1, EQUAL, Some(TargetUnion::CreateRevision(0))),
-            true,
-        ),
+        (compare("x", "", 1, EQUAL, Some(CreateRevision(0))), true),
         (compare("x", "", 2, EQUAL, None), true),
         (compare("x", "", 3, EQUAL, value("")), false),
         (compare("x", "", 3, NOT_EQUAL, value("")), false),
         // An operand for a different target counts as zero. Unknown enum values are treated as in etcd.
-        (
-            compare("x", "", 0, EQUAL, Some(TargetUnion::ModRevision(7))),
-            true,
-        ),
-        (compare("a", "", 0, 9, Some(TargetUnion::Version(77))), true),
+        (compare("x", "", 0, EQUAL, Some(ModRevision(7))), true),
+        (compare("a", "", 0, 9, Some(Version(77))), true),
         (compare("a", "", 9, EQUAL, None), true),
         (compare("a", "", 9, GREATER, None), false),
     ];
@@ -649,13 +545,7 @@ fn a_refused_transaction_changes_nothing() {
     let mut fixture = Fixture::new();
     fixture.put("a", "1");
     fixture.put("a", "2");
-    fixture.apply(InternalRaftRequest {
-        compaction: Some(CompactionRequest {
-            revision: 3,
-            physical: false,
-        }),
-        ..Default::default()
-    });
+    fixture.apply(compaction(3));
     let revision = fixture.machine.store().revision();
     let missing = PutRequest {
         key: "none".into(),
@@ -670,32 +560,13 @@ fn a_refused_transaction_changes_nothing() {
         (range_op("a", 99), RequestError::FutureRevision),
         (range_op("a", 2), RequestError::Compacted),
         (range_op("a", -1), RequestError::Compacted),
-        (
-            RequestOp {
-                request: Some(Op::RequestPut(missing)),
-            },
-            RequestError::KeyNotFound,
-        ),
-        (
-            RequestOp {
-                request: Some(Op::RequestPut(leased)),
-            },
-            RequestError::LeaseNotFound,
-        ),
+        (op(Op::RequestPut(missing)), RequestError::KeyNotFound),
+        (op(Op::RequestPut(leased)), RequestError::LeaseNotFound),
     ];
     for (operation, request_error) in cases {
-        let nested = TxnRequest {
-            success: vec![operation.clone()],
-            ..Default::default()
-        };
-        let nested = RequestOp {
-            request: Some(Op::RequestTxn(nested)),
-        };
+        let nested = op(Op::RequestTxn(txn_of(vec![operation.clone()])));
         for last in [operation, nested] {
-            let txn = TxnRequest {
-                success: vec![put_op("b", "x"), last],
-                ..Default::default()
-            };
+            let txn = txn_of(vec![put_op("b", "x"), last]);
             assert_eq!(fixture.txn(txn), Err(request_error));
         }
     }
@@ -712,26 +583,18 @@ fn ignore_value_put_after_delete_is_rejected() {
         range_end: "\0".into(),
         ..Default::default()
     };
-    let delete = RequestOp {
-        request: Some(Op::RequestDeleteRange(everything)),
-    };
+    let delete = op(Op::RequestDeleteRange(everything));
     let keep = PutRequest {
         key: "a".into(),
         ignore_value: true,
         ..Default::default()
     };
-    let keep = RequestOp {
-        request: Some(Op::RequestPut(keep)),
-    };
-    let txn = |success| TxnRequest {
-        success,
-        ..Default::default()
-    };
-    let refused = fixture.txn(txn(vec![delete.clone(), keep.clone()]));
+    let keep = op(Op::RequestPut(keep));
+    let refused = fixture.txn(txn_of(vec![delete.clone(), keep.clone()]));
     assert_eq!(refused, Err(RequestError::KeyNotFound));
     assert_eq!(fixture.keys(), [("a".to_owned(), "1".to_owned())]);
     fixture
-        .txn(txn(vec![keep, delete]))
+        .txn(txn_of(vec![keep, delete]))
         .expect("the key exists when the put keeps its value");
     assert_eq!(fixture.keys(), []);
 }
@@ -740,18 +603,10 @@ fn ignore_value_put_after_delete_is_rejected() {
 fn a_compaction_below_zero_is_refused() {
     let mut fixture = Fixture::new();
     for revision in [-1, i64::MIN] {
-        let compaction = CompactionRequest {
-            revision,
-            physical: false,
-        };
-        let applied = fixture.apply(InternalRaftRequest {
-            compaction: Some(compaction),
-            ..Default::default()
-        });
+        let applied = fixture.apply(compaction(revision));
         assert_eq!(applied.result, Err(RequestError::Compacted));
     }
-    fixture.commit();
-    fixture.reopen();
+    fixture.commit_and_reopen();
 }
 
 /// [KV-4]
@@ -764,31 +619,16 @@ fn all_changes_of_a_transaction_share_one_revision() {
         prev_kv: true,
         ..Default::default()
     };
-    let inner = TxnRequest {
-        success: vec![put_op("c", "3"), range_op("b", 0)],
-        ..Default::default()
-    };
-    let txn = TxnRequest {
-        success: vec![
-            put_op("b", "2"),
-            RequestOp {
-                request: Some(Op::RequestDeleteRange(delete)),
-            },
-            RequestOp {
-                request: Some(Op::RequestTxn(inner)),
-            },
-        ],
-        ..Default::default()
-    };
+    let inner = txn_of(vec![put_op("c", "3"), range_op("b", 0)]);
+    let txn = txn_of(vec![
+        put_op("b", "2"),
+        op(Op::RequestDeleteRange(delete)),
+        op(Op::RequestTxn(inner)),
+    ]);
     let result = fixture.txn(txn).expect("not refused");
     assert_eq!(result.operations.len(), 3);
     assert_eq!(fixture.machine.store().revision(), Revision(3));
-    let pairs = fixture
-        .machine
-        .view()
-        .range(&RangeQuery::new(KeyRange::All))
-        .expect("readable")
-        .pairs;
+    let pairs = all_pairs(&fixture.machine);
     assert!(pairs.iter().all(|pair| pair.mod_revision == Revision(3)));
     assert_eq!(pairs.len(), 2);
 }
@@ -806,23 +646,14 @@ fn nospace_alarm_rejects_puts_until_cleared() {
         ..Default::default()
     };
     fixture.apply(alarm(1));
-    fixture.commit();
-    fixture.reopen();
+    fixture.commit_and_reopen();
     assert_eq!(fixture.put("b", "2").result, Err(RequestError::NoSpace));
     let with_put = TxnRequest {
         failure: vec![put_op("b", "2")],
         ..Default::default()
     };
     assert_eq!(fixture.txn(with_put), Err(RequestError::NoSpace));
-    let delete = DeleteRangeRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
-    let deleted = fixture.apply(InternalRaftRequest {
-        delete_range: Some(delete),
-        ..Default::default()
-    });
-    assert!(deleted.result.is_ok());
+    assert!(fixture.apply(delete_request("a")).result.is_ok());
     fixture.apply(alarm(2));
     assert!(fixture.put("b", "2").result.is_ok());
 }
@@ -832,23 +663,19 @@ fn nospace_alarm_rejects_puts_until_cleared() {
 fn members_and_conf_state_are_persisted_in_the_same_backend_commit() {
     let mut fixture = Fixture::new();
     let member = Member {
-        id: MemberId(5),
-        peer_urls: vec!["http://a:2380".to_owned()],
-        learner: false,
         name: "n1".to_owned(),
-        client_urls: Vec::new(),
+        ..member(5, false)
     };
     let position = LogPosition { index: 1, term: 1 };
     fixture
         .machine
         .apply_member_change(position, MemberChange::Add(member.clone()))
-        .expect("fits");
+        .expect("accepted");
     fixture.machine.set_configuration(&[MemberId(5)], &[]);
-    fixture.commit();
-    fixture.reopen();
+    fixture.commit_and_reopen();
     assert_eq!(fixture.machine.applied(), position);
     assert_eq!(fixture.machine.members().get(MemberId(5)), Some(&member));
-    let committed = fixture.store.as_ref().unwrap().committed();
+    let committed = fixture.committed();
     let meta = committed.bucket("meta").expect("readable").expect("exists");
     let configuration = meta.get(b"confState").expect("readable").expect("exists");
     assert_eq!(&configuration[..], br#"{"voters":[5],"auto_leave":false}"#);
@@ -909,10 +736,7 @@ fn plaintext_password_is_hashed_on_apply() {
 fn permissions_are_checked_at_apply_time() {
     let mut fixture = auth_enabled_fixture();
     assert_eq!(fixture.machine.auth().revision(), 3);
-    let put = || InternalRaftRequest {
-        put: Some(put("a", "1")),
-        ..Default::default()
-    };
+    let put = || put_request(put("a", "1"));
     assert_eq!(fixture.apply(put()).result, Err(RequestError::UserEmpty));
     let refused = [
         ("root", 2, RequestError::AuthOldRevision),
@@ -935,12 +759,8 @@ fn permissions_are_checked_at_apply_time() {
         assert_eq!(applied.result, Err(request_error), "{user}");
     }
     // As in etcd, root can manage users with any auth revision.
-    assert!(
-        fixture
-            .apply_as("root", 1, user_add("x", "y"))
-            .result
-            .is_ok()
-    );
+    let applied = fixture.apply_as("root", 1, user_add("x", "y"));
+    assert!(applied.result.is_ok());
     assert_eq!(fixture.machine.auth().revision(), 4);
 }
 
@@ -948,19 +768,9 @@ fn permissions_are_checked_at_apply_time() {
 fn storage_version_follows_cluster_version() {
     let mut fixture = Fixture::new();
     for (version, level) in [("3.5.0", None), ("3.6.0", Some("3.6.0")), ("3.5.0", None)] {
-        fixture.apply(InternalRaftRequest {
-            cluster_version_set: Some(ClusterVersionSetRequest {
-                ver: version.to_owned(),
-            }),
-            ..Default::default()
-        });
+        fixture.apply(set_version(version));
         fixture.commit();
-        let meta = fixture
-            .store
-            .as_ref()
-            .unwrap()
-            .committed()
-            .bucket(schema::META);
+        let meta = fixture.committed().bucket(schema::META);
         let found = meta.unwrap().unwrap().get(schema::STORAGE_VERSION).unwrap();
         assert_eq!(found.as_deref(), level.map(str::as_bytes), "{version}");
     }
@@ -971,12 +781,6 @@ fn storage_version_follows_cluster_version() {
 #[test]
 fn cancelled_downgrade_restores_cluster_version() {
     let mut fixture = Fixture::new();
-    let set = |ver: &str| InternalRaftRequest {
-        cluster_version_set: Some(ClusterVersionSetRequest {
-            ver: ver.to_owned(),
-        }),
-        ..Default::default()
-    };
     let downgrade = |enabled, ver: &str| InternalRaftRequest {
         downgrade_info_set: Some(DowngradeInfoSetRequest {
             enabled,
@@ -985,16 +789,15 @@ fn cancelled_downgrade_restores_cluster_version() {
         ..Default::default()
     };
     let steps = [
-        (set("3.7.0"), (3, 7), (3, 7)),
+        (set_version("3.7.0"), (3, 7), (3, 7)),
         (downgrade(true, "3.6.0"), (3, 7), (3, 7)),
-        (set("3.6.0"), (3, 6), (3, 7)),
+        (set_version("3.6.0"), (3, 6), (3, 7)),
         (downgrade(false, ""), (3, 6), (3, 7)),
-        (set("3.5.0"), (3, 5), (3, 5)),
+        (set_version("3.5.0"), (3, 5), (3, 5)),
     ];
     for (step, version, settled) in steps {
         fixture.apply(step);
-        fixture.commit();
-        fixture.reopen();
+        fixture.commit_and_reopen();
         let members = fixture.machine.members();
         assert_eq!(members.version_numbers(), Some(version));
         assert_eq!(members.settled_numbers(), Some(settled));
@@ -1016,13 +819,7 @@ fn non_utf8_names_are_stored_unchanged() {
                 *byte = 0xe9;
             }
         }
-        let position = LogPosition {
-            index: fixture.next,
-            term: 2,
-        };
-        fixture.next += 1;
-        let applied = fixture.machine.apply(position, &data.into());
-        applied.expect("no fault").expect("new").result
+        fixture.apply_next(data).result
     };
     let name = String::from_utf8(odd("caf?")).expect("still text");
     let request = || InternalRaftRequest {
@@ -1054,14 +851,13 @@ fn non_utf8_names_are_stored_unchanged() {
         ..request()
     });
     assert_eq!(granted, Ok(CommandResult::Done));
-    fixture.commit();
-    fixture.reopen();
+    fixture.commit_and_reopen();
     let auth = fixture.machine.auth();
     assert_eq!(
         auth.get_user("u").expect("it exists").roles(),
         auth.role_names()
     );
-    let committed = fixture.store.as_ref().expect("open").committed();
+    let committed = fixture.committed();
     let roles = committed.bucket(schema::AUTH_ROLES).expect("readable");
     let stored = roles.expect("it exists").get(b"caf\xe9").expect("readable");
     assert!(stored.is_some(), "the name is stored as etcd has it");
@@ -1085,26 +881,12 @@ fn user_add_with_non_base64_password_hash_is_rejected_like_etcd() {
 fn deeply_nested_transactions_are_applied() {
     let nested = || {
         let mut fixture = Fixture::new();
-        let mut txn = TxnRequest {
-            success: vec![RequestOp {
-                request: Some(Op::RequestPut(put("deep", "down"))),
-            }],
-            ..Default::default()
-        };
+        let mut txn = txn_of(vec![put_op("deep", "down")]);
         for _ in 0..1000 {
-            txn = TxnRequest {
-                success: vec![RequestOp {
-                    request: Some(Op::RequestTxn(txn)),
-                }],
-                ..Default::default()
-            };
+            txn = txn_of(vec![op(Op::RequestTxn(txn))]);
         }
         fixture.txn(txn).expect("applied");
-        let all = fixture
-            .machine
-            .view()
-            .range(&RangeQuery::new(KeyRange::All));
-        assert_eq!(all.expect("readable").pairs.len(), 1);
+        assert_eq!(all_pairs(&fixture.machine).len(), 1);
     };
     let thread = std::thread::Builder::new().stack_size(state_machine::TXN_STACK_BYTES);
     thread
@@ -1124,22 +906,11 @@ fn database_ahead_of_its_snapshot_replays_only_membership_changes() {
     fixture.machine.start_at(LogPosition { index: 1, term: 2 });
     assert_eq!(fixture.machine.applied().index, 3);
     fixture.next = 2;
-    let member = Member {
-        id: MemberId(5),
-        peer_urls: vec!["http://m5:2380".to_owned()],
-        learner: false,
-        name: String::new(),
-        client_urls: Vec::new(),
-    };
+    let change = MemberChange::Add(member(5, false));
     let position = LogPosition { index: 2, term: 2 };
-    let changed = fixture
-        .machine
-        .apply_member_change(position, MemberChange::Add(member));
+    let changed = fixture.machine.apply_member_change(position, change);
     assert_eq!(changed, Ok(()));
     assert!(fixture.machine.members().get(MemberId(5)).is_some());
     assert_eq!(fixture.machine.applied().index, 3);
-    let skipped = fixture
-        .machine
-        .apply(LogPosition { index: 3, term: 2 }, &Bytes::new());
-    assert!(skipped.expect("no fault").is_none());
+    assert!(fixture.apply_at(3, &Bytes::new()).is_none());
 }

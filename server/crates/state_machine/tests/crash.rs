@@ -2,24 +2,26 @@
 //! number of entries, with that number as its applied index, and replaying the rest of the log must give the same final
 //! state.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod common;
+
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use mvcc::CompactionState;
-use prost::Message;
 use proto::etcdserverpb::request_op::Request as Op;
-use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
-};
+use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use state_machine::{
     LogPosition, Member, MemberChange, MemberId, StateMachine, StateMachineSettings, read_position,
     schema,
 };
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
-use storage::{Batch, Committed, SizeSteps, StorageError, Store, Vacuum, check};
+use storage::{Batch, Committed, SizeSteps, StorageError, Store, Vacuum};
+
+use crate::common::{
+    Content, Entry, compaction, content, delete_request, lease_grant, lease_revoke, member, op,
+    put_request, txn_of,
+};
 
 const DB: &str = "/db";
 const SETTINGS: StateMachineSettings = StateMachineSettings {
@@ -37,31 +39,6 @@ const SIZE_STEPS: SizeSteps = SizeSteps {
 /// is committed.
 const TIMINGS: [(u64, u64); 5] = [(1, 0), (1, 2), (2, 1), (3, 0), (5, 3)];
 
-/// An entry of the log.
-#[derive(Clone)]
-enum Entry {
-    Command(Bytes),
-    Change(MemberChange),
-}
-
-/// The content of all buckets.
-type Content = BTreeMap<Bytes, Vec<(Bytes, Bytes)>>;
-
-fn content(committed: &Committed) -> Content {
-    check(committed).expect("a valid file");
-    let names = committed.bucket_names().expect("readable");
-    let pairs = |name: &Bytes| {
-        let name = std::str::from_utf8(name).expect("text");
-        let bucket = committed.bucket(name).expect("readable").expect("exists");
-        let pairs = bucket.range(&[]).expect("readable");
-        pairs.collect::<Result<_, _>>().expect("readable")
-    };
-    names
-        .into_iter()
-        .map(|name| (name.clone(), pairs(&name)))
-        .collect()
-}
-
 /// A state machine that, like a real member, commits each batch some time after taking it.
 struct Fixture {
     store: Store,
@@ -73,17 +50,11 @@ struct Fixture {
 
 impl Fixture {
     fn create(disk: &SimulatedDisk) -> Result<Fixture, StorageError> {
-        Ok(Fixture::from_store(Store::create(
-            Arc::new(disk.clone()),
-            Path::new(DB),
-        )?))
+        Store::create(Arc::new(disk.clone()), Path::new(DB)).map(Fixture::from_store)
     }
 
     fn open(disk: &SimulatedDisk) -> Result<Fixture, StorageError> {
-        Ok(Fixture::from_store(Store::open(
-            Arc::new(disk.clone()),
-            Path::new(DB),
-        )?))
+        Store::open(Arc::new(disk.clone()), Path::new(DB)).map(Fixture::from_store)
     }
 
     fn from_store(mut store: Store) -> Fixture {
@@ -102,7 +73,7 @@ impl Fixture {
         let is_new = index > self.machine.applied().index;
         match entry {
             Entry::Command(data) => {
-                let applied = self.machine.apply(position, data).expect("no fault");
+                let applied = self.machine.apply(position, data).expect("no fatal error");
                 assert_eq!(applied.is_some(), is_new);
             }
             Entry::Change(change) => {
@@ -297,10 +268,6 @@ fn crash_at_every_call(
     );
 }
 
-fn command(request: &InternalRaftRequest) -> Entry {
-    Entry::Command(request.encode_to_vec().into())
-}
-
 fn put(key: &str, lease: i64) -> PutRequest {
     PutRequest {
         key: key.to_owned().into(),
@@ -310,63 +277,30 @@ fn put(key: &str, lease: i64) -> PutRequest {
     }
 }
 
-fn delete(key: &str) -> DeleteRangeRequest {
-    DeleteRangeRequest {
-        key: key.to_owned().into(),
-        ..DeleteRangeRequest::default()
-    }
-}
-
 fn put_entry(key: &str, lease: i64) -> Entry {
-    command(&InternalRaftRequest {
-        put: Some(put(key, lease)),
-        ..Default::default()
-    })
+    Entry::command(&put_request(put(key, lease)))
 }
 
 /// [D1] The applied index is committed together with the changes up to it. So no entry is skipped or applied twice,
 /// regardless of when a batch is committed and where the disk stops.
 #[test]
 fn crash_during_apply_neither_skips_nor_repeats_entries() {
-    let grant = LeaseGrantRequest { id: 7, ttl: 60 };
-    let txn = TxnRequest {
-        success: ["a", "b", "c"]
-            .map(|key| RequestOp {
-                request: Some(Op::RequestPut(put(key, 0))),
-            })
-            .to_vec(),
-        ..TxnRequest::default()
-    };
-    let compaction = CompactionRequest {
-        revision: 4,
-        physical: false,
+    let puts = ["a", "b", "c"].map(|key| op(Op::RequestPut(put(key, 0))));
+    let txn = InternalRaftRequest {
+        txn: Some(txn_of(puts.to_vec())),
+        ..Default::default()
     };
     let entries = [
         put_entry("a", 0),
         put_entry("b", 0),
-        command(&InternalRaftRequest {
-            lease_grant: Some(grant),
-            ..Default::default()
-        }),
+        Entry::command(&lease_grant(7, 60)),
         put_entry("leased", 7),
         put_entry("a", 0),
-        command(&InternalRaftRequest {
-            txn: Some(txn),
-            ..Default::default()
-        }),
-        command(&InternalRaftRequest {
-            delete_range: Some(delete("b")),
-            ..Default::default()
-        }),
-        command(&InternalRaftRequest {
-            compaction: Some(compaction),
-            ..Default::default()
-        }),
+        Entry::command(&txn),
+        Entry::command(&delete_request("b")),
+        Entry::command(&compaction(4)),
         put_entry("b", 0),
-        command(&InternalRaftRequest {
-            lease_revoke: Some(LeaseRevokeRequest { id: 7 }),
-            ..Default::default()
-        }),
+        Entry::command(&lease_revoke(7)),
         // This put is refused, but its entry still counts as applied.
         put_entry("c", 99),
         put_entry("c", 0),
@@ -381,32 +315,15 @@ fn crash_during_apply_neither_skips_nor_repeats_entries() {
 /// the space. A restart resumes the compaction and reaches the same final state.
 #[test]
 fn crash_during_compaction_and_vacuum_preserves_state() {
-    let compact = |revision| {
-        command(&InternalRaftRequest {
-            compaction: Some(CompactionRequest {
-                revision,
-                physical: false,
-            }),
-            ..Default::default()
-        })
-    };
-    let remove = |key| {
-        command(&InternalRaftRequest {
-            delete_range: Some(delete(key)),
-            ..Default::default()
-        })
-    };
+    let compact = |revision| Entry::command(&compaction(revision));
+    let remove = |key| Entry::command(&delete_request(key));
     let puts = |keys: &[&str]| -> Vec<Entry> { keys.iter().map(|key| put_entry(key, 0)).collect() };
     // Deleting this value lets the file be truncated.
     let large = PutRequest {
         value: vec![b'l'; 400_000].into(),
         ..put("c", 0)
     };
-    let large = command(&InternalRaftRequest {
-        put: Some(large),
-        ..Default::default()
-    });
-    let entries: Vec<Entry> = [large]
+    let entries: Vec<Entry> = [Entry::command(&put_request(large))]
         .into_iter()
         .chain(puts(&["a", "b", "a", "a", "a", "b"]))
         .chain([remove("c"), compact(9)])
@@ -420,13 +337,6 @@ fn crash_during_compaction_and_vacuum_preserves_state() {
 /// [D18] After any crash the members match the raft configuration, and removed members stay removed.
 #[test]
 fn members_match_conf_state_after_crash() {
-    let member = |id, learner| Member {
-        id: MemberId(id),
-        peer_urls: vec![format!("http://{id}:2380")],
-        learner,
-        name: String::new(),
-        client_urls: Vec::new(),
-    };
     let moved = Member {
         peer_urls: vec!["http://elsewhere:2380".to_owned()],
         ..member(2, false)

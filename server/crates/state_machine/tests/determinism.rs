@@ -1,7 +1,8 @@
 //! Several state machines apply the same entries but commit at different times, restart, and receive each other's
 //! state. The results of all entries and the final databases must be equal.
 
-use std::collections::BTreeMap;
+mod common;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,16 +17,19 @@ use proto::etcdserverpb::{
     AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
     AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, CompactionRequest,
     Compare, DeleteRangeRequest, InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest,
-    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestHeader, RequestOp,
-    TxnRequest,
+    PutRequest, RangeRequest, RequestHeader, TxnRequest,
 };
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, DowngradeInfoSetRequest};
 use state_machine::{
-    CommandResult, LogPosition, Member, MemberChange, MemberId, RequestError, StateMachine,
+    CommandResult, LogPosition, MemberChange, MemberId, RequestError, StateMachine,
     StateMachineSettings,
 };
+use storage::Store;
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
-use storage::{Committed, Store, check};
+
+use crate::common::{
+    Content, Entry, compaction, content, lease_grant, lease_revoke, member, op, txn_of,
+};
 
 const DB: &str = "/db";
 const TERM: u64 = 2;
@@ -58,37 +62,8 @@ impl Rng {
     }
 }
 
-/// An entry of the log.
-enum Entry {
-    Command(Bytes),
-    Change(MemberChange),
-}
-
-impl Entry {
-    fn command(request: &InternalRaftRequest) -> Entry {
-        Entry::Command(request.encode_to_vec().into())
-    }
-}
-
 /// The result of an entry.
 type Outcome = (Result<CommandResult, RequestError>, Revision);
-/// The content of all buckets.
-type Content = BTreeMap<Bytes, Vec<(Bytes, Bytes)>>;
-
-fn content(committed: &Committed) -> Content {
-    check(committed).expect("a valid file");
-    let names = committed.bucket_names().expect("readable");
-    let pairs = |name: &Bytes| {
-        let name = std::str::from_utf8(name).expect("text");
-        let bucket = committed.bucket(name).expect("readable").expect("exists");
-        let pairs = bucket.range(&[]).expect("readable");
-        pairs.collect::<Result<_, _>>().expect("readable")
-    };
-    names
-        .into_iter()
-        .map(|name| (name.clone(), pairs(&name)))
-        .collect()
-}
 
 /// The state of a member.
 struct Replica {
@@ -117,20 +92,18 @@ impl Replica {
     /// snapshot.
     fn install_snapshot_from(&mut self, other: &mut Replica) {
         other.commit();
-        let disk = other.disk.crash(PowerLoss::AllKept);
-        let store = Store::open(Arc::new(disk.clone()), Path::new(DB)).expect("opened");
         let position = other.machine.applied();
-        *self = Replica::with(disk, store);
+        *self = other.reopened();
         self.machine
             .set_applied(position)
             .expect("the state is not ahead of the snapshot");
     }
 
-    /// Restarts and loses everything uncommitted.
-    fn restart(&mut self) {
+    /// This member after a restart, which loses everything uncommitted.
+    fn reopened(&self) -> Replica {
         let disk = self.disk.crash(PowerLoss::AllKept);
         let store = Store::open(Arc::new(disk.clone()), Path::new(DB)).expect("opened");
-        *self = Replica::with(disk, store);
+        Replica::with(disk, store)
     }
 
     fn commit(&mut self) {
@@ -151,7 +124,7 @@ impl Replica {
         let position = LogPosition { index, term: TERM };
         match entry {
             Entry::Command(data) => {
-                let applied = self.machine.apply(position, data).expect("no fault");
+                let applied = self.machine.apply(position, data).expect("no fatal error");
                 let applied = applied.expect("entries come in order");
                 (applied.result, applied.revision)
             }
@@ -217,7 +190,7 @@ impl ReplicaSet {
         self.eager.compact();
 
         if self.rng.one_in(7) {
-            self.restarted.restart();
+            self.restarted = self.restarted.reopened();
         }
         self.catch_up(|replicas| &mut replicas.restarted);
         self.restarted.compact();
@@ -289,12 +262,6 @@ fn put(key: &str, lease: i64) -> PutRequest {
     }
 }
 
-fn op(request: Op) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
-}
-
 fn every_key() -> RangeRequest {
     RangeRequest {
         key: "\0".into(),
@@ -328,7 +295,7 @@ fn edge_case_entries(number: i64) -> Vec<InternalRaftRequest> {
     for range in edge_case_ranges(number, small) {
         // Put the read in a transaction that also writes, so that refusing the read changes the resulting state.
         let success = vec![op(Op::RequestPut(put("t", 0))), op(Op::RequestRange(range))];
-        entries.push(entry!(txn: TxnRequest { success, ..Default::default() }));
+        entries.push(entry!(txn: txn_of(success)));
     }
     for compare in edge_case_compares(number, small) {
         entries.push(entry!(txn: TxnRequest {
@@ -384,71 +351,47 @@ fn edge_case_entries(number: i64) -> Vec<InternalRaftRequest> {
 }
 
 fn edge_case_leases(number: i64) -> Vec<InternalRaftRequest> {
-    let grant = |id, ttl| entry!(lease_grant: LeaseGrantRequest { id, ttl });
     let checkpoint = |id, remaining_ttl| {
         let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl }];
         entry!(lease_checkpoint: LeaseCheckpointRequest { checkpoints })
     };
-    let revoke = |id| entry!(lease_revoke: LeaseRevokeRequest { id });
     let by_ttl = 1_000 + number % 10;
     vec![
         entry!(put: put("before the grant", number)),
-        grant(number, 60),
-        grant(number, 60),
-        grant(by_ttl, number),
+        lease_grant(number, 60),
+        lease_grant(number, 60),
+        lease_grant(by_ttl, number),
         entry!(put: put("a", number)),
         entry!(put: put("b", number)),
         entry!(put: put(&format!("stays {number}"), number)),
         entry!(put: put("c", by_ttl)),
         checkpoint(number, 30),
         checkpoint(by_ttl, number),
-        revoke(by_ttl),
+        lease_revoke(by_ttl),
         // Revoke the lease only if `number` is even.
         if number % 2 == 0 {
-            revoke(number)
+            lease_revoke(number)
         } else {
-            revoke(number.wrapping_add(1))
+            lease_revoke(number.wrapping_add(1))
         },
     ]
 }
 
 fn edge_case_ranges(number: i64, small: i32) -> Vec<RangeRequest> {
-    let range = every_key;
+    let range = |change: &dyn Fn(&mut RangeRequest)| {
+        let mut range = every_key();
+        change(&mut range);
+        range
+    };
     vec![
-        RangeRequest {
-            limit: number,
-            ..range()
-        },
-        RangeRequest {
-            revision: number,
-            ..range()
-        },
-        RangeRequest {
-            min_mod_revision: number,
-            ..range()
-        },
-        RangeRequest {
-            max_mod_revision: number,
-            ..range()
-        },
-        RangeRequest {
-            min_create_revision: number,
-            ..range()
-        },
-        RangeRequest {
-            max_create_revision: number,
-            ..range()
-        },
-        RangeRequest {
-            sort_order: small,
-            sort_target: 2,
-            ..range()
-        },
-        RangeRequest {
-            sort_order: 2,
-            sort_target: small,
-            ..range()
-        },
+        range(&|it| it.limit = number),
+        range(&|it| it.revision = number),
+        range(&|it| it.min_mod_revision = number),
+        range(&|it| it.max_mod_revision = number),
+        range(&|it| it.min_create_revision = number),
+        range(&|it| it.max_create_revision = number),
+        range(&|it| (it.sort_order, it.sort_target) = (small, 2)),
+        range(&|it| (it.sort_order, it.sort_target) = (2, small)),
     ]
 }
 
@@ -491,13 +434,7 @@ fn edge_case_numbers_apply_identically_on_all_members() {
                 done += usize::from(replicas.commit(Entry::command(&request)).0.is_ok());
             }
             for id in [number.cast_unsigned(), 77] {
-                let member = Member {
-                    id: MemberId(id),
-                    peer_urls: vec![format!("http://{id}:1")],
-                    learner: number == 1,
-                    name: String::new(),
-                    client_urls: Vec::new(),
-                };
+                let member = member(id, number == 1);
                 replicas.commit(Entry::Change(MemberChange::Add(member)));
                 replicas.commit(Entry::Change(MemberChange::Promote(MemberId(id))));
                 if number == -1 {
@@ -505,11 +442,7 @@ fn edge_case_numbers_apply_identically_on_all_members() {
                 }
             }
             let revision = replicas.lazy.machine.store().revision().0 - 5;
-            let compaction = CompactionRequest {
-                revision,
-                physical: false,
-            };
-            replicas.commit(Entry::command(&entry!(compaction: compaction)));
+            replicas.commit(Entry::command(&compaction(revision)));
         }
         // Most entries are accepted despite their boundary values.
         assert!(
@@ -533,11 +466,7 @@ fn txn_outcome_is_independent_of_compaction_progress() {
                 replicas.commit(Entry::command(&entry!(put: put(key, 0))));
             }
             let compacted = replicas.lazy.machine.store().revision().0 - 6;
-            let compaction = CompactionRequest {
-                revision: compacted,
-                physical: false,
-            };
-            replicas.commit(Entry::command(&entry!(compaction: compaction)));
+            replicas.commit(Entry::command(&compaction(compacted)));
             // At both ends of the range of readable revisions, test the revision just outside and the revision just
             // inside.
             for (is_old, distance) in [(true, -1), (true, 0), (false, 0), (false, 1)] {
@@ -546,10 +475,10 @@ fn txn_outcome_is_independent_of_compaction_progress() {
                     revision: distance + if is_old { compacted } else { newest },
                     ..every_key()
                 };
-                let txn = TxnRequest {
-                    success: vec![op(Op::RequestPut(put("d", 0))), op(Op::RequestRange(read))],
-                    ..TxnRequest::default()
-                };
+                let txn = txn_of(vec![
+                    op(Op::RequestPut(put("d", 0))),
+                    op(Op::RequestRange(read)),
+                ]);
                 match replicas.commit(Entry::command(&entry!(txn: txn))).0 {
                     Ok(_) => done += 1,
                     Err(_) => refused += 1,
@@ -618,18 +547,15 @@ fn any_guarded_request(rng: &mut Rng) -> InternalRaftRequest {
                 range_end,
                 ..Default::default()
             };
-            let inner = TxnRequest {
-                success: vec![op(Op::RequestPut(put))],
-                ..Default::default()
-            };
+            let inner = txn_of(vec![op(Op::RequestPut(put))]);
             entry!(txn: TxnRequest {
                 compare: vec![Compare { key: rng.pick(&KEYS).into(), ..Default::default() }],
                 success: vec![op(Op::RequestRange(range)), op(Op::RequestTxn(inner))],
                 failure: vec![op(Op::RequestDeleteRange(delete))],
             })
         }
-        9 => entry!(lease_revoke: LeaseRevokeRequest { id: lease }),
-        _ => entry!(lease_grant: LeaseGrantRequest { id: lease, ttl: 60 }),
+        9 => lease_revoke(lease),
+        _ => lease_grant(lease, 60),
     }
 }
 

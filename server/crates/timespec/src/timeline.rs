@@ -183,11 +183,7 @@ impl Timeline {
         intervals: &[TimeInterval],
         second: u64,
     ) -> Result<Range<usize>, LocateError> {
-        let matching = || {
-            intervals
-                .iter()
-                .filter(|interval| interval.contains(second))
-        };
+        let matching = || intervals.iter().filter(|it| it.contains(second));
         let mut exclusive = matching().filter(|interval| interval.is_exclusive);
         match (exclusive.next(), exclusive.next()) {
             (Some(only), None) => only.position.clone(),
@@ -279,18 +275,9 @@ pub fn merge(spans: impl IntoIterator<Item = RangeInclusive<u64>>) -> Vec<RangeI
 /// contain `second`.
 #[must_use]
 pub fn describe_nearest(spans: &[RangeInclusive<u64>], second: u64) -> String {
-    let before = spans
-        .iter()
-        .map(RangeInclusive::end)
-        .rfind(|end| **end < second);
-    let after = spans
-        .iter()
-        .map(RangeInclusive::start)
-        .find(|start| **start > second);
-    match (
-        before.map(|it| crate::format_utc(*it)),
-        after.map(|it| crate::format_utc(*it)),
-    ) {
+    let before = spans.iter().map(|it| *it.end()).rfind(|end| *end < second);
+    let after = spans.iter().map(|it| *it.start()).find(|it| *it > second);
+    match (before.map(crate::format_utc), after.map(crate::format_utc)) {
         (Some(before), Some(after)) => {
             format!("the nearest restorable times are {before} and {after}")
         }

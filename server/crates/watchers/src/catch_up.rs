@@ -112,20 +112,16 @@ impl CatchUpPlan<'_> {
             }
             self.cohort_index.find(&event, &mut recipients);
             let mut lengths = [None, None];
-            for &Recipient {
-                group_id: number,
-                prev_kv: previous,
-            } in &recipients
-            {
-                let length = match &mut lengths[usize::from(previous)] {
+            for &Recipient { group_id, prev_kv } in &recipients {
+                let length = match &mut lengths[usize::from(prev_kv)] {
                     Some(length) => *length,
                     unknown => {
-                        let length = EventField::read(&event, previous, self.view)?.encoded_len();
+                        let length = EventField::read(&event, prev_kv, self.view)?.encoded_len();
                         encoded += length;
                         *unknown.insert(length)
                     }
                 };
-                sent += length * self.cohort_index.cohorts[number].len();
+                sent += length * self.cohort_index.cohorts[group_id].len();
                 self.first.get_or_insert(current);
             }
             if sent > bytes_max && before > 0 {
@@ -209,14 +205,11 @@ impl CohortIndex {
     /// Replaces `recipients` with the cohorts that match an event.
     fn find(&self, event: &Event, recipients: &mut Vec<Recipient>) {
         recipients.clear();
-        self.index.find(&event.pair.key_bytes(), |number| {
-            let UnsyncedWatcher { interest, next, .. } = &self.cohorts[number][0];
+        self.index.find(&event.pair.key_bytes(), |group_id| {
+            let UnsyncedWatcher { interest, next, .. } = &self.cohorts[group_id][0];
             if *next <= event.position.revision && interest.matches_kind(event) {
-                let previous = interest.prev_kv;
-                recipients.push(Recipient {
-                    group_id: number,
-                    prev_kv: previous,
-                });
+                let prev_kv = interest.prev_kv;
+                recipients.push(Recipient { group_id, prev_kv });
             }
         });
     }

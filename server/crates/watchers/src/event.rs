@@ -75,7 +75,7 @@ impl EncodedEvents {
 }
 
 fn first_event_len(chunk: &[u8]) -> usize {
-    let body = decode_varint(&mut &chunk[1..]).expect("a piece holds whole events");
+    let body = decode_varint(&mut &chunk[1..]).expect("a chunk holds whole events");
     field_len(usize::try_from(body).expect("it is in memory"))
 }
 
@@ -192,18 +192,12 @@ impl Encoder {
         recipients: &[Recipient],
     ) -> Result<(), MvccError> {
         let mut forms: [Option<BlockSpan>; 2] = [None, None];
-        for &Recipient {
-            group_id: number,
-            prev_kv: previous,
-        } in recipients
-        {
-            let run = match &mut forms[usize::from(previous)] {
+        for &Recipient { group_id, prev_kv } in recipients {
+            let run = match &mut forms[usize::from(prev_kv)] {
                 Some(run) => run,
-                form => {
-                    form.insert(self.append(&EventField::read(event, previous, view)?, previous))
-                }
+                form => form.insert(self.append(&EventField::read(event, prev_kv, view)?, prev_kv)),
             };
-            let selection = self.selections.entry(number).or_default();
+            let selection = self.selections.entry(group_id).or_default();
             selection.events += 1;
             match selection.runs.last_mut() {
                 Some(last) if last.block == run.block && last.range.end == run.range.start => {

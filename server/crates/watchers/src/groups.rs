@@ -304,14 +304,11 @@ impl Groups {
 
     /// Finds the groups that want an event.
     fn find(&self, event: &Event, mut found: impl FnMut(Recipient)) {
-        self.by_key.find(&event.pair.key_bytes(), |number| {
-            let interest = &self.groups[number].as_ref().expect("listed").interest;
+        self.by_key.find(&event.pair.key_bytes(), |group_id| {
+            let interest = &self.groups[group_id].as_ref().expect("listed").interest;
             if interest.matches_kind(event) {
-                let previous = interest.prev_kv;
-                found(Recipient {
-                    group_id: number,
-                    prev_kv: previous,
-                });
+                let prev_kv = interest.prev_kv;
+                found(Recipient { group_id, prev_kv });
             }
         });
     }

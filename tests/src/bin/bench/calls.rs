@@ -37,8 +37,8 @@ const PODS: &str = "pods/";
 
 const LEASE_SECONDS: i64 = 60;
 
-const PUT: &str = "/etcdserverpb.KV/Put";
-const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -49,8 +49,10 @@ const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 pub(crate) enum Call {
     /// Puts a value of `bytes` bytes.
     Put { bytes: usize },
-    /// Reads one key.
-    Get { serializable: bool },
+    /// Reads one key, linearizably.
+    Get,
+    /// Reads one key from the member's own state.
+    SerializableGet,
     /// Reads `keys` keys in one request.
     List { keys: i64 },
     /// Reads the pods of a namespace.
@@ -79,17 +81,13 @@ impl Call {
         let mut puts = tokio::task::JoinSet::new();
         for (key, value) in read.chain(listed).chain(pods) {
             if puts.len() as u64 >= PREPARED_AT_ONCE {
-                puts.join_next()
-                    .await
-                    .expect("not empty")
-                    .expect("no panic");
+                let done = puts.join_next().await.expect("not empty");
+                done.expect("no panic");
             }
             let client = client.clone();
             puts.spawn(async move { drop(client.put(key, value).await.expect("a put")) });
         }
-        while let Some(done) = puts.join_next().await {
-            done.expect("no panic");
-        }
+        puts.join_all().await;
     }
 
     /// Repeats the operation with `in_flight` callers until `end`. Returns the latency of each operation, and adds the
@@ -123,11 +121,11 @@ impl Call {
         };
         match self {
             Call::Put { bytes } => Step::Put(write(("put/", number % KEYS_PUT), bytes)),
-            Call::Get { serializable } => get(number % KEYS_READ, serializable),
+            Call::SerializableGet => get(number % KEYS_READ, true),
             Call::Mixed if number.is_multiple_of(5) => {
                 Step::Put(write((READ, number / 5 % KEYS_READ), 256))
             }
-            Call::Mixed => get(number % KEYS_READ, false),
+            Call::Get | Call::Mixed => get(number % KEYS_READ, false),
             Call::List { keys } => Step::List {
                 prefix: LISTED,
                 numbers: (0, KEYS_LISTED),
@@ -290,6 +288,21 @@ fn put(write: &Write) -> PutRequest {
     PutRequest {
         key: key(write.key),
         value: write.value(),
+        ..Default::default()
+    }
+}
+
+/// A transaction that puts these keys and values.
+pub(crate) fn txn_of_puts(pairs: impl Iterator<Item = (String, Vec<u8>)>) -> TxnRequest {
+    let puts = pairs.map(|(key, value)| RequestOp {
+        request: Some(Operation::RequestPut(PutRequest {
+            key: key.into(),
+            value: value.into(),
+            ..Default::default()
+        })),
+    });
+    TxnRequest {
+        success: puts.collect(),
         ..Default::default()
     }
 }

@@ -9,6 +9,7 @@ use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 
+use self::TargetMembers::{All, Followers, Leader};
 use crate::calls::Call;
 use crate::housekeeping::fill;
 use crate::measurement::{self, Measurement};
@@ -30,59 +31,23 @@ enum TargetMembers {
     All,
 }
 
+const PUT_256_B: Call = Call::Put { bytes: 256 };
+const PUT_1_KIB: Call = Call::Put { bytes: 1024 };
+
 const LOADS: [(&str, usize, TargetMembers, Call); 8] = [
-    (
-        "3 members: put, one client",
-        1,
-        TargetMembers::All,
-        Call::Put { bytes: 256 },
-    ),
-    (
-        "3 members: put, 64 in flight",
-        64,
-        TargetMembers::All,
-        Call::Put { bytes: 256 },
-    ),
-    (
-        "3 members: put 1 KiB, 512",
-        512,
-        TargetMembers::All,
-        Call::Put { bytes: 1024 },
-    ),
-    (
-        "3 members: put 1 KiB, 1000",
-        1000,
-        TargetMembers::All,
-        Call::Put { bytes: 1024 },
-    ),
-    (
-        "3 members: get, leader, 64",
-        64,
-        TargetMembers::Leader,
-        Call::Get {
-            serializable: false,
-        },
-    ),
-    (
-        "3 members: get, followers, 64",
-        64,
-        TargetMembers::Followers,
-        Call::Get {
-            serializable: false,
-        },
-    ),
+    ("3 members: put, one client", 1, All, PUT_256_B),
+    ("3 members: put, 64 in flight", 64, All, PUT_256_B),
+    ("3 members: put 1 KiB, 512", 512, All, PUT_1_KIB),
+    ("3 members: put 1 KiB, 1000", 1000, All, PUT_1_KIB),
+    ("3 members: get, leader, 64", 64, Leader, Call::Get),
+    ("3 members: get, followers, 64", 64, Followers, Call::Get),
     (
         "3 members: serializable get, 64",
         64,
-        TargetMembers::All,
-        Call::Get { serializable: true },
+        All,
+        Call::SerializableGet,
     ),
-    (
-        "3 members: update (get, txn), 64",
-        64,
-        TargetMembers::All,
-        Call::Update,
-    ),
+    ("3 members: update (get, txn), 64", 64, All, Call::Update),
 ];
 
 /// Measures both products, in alternation.
@@ -102,14 +67,8 @@ pub(crate) async fn run(options: &Options) {
         for round in 0..options.rounds {
             for turn in 0..clusters.len() {
                 let which = (turn + round) % clusters.len();
-                let load = (*in_flight, *target, *call);
-                measure_once(
-                    &clusters[which],
-                    load,
-                    options.seconds,
-                    &mut measured[which],
-                )
-                .await;
+                let (cluster, load) = (&clusters[which], (*in_flight, *target, *call));
+                measure_once(cluster, load, options.seconds, &mut measured[which]).await;
             }
         }
         measurement::print_load(name, &mut measured);
@@ -152,15 +111,12 @@ async fn measure_once(
     measured: &mut Measurement,
 ) {
     let leader = cluster.leader_index().await;
-    let targets = cluster
-        .members
-        .iter()
-        .enumerate()
-        .filter(|(index, _)| match target {
-            TargetMembers::Leader => *index == leader,
-            TargetMembers::Followers => *index != leader,
-            TargetMembers::All => true,
-        });
+    let members = cluster.members.iter().enumerate();
+    let targets = members.filter(|(index, _)| match target {
+        Leader => *index == leader,
+        Followers => *index != leader,
+        All => true,
+    });
     // A single client connects to the leader.
     let addresses = match in_flight {
         1 => connections(&cluster.members[leader], 1),

@@ -43,11 +43,8 @@ impl FanOut {
         let stream = UnboundedReceiverStream::new(receiver);
         let mut events = client.watch(stream).await.expect("a stream").into_inner();
         for _ in 0..watchers {
-            let created = events
-                .message()
-                .await
-                .expect("no error")
-                .expect("an answer");
+            let response = events.message().await.expect("no error");
+            let created = response.expect("the stream is open");
             assert!(created.created, "{created:?}");
         }
         FanOut {

@@ -7,11 +7,11 @@ use holdfast_tests::client::Client;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
-use proto::etcdserverpb::request_op::Request as Operation;
-use proto::etcdserverpb::{CompactionRequest, PutRequest, RequestOp, TxnRequest};
 
+use crate::calls::txn_of_puts;
 use crate::housekeeping::{
-    BASELINE_DURATION, fill, print_header, print_phase, with_background_load,
+    BASELINE_DURATION, FLAGS, compact_at, fill, newest_revision, print_header, print_phase,
+    with_background_load,
 };
 
 /// Bytes of each value.
@@ -31,18 +31,12 @@ const UPDATES_BETWEEN: u64 = 300_000;
 pub(crate) async fn run(revisions: u64, updates: u64) {
     print_header();
     for product in [Product::Etcd(EtcdVersion::V3_5), Product::subject()] {
-        let flags = [
-            "--quota-backend-bytes",
-            "17179869184",
-            "--log-level",
-            "warn",
-        ];
         if revisions > 0 {
-            let member = Member::start_on(product, MemberDir::new(), &flags).await;
+            let member = Member::start_on(product, MemberDir::new(), &FLAGS).await;
             compact(&member, revisions).await;
         }
         if updates > 0 {
-            let member = Member::start_on(product, MemberDir::new(), &flags).await;
+            let member = Member::start_on(product, MemberDir::new(), &FLAGS).await;
             update(&member, updates).await;
         }
     }
@@ -94,19 +88,6 @@ fn print_largest(bytes: i64) {
     println!("{:<25} largest file {} MiB", "", bytes >> 20);
 }
 
-async fn newest_revision(client: &Client) -> i64 {
-    let newest = client.put("newest", "").await.expect("a put");
-    newest.header.expect("a header").revision
-}
-
-async fn compact_at(client: &Client, revision: i64) {
-    let request = CompactionRequest {
-        revision,
-        physical: true,
-    };
-    client.kv.clone().compact(request).await.expect("compacted");
-}
-
 /// Puts `records` values of [`KEYS`] keys in transactions, as fast as possible.
 async fn fill_by_transactions(client: &Client, records: u64) {
     let mut running = tokio::task::JoinSet::new();
@@ -115,19 +96,10 @@ async fn fill_by_transactions(client: &Client, records: u64) {
             running.join_next().await.expect("some").expect("no panic");
         }
         let puts = (first..first + PUTS).map(|number| {
-            let put = PutRequest {
-                key: format!("fill/{:08}", number % KEYS).into(),
-                value: vec![number as u8; VALUE_BYTES].into(),
-                ..Default::default()
-            };
-            RequestOp {
-                request: Some(Operation::RequestPut(put)),
-            }
+            let key = format!("fill/{:08}", number % KEYS);
+            (key, vec![number as u8; VALUE_BYTES])
         });
-        let transaction = TxnRequest {
-            success: puts.collect(),
-            ..Default::default()
-        };
+        let transaction = txn_of_puts(puts);
         let client = client.clone();
         running.spawn(async move {
             // Holdfast and etcd both reject requests while too many are waiting, so the transaction is retried.

@@ -25,6 +25,13 @@ const CALLERS: usize = 8;
 const CALLER_PAUSE: Duration = Duration::from_millis(5);
 /// How long the load runs alone, as a baseline.
 pub(crate) const BASELINE_DURATION: Duration = Duration::from_secs(10);
+/// Server flags: a quota of 16 GiB, and a quiet log.
+pub(crate) const FLAGS: [&str; 4] = [
+    "--quota-backend-bytes",
+    "17179869184",
+    "--log-level",
+    "warn",
+];
 
 /// Latencies of the load during a phase.
 pub(crate) struct PhaseLatencies {
@@ -43,12 +50,7 @@ pub(crate) async fn run(mebibytes: u64) {
         (ours, Some("--space-return=false"), false),
         (ours, None, true),
     ] {
-        let mut flags = vec![
-            "--quota-backend-bytes",
-            "17179869184",
-            "--log-level",
-            "warn",
-        ];
+        let mut flags = FLAGS.to_vec();
         flags.extend(extra);
         let member = Member::start_on(product, MemberDir::new(), &flags).await;
         measure_phases(&member, mebibytes, automatic).await;
@@ -75,14 +77,9 @@ async fn measure_phases(member: &Member, mebibytes: u64, automatic: bool) {
     let alone = with_background_load(member, tokio::time::sleep(BASELINE_DURATION)).await;
     print_phase(member, label, "load alone", &alone).await;
 
-    let newest = client.put("newest", "").await.expect("a put");
-    let revision = newest.header.expect("a header").revision;
+    let revision = newest_revision(&client).await;
     let compaction = async {
-        let request = CompactionRequest {
-            revision,
-            physical: true,
-        };
-        client.kv.clone().compact(request).await.expect("compacted");
+        compact_at(&client, revision).await;
         while automatic && !is_small(&client).await {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -100,28 +97,33 @@ async fn measure_phases(member: &Member, mebibytes: u64, automatic: bool) {
         print_phase(member, label, "load alone, as long", &alone).await;
         return;
     }
+    let mut maintenance = client.maintenance.clone();
     let snapshot = async {
-        let mut stream = client
-            .maintenance
-            .clone()
-            .snapshot(SnapshotRequest {})
-            .await
-            .expect("a snapshot")
-            .into_inner();
-        while stream.message().await.expect("a piece").is_some() {}
+        let response = maintenance.snapshot(SnapshotRequest {}).await;
+        let mut stream = response.expect("a snapshot").into_inner();
+        while stream.message().await.expect("a chunk").is_some() {}
     };
     let result = with_background_load(member, snapshot).await;
     print_phase(member, label, "snapshot", &result).await;
     let defragmentation = async {
-        client
-            .maintenance
-            .clone()
-            .defragment(DefragmentRequest {})
-            .await
-            .expect("defragmented");
+        let response = maintenance.defragment(DefragmentRequest {}).await;
+        response.expect("defragmented");
     };
     let result = with_background_load(member, defragmentation).await;
     print_phase(member, label, "defragmentation", &result).await;
+}
+
+pub(crate) async fn newest_revision(client: &Client) -> i64 {
+    let newest = client.put("newest", "").await.expect("a put");
+    newest.header.expect("a header").revision
+}
+
+pub(crate) async fn compact_at(client: &Client, revision: i64) {
+    let request = CompactionRequest {
+        revision,
+        physical: true,
+    };
+    client.kv.clone().compact(request).await.expect("compacted");
 }
 
 async fn is_small(client: &Client) -> bool {
@@ -133,13 +135,7 @@ async fn is_small(client: &Client) -> bool {
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 async fn measure_startup(product: Product, keys: u64) {
-    let flags = [
-        "--quota-backend-bytes",
-        "17179869184",
-        "--log-level",
-        "warn",
-    ];
-    let member = Member::start_on(product, MemberDir::new(), &flags).await;
+    let member = Member::start_on(product, MemberDir::new(), &FLAGS).await;
     fill(&member.client(), keys, |number| {
         (format!("key/{number:09}"), vec![b'v'; 100])
     })
@@ -148,7 +144,7 @@ async fn measure_startup(product: Product, keys: u64) {
     let size = member.client().status().await.db_size;
     let dir = member.stop();
     let start = Instant::now();
-    let member = Member::start_on(product, dir, &flags).await;
+    let member = Member::start_on(product, dir, &FLAGS).await;
     assert!(
         member.client().is_serving().await,
         "a linearizable read succeeds"

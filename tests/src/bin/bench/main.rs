@@ -48,27 +48,11 @@ const LOADS: [Load; 20] = [
     Load::Calls("put 256 B, one client", 1, Call::Put { bytes: 256 }),
     Load::Calls("put 256 B, 64 in flight", 64, Call::Put { bytes: 256 }),
     Load::Calls("put 1 KiB, 512 in flight", 512, Call::Put { bytes: 1024 }),
-    Load::Calls(
-        "linearizable get, 64 in flight",
-        64,
-        Call::Get {
-            serializable: false,
-        },
-    ),
-    Load::Calls(
-        "serializable get, 64 in flight",
-        64,
-        Call::Get { serializable: true },
-    ),
+    Load::Calls("linearizable get, 64 in flight", 64, Call::Get),
+    Load::Calls("serializable get, 64 in flight", 64, Call::SerializableGet),
     Load::Calls("80 % gets, 20 % puts, 64", 64, Call::Mixed),
     Load::Encrypted("put over TLS, 64 in flight", 64, Call::Put { bytes: 256 }),
-    Load::Encrypted(
-        "linearizable get over TLS, 64",
-        64,
-        Call::Get {
-            serializable: false,
-        },
-    ),
+    Load::Encrypted("linearizable get over TLS, 64", 64, Call::Get),
     Load::Calls("list of 500 x 1 KiB, 64 in flight", 64, Call::ListPods),
     Load::Calls(
         "page of 500 of 10,000, 8 in flight",

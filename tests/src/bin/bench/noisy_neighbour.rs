@@ -12,15 +12,14 @@ use holdfast_tests::member::Product;
 use holdfast_tests::tools::EtcdVersion;
 use prost::Message;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest,
-    RequestOp, TxnRequest,
+    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest,
 };
 use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::Options;
+use crate::calls::{RANGE, txn_of_puts};
 use crate::cluster::DEFAULT_TIMING_FLAGS;
 use crate::connection::{self, Caller, ServerAddress};
 use crate::measurement::percentile;
@@ -82,11 +81,8 @@ async fn measure_once(product: Product, options: &Options, observed: &mut QuietC
     retry(async || quiet.put("quiet", "value").await).await;
     for id in 1..=LEASES {
         let ttl = LEASE_SECONDS;
-        let granted = quiet
-            .lease
-            .clone()
-            .lease_grant(LeaseGrantRequest { id, ttl })
-            .await;
+        let request = LeaseGrantRequest { id, ttl };
+        let granted = quiet.lease.clone().lease_grant(request).await;
         granted.expect("a lease");
     }
     let term = quiet.status().await.raft_term;
@@ -140,19 +136,9 @@ async fn load(client: &Client, keys: u64) {
         let puts = (first..keys.min(first + PUTS)).map(|number| {
             // The values sort in a different order than their keys.
             let value = number.reverse_bits().to_be_bytes().repeat(VALUE_BYTES / 8);
-            let put = PutRequest {
-                key: key(number).into(),
-                value: value.into(),
-                ..Default::default()
-            };
-            RequestOp {
-                request: Some(Operation::RequestPut(put)),
-            }
+            (key(number), value)
         });
-        let transaction = TxnRequest {
-            success: puts.collect(),
-            ..Default::default()
-        };
+        let transaction = txn_of_puts(puts);
         retry(async || client.kv.clone().txn(transaction.clone()).await).await;
     }
 }
@@ -221,7 +207,7 @@ impl Caller for List {
             request.set_sort_target(SortTarget::Value);
             request.set_sort_order(SortOrder::Descend);
         }
-        ("/etcdserverpb.KV/Range", request.encode_to_vec())
+        (RANGE, request.encode_to_vec())
     }
 
     fn on_response(&mut self, response: &[u8]) -> bool {

@@ -7,11 +7,11 @@ use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 
+use crate::calls::PUT;
 use crate::connection::{self, Caller, ServerAddress};
 
 const WATCHES: usize = 200;
 
-const PUT: &str = "/etcdserverpb.KV/Put";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// How the watches are spread, and the size of the values that they receive.

@@ -158,11 +158,10 @@ impl Node {
         members: &ConfState,
     ) -> Result<Node, ConsensusError> {
         let InitialState {
-            hard_state,
+            mut hard_state,
             snapshot,
             entries,
         } = initial;
-        let mut hard_state = hard_state;
         hard_state.commit = hard_state.commit.max(options.applied);
         let last_term = entries.last().map_or(snapshot.term, |entry| entry.term);
         if last_term > hard_state.term {
@@ -365,10 +364,12 @@ impl Node {
         if raft.leader_id == INVALID_ID {
             return Err(ReadError::NoLeader);
         }
-        let context = match raft.state == StateRole::Leader {
-            true if !raft.commit_to_current_term() => return Err(ReadError::NothingCommitted),
-            true => self.reads.register_local(context),
-            false => context.0.to_be_bytes().to_vec(),
+        let context = if raft.state != StateRole::Leader {
+            context.0.to_be_bytes().to_vec()
+        } else if raft.commit_to_current_term() {
+            self.reads.register_local(context)
+        } else {
+            return Err(ReadError::NothingCommitted);
         };
         self.raw.read_index(context);
         self.confirm_reads();
@@ -478,22 +479,15 @@ impl Node {
         let mut ready = self.raw.ready();
         let snapshot = (!ready.snapshot().is_empty()).then(|| snapshot_received(ready.snapshot()));
         let number = WorkNumber(ready.number());
-        let entries: Vec<Entry> = ready
-            .take_entries()
-            .into_iter()
-            .map(Entry::from_raft)
-            .collect();
+        let convert = |entries: Vec<_>| entries.into_iter().map(Entry::from_raft).collect();
+        let entries = convert(ready.take_entries());
         let work = Work {
             number,
             messages: self.make_envelopes(ready.take_messages()),
             hard_state: ready.hs().map(HardState::from_raft),
             must_sync: ready.must_sync(),
             messages_after_sync: self.make_envelopes(ready.take_persisted_messages()),
-            committed: ready
-                .take_committed_entries()
-                .into_iter()
-                .map(Entry::from_raft)
-                .collect(),
+            committed: convert(ready.take_committed_entries()),
             reads: self.reads.take_ready(),
             snapshot,
             entries,
@@ -537,15 +531,13 @@ impl Node {
     /// Whether a proposal is a configuration change that the raft crate would drop now, but would accept once the
     /// previous change is applied.
     fn must_defer_conf_change(&self, proposal: &Message) -> bool {
+        let is_change = |entry: &eraftpb::Entry| entry.entry_type == EntryType::EntryConfChange;
         let raft = &self.raw.raft;
         self.leader_term().is_some()
             && raft.has_pending_conf()
             && raft.pending_conf_index <= raft.raft_log.committed
             && self.waiting_changes.len() < WAITING_CHANGES_MAX
-            && proposal
-                .entries
-                .iter()
-                .any(|entry| entry.get_entry_type() == EntryType::EntryConfChange)
+            && proposal.entries.iter().any(is_change)
     }
 
     fn propose_waiting_change(&mut self) {
@@ -610,7 +602,7 @@ impl Node {
             ..Default::default()
         };
         hide_conf_change(&mut entry);
-        let mut message = eraftpb::Message {
+        let mut message = Message {
             msg_type: MessageType::MsgPropose,
             from: self.raw.raft.id,
             entries: vec![entry].into(),
@@ -658,10 +650,9 @@ impl Node {
     /// Whether the committed but unapplied entries exceed [`UNAPPLIED_BYTES_MAX`]. Uncommitted entries do not count,
     /// because an incoming append message may replace them.
     fn is_apply_backlogged(&self) -> bool {
-        let committed = Index(self.raw.raft.raft_log.committed);
         let log = self.raw.store();
         log.unapplied_bytes() > UNAPPLIED_BYTES_MAX
-            && log.unapplied_bytes_up_to(committed) > UNAPPLIED_BYTES_MAX
+            && log.unapplied_bytes_up_to(self.committed()) > UNAPPLIED_BYTES_MAX
     }
 
     /// Whether this member is the only voter and has entries that are not durable yet. It would win an election at
@@ -730,7 +721,7 @@ impl Node {
         self.reads.confirm(confirmed);
     }
 
-    fn make_envelopes(&mut self, messages: Vec<eraftpb::Message>) -> Vec<Envelope> {
+    fn make_envelopes(&mut self, messages: Vec<Message>) -> Vec<Envelope> {
         let mut envelopes = Vec::with_capacity(messages.len());
         for mut message in messages {
             let is_sent = match message.msg_type {
@@ -752,7 +743,7 @@ impl Node {
     /// The raft crate adds new entries to an empty append message that is still queued, even if the recipient has since
     /// turned out to need earlier entries. Without this fix, an etcd member would acknowledge an entry that it does not
     /// have.
-    fn fix_previous_index(&self, message: &mut eraftpb::Message) -> bool {
+    fn fix_previous_index(&self, message: &mut Message) -> bool {
         let before = match message.entries.first() {
             Some(first) if first.index != message.index + 1 => first.index - 1,
             _ => return true,

@@ -1,8 +1,12 @@
 //! Starting a new cluster, and starting from invalid states.
 
+use consensus::ConsensusError::{
+    AppliedOutOfRange, CommitOutOfRange, EntryTerm, Gap, InvalidMembers, InvalidTicks, OutOfRange,
+    ReservedId, SkippedConfiguration,
+};
 use consensus::{
-    ConfState, ConsensusError, Entry, EntryKind, HardState, Index, InitialState, Node, NodeId,
-    Role, SnapshotMark, Term,
+    ConfState, Entry, EntryKind, HardState, Index, InitialState, Node, NodeId, Options, Role,
+    SnapshotMark, Term,
 };
 
 use crate::member::{Disk, Member, options, text};
@@ -71,11 +75,9 @@ fn no_election_with_unapplied_conf_changes() {
 #[test]
 fn a_commit_index_behind_the_applied_index_is_raised() {
     // A power loss may lose the latest commit index, because a change of only the commit index does not cause a sync.
-    let mut start = options(1, 0);
-    start.applied = Index(3);
     let mut initial = valid_state();
     initial.hard_state.commit = Index(2);
-    let node = Node::new(&start, initial).unwrap();
+    let node = Node::new(&applied_at(3), initial).unwrap();
     assert_eq!(node.status().commit, Index(3));
     assert_eq!(node.status().applied, Index(3));
 }
@@ -85,77 +87,44 @@ fn torn_hard_state_takes_term_from_last_entry() {
     let mut initial = valid_state();
     initial.hard_state.term = Term(1);
     initial.hard_state.vote = 1;
-    let status = Node::new(&options_applied_at_2(), initial)
-        .unwrap()
-        .status();
+    let status = Node::new(&applied_at(2), initial).unwrap().status();
     assert_eq!((status.term, status.vote), (Term(3), None));
 }
 
 #[test]
 fn inconsistent_initial_state_is_rejected() {
-    type Corrupt = fn(&mut InitialState);
-    type Expected = fn(&ConsensusError) -> bool;
-    let refused = |corrupt: Corrupt| {
+    let refused = |corrupt: fn(&mut InitialState)| {
         let mut initial = valid_state();
         corrupt(&mut initial);
-        Node::new(&options_applied_at_2(), initial).err()
+        Node::new(&applied_at(2), initial).err()
     };
     assert!(refused(|_| {}).is_none());
-    let cases: [(Corrupt, Expected); 9] = [
-        (
-            |i| i.entries[1].index = Index(5),
-            |e| matches!(e, ConsensusError::Gap { .. }),
-        ),
-        (
-            |i| i.entries[0].index = Index(4),
-            |e| matches!(e, ConsensusError::Gap { .. }),
-        ),
-        (
-            |i| i.entries[0].term = Term(9),
-            |e| matches!(e, ConsensusError::EntryTerm { .. }),
-        ),
-        (
-            |i| i.entries[1].term = Term(u64::MAX),
-            |e| matches!(e, ConsensusError::EntryTerm { .. }),
-        ),
-        (
-            |i| i.hard_state.commit = Index(5),
-            |e| matches!(e, ConsensusError::CommitOutOfRange { .. }),
-        ),
-        (
-            |i| i.hard_state.commit = Index(1),
-            |e| matches!(e, ConsensusError::CommitOutOfRange { .. }),
-        ),
-        (
-            |i| i.hard_state.term = Term(u64::MAX),
-            |e| matches!(e, ConsensusError::OutOfRange { .. }),
-        ),
-        (
-            |i| i.snapshot.conf_state.voters.clear(),
-            |e| matches!(e, ConsensusError::InvalidMembers { .. }),
-        ),
-        (
-            |i| i.snapshot.conf_state.learners.push(NodeId(1)),
-            |e| matches!(e, ConsensusError::InvalidMembers { .. }),
-        ),
-    ];
-    for (number, (corrupt, expected)) in cases.into_iter().enumerate() {
-        let found = refused(corrupt);
-        assert!(
-            found.as_ref().is_some_and(expected),
-            "case {number}: {found:?}"
-        );
-    }
+    let error = refused(|it| it.entries[1].index = Index(5));
+    assert!(matches!(error, Some(Gap { .. })), "{error:?}");
+    let error = refused(|it| it.entries[0].index = Index(4));
+    assert!(matches!(error, Some(Gap { .. })), "{error:?}");
+    let error = refused(|it| it.entries[0].term = Term(9));
+    assert!(matches!(error, Some(EntryTerm { .. })), "{error:?}");
+    let error = refused(|it| it.entries[1].term = Term(u64::MAX));
+    assert!(matches!(error, Some(EntryTerm { .. })), "{error:?}");
+    let error = refused(|it| it.hard_state.commit = Index(5));
+    assert!(matches!(error, Some(CommitOutOfRange { .. })), "{error:?}");
+    let error = refused(|it| it.hard_state.commit = Index(1));
+    assert!(matches!(error, Some(CommitOutOfRange { .. })), "{error:?}");
+    let error = refused(|it| it.hard_state.term = Term(u64::MAX));
+    assert!(matches!(error, Some(OutOfRange { .. })), "{error:?}");
+    let error = refused(|it| it.snapshot.conf_state.voters.clear());
+    assert!(matches!(error, Some(InvalidMembers { .. })), "{error:?}");
+    let error = refused(|it| it.snapshot.conf_state.learners.push(NodeId(1)));
+    assert!(matches!(error, Some(InvalidMembers { .. })), "{error:?}");
 }
 
 #[test]
 fn an_applied_index_outside_the_log_is_refused() {
-    for applied in [Index(1), Index(5), Index(u64::MAX)] {
-        let mut start = options(1, 0);
-        start.applied = applied;
-        let found = Node::new(&start, valid_state()).err();
+    for applied in [1, 5, u64::MAX] {
+        let found = Node::new(&applied_at(applied), valid_state()).err();
         assert!(
-            matches!(found, Some(ConsensusError::AppliedOutOfRange { .. })),
+            matches!(found, Some(AppliedOutOfRange { .. })),
             "{applied}: {found:?}"
         );
     }
@@ -163,11 +132,9 @@ fn an_applied_index_outside_the_log_is_refused() {
 
 #[test]
 fn startup_fails_if_applied_index_skips_a_conf_change() {
-    let mut start = options(1, 0);
-    start.applied = Index(1);
-    let found = Node::new(&start, Disk::bootstrapped(&[1]).initial()).err();
+    let found = Node::new(&applied_at(1), Disk::bootstrapped(&[1]).initial()).err();
     assert!(
-        matches!(found, Some(ConsensusError::SkippedConfiguration { .. })),
+        matches!(found, Some(SkippedConfiguration { .. })),
         "{found:?}"
     );
 }
@@ -176,26 +143,24 @@ fn startup_fails_if_applied_index_skips_a_conf_change() {
 fn reserved_node_ids_and_invalid_tick_settings_are_rejected() {
     for id in [0, u64::MAX, u64::MAX - 1] {
         let found = Node::new(&options(id, 0), InitialState::default()).err();
-        assert!(
-            matches!(found, Some(ConsensusError::ReservedId(_))),
-            "{id}: {found:?}"
-        );
+        assert!(matches!(found, Some(ReservedId(_))), "{id}: {found:?}");
     }
     for (election, heartbeat) in [(1, 1), (10, 0), (0, 0), (3, 5)] {
         let mut start = options(1, 0);
         (start.election_ticks, start.heartbeat_ticks) = (election, heartbeat);
         let found = Node::new(&start, InitialState::default()).err();
         assert!(
-            matches!(found, Some(ConsensusError::InvalidTicks { .. })),
+            matches!(found, Some(InvalidTicks { .. })),
             "{election}/{heartbeat}"
         );
     }
 }
 
-fn options_applied_at_2() -> consensus::Options {
-    let mut start = options(1, 0);
-    start.applied = Index(2);
-    start
+fn applied_at(index: u64) -> Options {
+    Options {
+        applied: Index(index),
+        ..options(1, 0)
+    }
 }
 
 /// A state with a snapshot at index 2, followed by entries 3 and 4. Entry 3 is committed.

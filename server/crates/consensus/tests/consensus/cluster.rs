@@ -161,6 +161,7 @@ impl Cluster {
 
     /// Ends the faults. The cluster must then elect a leader, and all members must apply what it proposes.
     fn recover(&mut self) {
+        let seed = self.seed;
         for _ in 0..RECOVERY_TICKS {
             for member in &mut self.members {
                 member.node.tick();
@@ -168,25 +169,15 @@ impl Cluster {
             self.run_until_quiet();
         }
         let leader = self.members.iter().position(is_leader);
-        let leader = leader.unwrap_or_else(|| panic!("seed {}: there is no leader", self.seed));
+        let leader = leader.unwrap_or_else(|| panic!("seed {seed}: there is no leader"));
         self.members[leader].node.propose(text("last")).unwrap();
         self.run_until_quiet();
         self.members[leader].node.tick();
         self.run_until_quiet();
         for member in &self.members {
-            assert_eq!(
-                member.applied.len(),
-                self.agreed.len(),
-                "seed {}",
-                self.seed
-            );
+            assert_eq!(member.applied.len(), self.agreed.len(), "seed {seed}");
         }
-        assert_eq!(
-            self.agreed.last().unwrap().1,
-            text("last"),
-            "seed {}",
-            self.seed
-        );
+        assert_eq!(self.agreed.last().unwrap().1, text("last"), "seed {seed}");
     }
 
     fn run_until_quiet(&mut self) {
@@ -207,7 +198,7 @@ impl Cluster {
 
     fn propose(&mut self, member_index: usize) {
         self.proposals += 1;
-        let data = text(format!("{}", self.proposals));
+        let data = text(self.proposals.to_string());
         // The proposal is refused while no leader is known, so errors are ignored.
         let _ = self.members[member_index].node.propose(data);
     }
@@ -225,10 +216,8 @@ impl Cluster {
         let which = self.rng.usize(..self.in_transit.len().min(4));
         let envelope = self.in_transit.remove(which);
         let to = envelope.to();
-        let receiver = IDS
-            .iter()
-            .position(|id| NodeId(*id) == to)
-            .expect("the recipient is a member");
+        let receiver = IDS.iter().position(|id| NodeId(*id) == to);
+        let receiver = receiver.expect("the recipient is a member");
         // Errors are ignored, because a restarted member does not know the other members until it has applied its log.
         let _ = self.members[receiver].node.step(envelope);
     }
@@ -240,29 +229,21 @@ impl Cluster {
     }
 
     fn check(&mut self) {
+        let seed = self.seed;
         for member in &self.members {
             let status = member.node.status();
             if status.role == Role::Leader {
                 let leader = *self.leaders.entry(status.term).or_insert(status.id);
-                assert_eq!(
-                    leader, status.id,
-                    "seed {}: two leaders in one term",
-                    self.seed
-                );
+                assert_eq!(leader, status.id, "seed {seed}: two leaders in one term");
             }
             // Check only new entries. The others were compared when they were applied.
             let known = self.agreed.len().min(member.applied.len());
             if let Some(last) = member.applied[..known].last() {
                 let (term, data) = &self.agreed[known - 1];
-                assert_eq!((last.term, &last.data), (*term, data), "seed {}", self.seed);
+                assert_eq!((last.term, &last.data), (*term, data), "seed {seed}");
             }
             for entry in &member.applied[known..] {
-                assert_eq!(
-                    entry.index.0,
-                    self.agreed.len() as u64 + 1,
-                    "seed {}",
-                    self.seed
-                );
+                assert_eq!(entry.index.0, self.agreed.len() as u64 + 1, "seed {seed}");
                 self.agreed.push((entry.term, entry.data.clone()));
             }
         }

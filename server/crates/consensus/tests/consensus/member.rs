@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use consensus::{
     ConfState, ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, Envelope, HardState,
-    Index, InitialState, Node, NodeId, Options, ReadReady, SnapshotMark, Term, Work, WorkNumber,
+    Index, InitialState, Node, NodeId, Options, ReadContext, ReadReady, SnapshotMark, Term, Work,
+    WorkNumber,
 };
 
 #[derive(Clone)]
@@ -24,18 +25,13 @@ pub(crate) struct Disk {
 impl Disk {
     /// The initial log of an etcd member: one committed entry for each member.
     pub(crate) fn bootstrapped(ids: &[u64]) -> Disk {
-        let entry = |(position, id): (usize, &u64)| Entry {
+        let entry = |(index, id): (u64, &u64)| Entry {
             kind: EntryKind::ConfigurationChange,
             term: Term(1),
-            index: Index(position as u64 + 1),
+            index: Index(index),
             data: change(ConfigurationChangeKind::AddNode, *id).encode(),
         };
-        let mut records: Vec<Record> = ids
-            .iter()
-            .enumerate()
-            .map(entry)
-            .map(Record::Entry)
-            .collect();
+        let mut records: Vec<Record> = (1..).zip(ids).map(entry).map(Record::Entry).collect();
         let commit = Index(ids.len() as u64);
         records.push(Record::HardState(HardState {
             term: Term(1),
@@ -67,7 +63,6 @@ impl Disk {
                 Record::HardState(state) => initial.hard_state = *state,
             }
         }
-        initial.snapshot = SnapshotMark::default();
         initial
     }
 }
@@ -137,6 +132,18 @@ impl Member {
         member
     }
 
+    /// Proposes a command, which the node must accept.
+    #[track_caller]
+    pub(crate) fn propose(&mut self, data: impl Into<Bytes>) {
+        self.node.propose(data.into()).expect("there is a leader");
+    }
+
+    /// Requests a read index, which the node must accept.
+    #[track_caller]
+    pub(crate) fn read_index(&mut self, context: ReadContext) {
+        self.node.read_index(context).expect("a leader is known");
+    }
+
     /// Executes work and makes it durable until the node has no work left.
     pub(crate) fn run_until_idle(&mut self) {
         loop {
@@ -183,12 +190,9 @@ impl Member {
         for entry in work.committed {
             self.apply(entry);
         }
-        self.disk
-            .records
-            .extend(work.entries.into_iter().map(Record::Entry));
-        self.disk
-            .records
-            .extend(work.hard_state.map(Record::HardState));
+        let records = &mut self.disk.records;
+        records.extend(work.entries.into_iter().map(Record::Entry));
+        records.extend(work.hard_state.map(Record::HardState));
         self.writing
             .push_back((work.number, work.messages_after_sync));
     }

@@ -32,11 +32,8 @@ fn deliver_by(
     step: impl Fn(&mut [Member; 3], &Envelope),
 ) {
     loop {
-        members.iter_mut().for_each(Member::run_until_idle);
-        let sent = members
-            .iter_mut()
-            .flat_map(|member| std::mem::take(&mut member.outbox));
-        let sent: Vec<Envelope> = sent.filter(&passes).collect();
+        let mut sent = take_messages(members);
+        sent.retain(&passes);
         if sent.is_empty() {
             break;
         }
@@ -49,11 +46,7 @@ fn deliver_by(
 /// Encodes and decodes the message, as between real members.
 fn step(members: &mut [Member; 3], envelope: &Envelope) {
     let envelope = Envelope::decode(envelope.encode()).expect("our own encoding is valid");
-    let to = envelope.to().0 as usize - 1;
-    members[to]
-        .node
-        .step(envelope)
-        .expect("the message is valid");
+    step_without_copy(members, &envelope);
 }
 
 /// Delivers the message without copying it, so that many large entries share memory.
@@ -71,6 +64,41 @@ fn time_out_member_3(members: &mut [Member; 3]) {
     }
 }
 
+/// Runs all members until they are idle, and takes the messages that they have sent.
+fn take_messages(members: &mut [Member; 3]) -> Vec<Envelope> {
+    members.iter_mut().for_each(Member::run_until_idle);
+    let outboxes = members.iter_mut().map(|member| &mut member.outbox);
+    outboxes.flat_map(std::mem::take).collect()
+}
+
+fn tick_all(members: &mut [Member; 3]) {
+    members.iter_mut().for_each(|member| member.node.tick());
+}
+
+fn has_leader(members: &[Member]) -> bool {
+    let is_leader = |member: &Member| member.node.status().role == Role::Leader;
+    members.iter().any(is_leader)
+}
+
+/// Times out member 3 and compacts the leader's log, so that member 3 needs a snapshot. Returns that snapshot's mark.
+fn compact_past_member_3(members: &mut [Member; 3]) -> SnapshotMark {
+    let status = members[0].node.status();
+    time_out_member_3(members);
+    members[0].node.compact_log(status.applied);
+    SnapshotMark {
+        index: status.applied,
+        term: status.term,
+        conf_state: ConfState {
+            voters: IDS.map(NodeId).to_vec(),
+            learners: vec![],
+        },
+    }
+}
+
+fn without_1(envelope: &Envelope) -> bool {
+    envelope.from() != NodeId(1) && envelope.to() != NodeId(1)
+}
+
 fn without_3(envelope: &Envelope) -> bool {
     envelope.from() != NodeId(3) && envelope.to() != NodeId(3)
 }
@@ -78,16 +106,10 @@ fn without_3(envelope: &Envelope) -> bool {
 #[test]
 fn follower_gets_read_index_from_leader() {
     let mut members = three_members();
-    members[0]
-        .node
-        .propose(text("a"))
-        .expect("the member leads");
+    members[0].propose("a");
     deliver(&mut members, |_| true);
     let commit = members[0].node.status().commit;
-    members[1]
-        .node
-        .read_index(ReadContext(9))
-        .expect("there is a leader");
+    members[1].read_index(ReadContext(9));
     deliver(&mut members, |_| true);
     let expected = ReadReady {
         context: ReadContext(9),
@@ -106,16 +128,10 @@ fn deposed_leader_confirms_no_read_when_a_read_index_context_is_reused() {
 
     // 1. Follower 2 requests a read. Its own heartbeat response confirms the read, while member 3's response is still
     // in flight.
-    members[1]
-        .node
-        .read_index(again)
-        .expect("there is a leader");
+    members[1].read_index(again);
     let mut late = Vec::new();
     loop {
-        members.iter_mut().for_each(Member::run_until_idle);
-        let sent = members
-            .iter_mut()
-            .flat_map(|member| std::mem::take(&mut member.outbox));
+        let sent = take_messages(&mut members).into_iter();
         let (held, passing): (Vec<_>, Vec<_>) = sent.partition(is_from_3);
         late.extend(held);
         if passing.is_empty() {
@@ -128,12 +144,7 @@ fn deposed_leader_confirms_no_read_when_a_read_index_context_is_reused() {
     assert_eq!(members[1].reads.len(), 1);
 
     // 2. The leader is partitioned. Member 2 becomes the leader and commits more entries.
-    let without_1 =
-        |envelope: &Envelope| envelope.from() != NodeId(1) && envelope.to() != NodeId(1);
-    while members[1..]
-        .iter()
-        .all(|member| member.node.status().role != Role::Leader)
-    {
+    while !has_leader(&members[1..]) {
         members[1].node.tick();
         members[2].node.tick();
         deliver(&mut members, without_1);
@@ -141,23 +152,14 @@ fn deposed_leader_confirms_no_read_when_a_read_index_context_is_reused() {
     members[2].node.transfer_leader(NodeId(2));
     deliver(&mut members, without_1);
     assert_eq!(members[1].node.status().role, Role::Leader);
-    members[1]
-        .node
-        .propose(text("x=2"))
-        .expect("the member leads");
+    members[1].propose("x=2");
     deliver(&mut members, without_1);
 
     // 3. The old leader requests a read of its own. Then it receives member 2's old request again, followed by member
     // 3's late response.
-    members[0]
-        .node
-        .read_index(ReadContext(0xB))
-        .expect("it still considers itself the leader");
+    members[0].read_index(ReadContext(0xB));
     let repeated = Envelope::decode(read_index_request(2, 1, again)).expect("a message");
-    members[0]
-        .node
-        .step(repeated)
-        .expect("the message is valid");
+    step_without_copy(&mut members, &repeated);
     members[0].run_until_idle();
     for envelope in late {
         step(&mut members, &envelope);
@@ -177,38 +179,18 @@ fn read_index_request(from: u8, to: u8, context: ReadContext) -> bytes::Bytes {
 fn lagging_follower_catches_up_from_snapshot() {
     let mut members = three_members();
     for number in 0..20 {
-        members[0]
-            .node
-            .propose(text(format!("{number}")))
-            .expect("the member leads");
+        members[0].propose(number.to_string());
         deliver(&mut members, without_3);
     }
-    let applied = members[0].node.status().applied;
-    time_out_member_3(&mut members);
-    members[0].node.compact_log(applied);
+    let mark = compact_past_member_3(&mut members);
+    let applied = mark.index;
 
     // The leader decides to send a snapshot, and the caller adds the current state.
-    let mark = SnapshotMark {
-        index: applied,
-        term: members[0].node.status().term,
-        conf_state: ConfState {
-            voters: IDS.map(NodeId).to_vec(),
-            learners: vec![],
-        },
-    };
-    members[0]
-        .node
-        .propose(text("later"))
-        .expect("the member leads");
+    members[0].propose("later");
     let mut snapshots = 0;
     for _ in 0..40 {
         members[0].node.tick();
-        members.iter_mut().for_each(Member::run_until_idle);
-        let sent: Vec<Envelope> = members
-            .iter_mut()
-            .flat_map(|member| std::mem::take(&mut member.outbox))
-            .collect();
-        for mut envelope in sent {
+        for mut envelope in take_messages(&mut members) {
             if envelope.kind() == EnvelopeKind::Snapshot {
                 snapshots += 1;
                 assert_eq!(envelope.snapshot_index(), Some(applied));
@@ -221,11 +203,7 @@ fn lagging_follower_catches_up_from_snapshot() {
         }
     }
     assert_eq!(snapshots, 1);
-    let (mark_taken, data) = members[2]
-        .snapshot
-        .take()
-        .expect("the snapshot was delivered");
-    assert_eq!((mark_taken, data), (mark, text("state")));
+    assert_eq!(members[2].snapshot, Some((mark, text("state"))));
     let (leader, laggard) = (members[0].node.status(), members[2].node.status());
     assert_eq!(laggard.applied, leader.applied);
     assert!(leader.applied > applied);
@@ -241,32 +219,14 @@ fn lagging_follower_catches_up_from_snapshot() {
 fn node_with_unapplied_snapshot_does_not_campaign() {
     let mut members = three_members();
     for _ in 0..5 {
-        members[0]
-            .node
-            .propose(text("a"))
-            .expect("the member leads");
+        members[0].propose("a");
         deliver(&mut members, without_3);
     }
-    let status = members[0].node.status();
-    time_out_member_3(&mut members);
-    members[0].node.compact_log(status.applied);
-    let mark = SnapshotMark {
-        index: status.applied,
-        term: status.term,
-        conf_state: ConfState {
-            voters: IDS.map(NodeId).to_vec(),
-            learners: vec![],
-        },
-    };
+    let mark = compact_past_member_3(&mut members);
     let mut message = None;
     while message.is_none() {
         members[0].node.tick();
-        members.iter_mut().for_each(Member::run_until_idle);
-        let sent: Vec<Envelope> = members
-            .iter_mut()
-            .flat_map(|member| std::mem::take(&mut member.outbox))
-            .collect();
-        for envelope in sent {
+        for envelope in take_messages(&mut members) {
             match envelope.kind() {
                 EnvelopeKind::Snapshot => message = Some(envelope),
                 _ => step(&mut members, &envelope),
@@ -294,14 +254,9 @@ fn node_with_unapplied_snapshot_does_not_campaign() {
 #[test]
 fn entries_after_in_flight_snapshot_are_kept() {
     let mut members = three_members();
-    members[0]
-        .node
-        .propose(text("a"))
-        .expect("the member leads");
+    members[0].propose("a");
     deliver(&mut members, without_3);
-    let applied = members[0].node.status().applied;
-    time_out_member_3(&mut members);
-    members[0].node.compact_log(applied);
+    let applied = compact_past_member_3(&mut members).index;
     // Member 3 still responds to heartbeats, so the leader sends it a snapshot, which takes a while to arrive.
     for _ in 0..5 {
         members[0].node.tick();
@@ -311,10 +266,7 @@ fn entries_after_in_flight_snapshot_are_kept() {
     }
     let large = "x".repeat(1 << 20);
     for _ in 0..80 {
-        members[0]
-            .node
-            .propose(text(large.clone()))
-            .expect("the member leads");
+        members[0].propose(large.clone());
         deliver(&mut members, without_3);
     }
     assert_eq!(members[0].node.status().first_index, Index(applied.0 + 1));
@@ -331,10 +283,7 @@ fn log_retention_for_slow_follower_is_bounded() {
     let large = Bytes::from(vec![b'x'; 32 << 20]);
     let first = members[0].node.status().first_index;
     for _ in 0..20 {
-        members[0]
-            .node
-            .propose(large.clone())
-            .expect("the member leads");
+        members[0].propose(large.clone());
         deliver_by(&mut members, without_3, step_without_copy);
     }
     assert!(members[0].node.status().first_index > first);
@@ -352,16 +301,13 @@ fn backlogged_follower_drops_appends_but_keeps_leader() {
     members[2].is_stalled = true;
     let large = Bytes::from(vec![b'x'; 32 << 20]);
     for _ in 0..30 {
-        members[0]
-            .node
-            .propose(large.clone())
-            .expect("the member leads");
+        members[0].propose(large.clone());
         deliver_by(&mut members, |_| true, step_without_copy);
-        members.iter_mut().for_each(|member| member.node.tick());
+        tick_all(&mut members);
         deliver_by(&mut members, |_| true, step_without_copy);
     }
     for _ in 0..50 {
-        members.iter_mut().for_each(|member| member.node.tick());
+        tick_all(&mut members);
         deliver_by(&mut members, |_| true, step_without_copy);
     }
     let (leader, laggard) = (members[0].node.status(), members[2].node.status());
@@ -371,7 +317,7 @@ fn backlogged_follower_drops_appends_but_keeps_leader() {
 
     members[2].end_stall();
     for _ in 0..50 {
-        members.iter_mut().for_each(|member| member.node.tick());
+        tick_all(&mut members);
         deliver_by(&mut members, |_| true, step_without_copy);
     }
     assert_eq!(members[2].node.status().applied, leader.applied);
@@ -386,17 +332,11 @@ fn backlogged_leader_drops_forwarded_proposals() {
         deliver_by(&mut members, |_| true, step_without_copy);
     }
     let last = members[0].node.status().last_index;
-    members[1]
-        .node
-        .propose(text("a"))
-        .expect("there is a leader");
+    members[1].propose("a");
     deliver_by(&mut members, |_| true, step_without_copy);
     assert_eq!(members[0].node.status().last_index, last);
     members[0].end_stall();
-    members[1]
-        .node
-        .propose(text("b"))
-        .expect("there is a leader");
+    members[1].propose("b");
     deliver_by(&mut members, |_| true, step_without_copy);
     assert_eq!(members[0].node.status().last_index.0, last.0 + 1);
 }
@@ -407,12 +347,12 @@ fn partitioned_member_rejoins_without_election() {
     let mut members = three_members();
     let term = members[0].node.status().term;
     for _ in 0..200 {
-        members.iter_mut().for_each(|member| member.node.tick());
+        tick_all(&mut members);
         deliver(&mut members, without_3);
     }
     assert_eq!(members[2].node.status().leader, None);
     for _ in 0..50 {
-        members.iter_mut().for_each(|member| member.node.tick());
+        tick_all(&mut members);
         deliver(&mut members, |_| true);
     }
     for member in &members {
@@ -426,10 +366,7 @@ fn partitioned_member_rejoins_without_election() {
 fn read_index_response_of_deposed_leader_is_ignored() {
     let mut members = three_members();
     let context = ReadContext(9);
-    members[2]
-        .node
-        .read_index(context)
-        .expect("there is a leader");
+    members[2].read_index(context);
     let is_response = |envelope: &Envelope| envelope.encode()[..2] == [0x08, 16];
     let late = std::cell::RefCell::new(Vec::new());
     deliver(&mut members, |envelope| {
@@ -453,10 +390,7 @@ fn read_index_response_of_deposed_leader_is_ignored() {
 fn stale_append_rejection_does_not_stall_replication() {
     let mut members = three_members();
     for number in 0..5 {
-        members[0]
-            .node
-            .propose(text(format!("{number}")))
-            .expect("the member leads");
+        members[0].propose(number.to_string());
         deliver(&mut members, |_| true);
     }
     let matched = members[0].node.status().last_index;
@@ -465,30 +399,13 @@ fn stale_append_rejection_does_not_stall_replication() {
     // Build a `MsgAppResp` from member 3 that rejects the entries after `matched`, with the hint that the member has
     // entry 1 of term 1.
     let term = members[0].node.status().term.0 as u8;
+    let index = matched.0 as u8;
     let rejection = [
-        0x08,
-        4,
-        0x10,
-        1,
-        0x18,
-        3,
-        0x20,
-        term,
-        0x28,
-        1,
-        0x30,
-        matched.0 as u8,
-        0x50,
-        1,
-        0x58,
-        1,
+        0x08, 4, 0x10, 1, 0x18, 3, 0x20, term, 0x28, 1, 0x30, index, 0x50, 1, 0x58, 1,
     ];
     let rejection = Envelope::decode(Bytes::copy_from_slice(&rejection)).expect("a message");
     step(&mut members, &rejection);
-    members[0]
-        .node
-        .propose(text("later"))
-        .expect("the member leads");
+    members[0].propose("later");
     for _ in 0..3 {
         members[0].node.tick();
         deliver(&mut members, |_| true);
@@ -525,19 +442,14 @@ fn leader_reported_dead_is_replaced_only_if_silent() {
         for follower in &mut members[1..] {
             follower.node.report_dead(NodeId(1));
         }
-        members.iter_mut().for_each(|member| member.node.tick());
+        tick_all(&mut members);
         deliver(&mut members, |_| true);
     }
     let status = members[0].node.status();
     assert_eq!((status.role, status.term), (led.role, led.term));
 
-    let without_1 =
-        |envelope: &Envelope| envelope.from() != NodeId(1) && envelope.to() != NodeId(1);
     let mut ticks = 0;
-    while members[1..]
-        .iter()
-        .all(|member| member.node.status().role != Role::Leader)
-    {
+    while !has_leader(&members[1..]) {
         for follower in &mut members[1..] {
             follower.node.report_dead(NodeId(1));
             follower.node.tick();

@@ -11,10 +11,7 @@ const STEPS: u64 = 200;
 
 #[test]
 fn committed_entries_survive_crashes() {
-    let mut crashes = 0;
-    for seed in 0..SEEDS {
-        crashes += run_with_crashes(seed);
-    }
+    let crashes: u64 = (0..SEEDS).map(run_with_crashes).sum();
     assert!(crashes > SEEDS, "too few crashes: {crashes}");
 }
 
@@ -60,7 +57,5 @@ fn run_with_crashes(seed: u64) -> u64 {
 fn check_and_record(delivered: &mut Vec<Entry>, member: &Member, seed: u64) {
     let common = delivered.len().min(member.applied.len());
     assert_eq!(delivered[..common], member.applied[..common], "seed {seed}");
-    if member.applied.len() > common {
-        delivered.extend_from_slice(&member.applied[common..]);
-    }
+    delivered.extend_from_slice(&member.applied[common..]);
 }

@@ -38,7 +38,7 @@ fn member(voters: &[u64]) -> Loop {
         snapshot,
         entries: Vec::new(),
     };
-    let node = Node::new(&options, initial).expect("a sound log");
+    let node = Node::new(&options, initial).expect("a valid log");
     let mut context = 0;
     let contexts = move || {
         context += 1;
@@ -61,7 +61,7 @@ fn proposal(id: u64) -> Proposal<&'static str> {
         id: RequestId(id),
         content: ProposalContent::Request(Bytes::from_static(b"x")),
         required_leader_term: None,
-        trace: Some("taken"),
+        trace: Some("trace"),
     }
 }
 
@@ -99,20 +99,16 @@ fn sole_voter_leads_and_proposes_held_requests() {
     let effects = drain_work(&mut raft);
     let has_effect =
         |predicate: fn(&Effect<u32, &'static str>) -> bool| effects.iter().any(predicate);
-    assert!(has_effect(|it| matches!(it, Effect::Proposed("taken"))));
+    assert!(has_effect(|it| matches!(it, Effect::Proposed("trace"))));
     assert!(has_effect(
         |it| matches!(it, Effect::Status { now, before: None } if now.leader == Some(LOCAL_ID))
     ));
     let applied = effects.iter().filter_map(|effect| match effect {
-        Effect::Apply(entries) => Some(
-            entries
-                .iter()
-                .filter(|entry| entry.data == b"x"[..])
-                .count(),
-        ),
+        Effect::Apply(entries) => Some(entries),
         _ => None,
     });
-    assert_eq!(applied.sum::<usize>(), 1);
+    let proposed = applied.flatten().filter(|entry| entry.data == b"x"[..]);
+    assert_eq!(proposed.count(), 1);
 }
 
 /// The second read arrived while the first read's ReadIndex request was in flight, so it needs its own request. That

@@ -1,7 +1,9 @@
 //! Sets of keys that a user may access, stored as merged intervals so that a single lookup is enough.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use mvcc::KeyRange;
+
+use crate::kv::successor;
 
 /// A set of keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -43,13 +45,10 @@ impl KeySet {
     pub(super) fn covers(&self, range: &KeyRange) -> bool {
         let (from, to) = interval(range);
         let after = self.intervals.partition_point(|(start, _)| *start <= from);
-        match after.checked_sub(1) {
-            Some(index) => {
-                let (_, end) = &self.intervals[index];
-                IntervalEnd::Key(from) < *end && to <= *end
-            }
-            None => false,
-        }
+        after.checked_sub(1).is_some_and(|index| {
+            let (_, end) = &self.intervals[index];
+            IntervalEnd::Key(from) < *end && to <= *end
+        })
     }
 
     /// Whether all keys of an ordered collection are in the set. `first_from(key)` returns the collection's first key
@@ -76,14 +75,6 @@ fn interval(range: &KeyRange) -> (Bytes, IntervalEnd) {
         KeyRange::From(from) => (from.clone(), IntervalEnd::Infinity),
         KeyRange::All => (Bytes::from_static(b"\0"), IntervalEnd::Infinity),
     }
-}
-
-/// The next key in byte order.
-fn successor(key: &[u8]) -> Bytes {
-    let mut next = BytesMut::with_capacity(key.len() + 1);
-    next.put_slice(key);
-    next.put_u8(0);
-    next.freeze()
 }
 
 #[cfg(test)]

@@ -142,7 +142,7 @@ impl Auth {
                 let role = Role {
                     permissions: permissions.collect(),
                 };
-                auth.roles.insert(name_from_key(&key), Arc::new(role));
+                auth.roles.insert(non_utf8::escape(&key), Arc::new(role));
             }
         }
         if let Some(bucket) = committed.bucket(schema::AUTH_USERS)? {
@@ -156,7 +156,7 @@ impl Auth {
                     user.options.is_some_and(|options| options.no_password),
                     user.roles,
                 );
-                auth.users.insert(name_from_key(&key), Arc::new(user));
+                auth.users.insert(non_utf8::escape(&key), Arc::new(user));
             }
         }
         Ok(auth)
@@ -719,10 +719,6 @@ fn sorted<'n>(names: impl Iterator<Item = &'n String>) -> Vec<String> {
     let mut names: Vec<String> = names.cloned().collect();
     names.sort_unstable();
     names
-}
-
-fn name_from_key(key: &[u8]) -> String {
-    non_utf8::escape(key)
 }
 
 /// A name as stored in the database.

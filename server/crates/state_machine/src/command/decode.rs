@@ -159,11 +159,8 @@ fn request_from(message: wire::InternalRaftRequest) -> Result<Request, CommandEr
     }
     if let Some(checkpoint) = message.lease_checkpoint {
         let leases = checkpoint.checkpoints.iter();
-        return Ok(Request::LeaseCheckpoint(
-            leases
-                .map(|lease| (LeaseId(lease.id), lease.remaining_ttl))
-                .collect(),
-        ));
+        let leases = leases.map(|lease| (LeaseId(lease.id), lease.remaining_ttl));
+        return Ok(Request::LeaseCheckpoint(leases.collect()));
     }
     if let Some(version) = message.cluster_version_set {
         return Ok(Request::SetClusterVersion(version.ver));
@@ -195,12 +192,8 @@ fn request_from(message: wire::InternalRaftRequest) -> Result<Request, CommandEr
     if is_read.contains(&true) {
         return Ok(Request::Noop);
     }
-    match auth_request_from(message) {
-        Some(request) => Ok(Request::Auth(request)),
-        None => Err(CommandError::Malformed(
-            "no request field is set".to_owned(),
-        )),
-    }
+    let request = auth_request_from(message).map(Request::Auth);
+    request.ok_or_else(|| CommandError::Malformed("no request field is set".to_owned()))
 }
 
 fn auth_request_from(message: wire::InternalRaftRequest) -> Option<AuthRequest> {
@@ -400,34 +393,18 @@ pub(crate) fn decode_operation(operation: wire::RequestOp) -> Result<Operation, 
 impl From<wire::Compare> for Compare {
     fn from(compare: wire::Compare) -> Compare {
         use wire::compare::TargetUnion;
-        let number = |extract: fn(&TargetUnion) -> Option<i64>| {
-            compare
-                .target_union
-                .as_ref()
-                .and_then(extract)
-                .unwrap_or_default()
-        };
-        let operand = match compare.target {
-            0 => CompareOperand::Version(number(|operand| match operand {
-                TargetUnion::Version(version) => Some(*version),
-                _ => None,
-            })),
-            1 => CompareOperand::CreateRevision(number(|operand| match operand {
-                TargetUnion::CreateRevision(revision) => Some(*revision),
-                _ => None,
-            })),
-            2 => CompareOperand::ModRevision(number(|operand| match operand {
-                TargetUnion::ModRevision(revision) => Some(*revision),
-                _ => None,
-            })),
-            3 => CompareOperand::Value(match &compare.target_union {
-                Some(TargetUnion::Value(value)) => value.clone(),
-                _ => Bytes::new(),
-            }),
-            4 => CompareOperand::Lease(number(|operand| match operand {
-                TargetUnion::Lease(lease) => Some(*lease),
-                _ => None,
-            })),
+        let operand = match (compare.target, compare.target_union) {
+            (0, Some(TargetUnion::Version(version))) => CompareOperand::Version(version),
+            (1, Some(TargetUnion::CreateRevision(at))) => CompareOperand::CreateRevision(at),
+            (2, Some(TargetUnion::ModRevision(at))) => CompareOperand::ModRevision(at),
+            (3, Some(TargetUnion::Value(value))) => CompareOperand::Value(value),
+            (4, Some(TargetUnion::Lease(lease))) => CompareOperand::Lease(lease),
+            // An operand that is missing, or is for another target, counts as zero.
+            (0, _) => CompareOperand::Version(0),
+            (1, _) => CompareOperand::CreateRevision(0),
+            (2, _) => CompareOperand::ModRevision(0),
+            (3, _) => CompareOperand::Value(Bytes::new()),
+            (4, _) => CompareOperand::Lease(0),
             _ => CompareOperand::Unknown,
         };
         let operator = match compare.result {
