@@ -204,24 +204,16 @@ fn reason_to_defer(inputs: &DefragInputs<'_>, forecast: Duration) -> Option<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::maintenance::source;
     use crate::spec::{Profile, Spec};
 
     const NOW: u64 = 10_000_000;
 
     fn status(size_mib: u64, in_use_mib: u64) -> MemberStatus {
         MemberStatus {
-            version: "3.6.12".to_owned(),
-            cluster_id: 1,
-            member_id: 2,
-            revision: 3,
             size: ByteSize::from_mib(size_mib),
             in_use: ByteSize::from_mib(in_use_mib),
-            quota: None,
-            leader_id: Some(2),
-            is_learner: false,
-            term: 2,
-            applied_index: 9,
-            errors: Vec::new(),
+            ..source::tests::status(2, Some(2), 9)
         }
     }
 
@@ -329,22 +321,11 @@ mod tests {
         check(status(200, 100), "Unhealthy", |c| {
             c.alarms = &[Alarm::Corrupt];
         });
-        check(
-            MemberStatus {
-                leader_id: None,
-                ..status(200, 100)
-            },
-            "Unhealthy",
-            |_| {},
-        );
-        check(
-            MemberStatus {
-                is_learner: true,
-                ..status(200, 100)
-            },
-            "Skip",
-            |_| {},
-        );
+        let (mut leaderless, mut learner) = (status(200, 100), status(200, 100));
+        leaderless.leader_id = None;
+        check(leaderless, "Unhealthy", |_| {});
+        learner.is_learner = true;
+        check(learner, "Skip", |_| {});
         check(status(200, 100), "defrag.disabled", |c| {
             c.disabled = true;
             c.forced = true;

@@ -8,13 +8,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::MaintenanceError;
-use super::backup::{BackupMeta, check_free_space, write_private};
-use super::runs::read_history;
+use super::backup::{BackupMeta, check_free_space, remove_tree, write_private};
+use super::runs::{read_history, write_history};
 use super::source::connect;
 use crate::clock::{self, Deadline};
 use crate::host::{
-    CheckSummary, KeyHash, Ownership, RestoreOptions, ScratchMember, ScratchOptions, ServerTool,
-    chown_like, file_error, replace_file,
+    CheckSummary, KeyHash, RestoreOptions, ScratchMember, ScratchOptions, ServerTool, chown_like,
+    file_error,
 };
 use crate::member::{MemberAddress, MemberClient, MemberStatus};
 use crate::spec::ByteSize;
@@ -59,10 +59,7 @@ pub(crate) fn last_drill(path: &Path) -> Result<Option<LastDrill>, MaintenanceEr
 
 /// Records a drill.
 pub(crate) fn record_drill(path: &Path, drill: &LastDrill) -> Result<(), MaintenanceError> {
-    let mut bytes = serde_json::to_vec_pretty(drill).expect("strings and numbers serialize");
-    bytes.push(b'\n');
-    let ownership = Ownership::from_parent_dir(path, 0o640)?;
-    Ok(replace_file(path, &bytes, ownership)?)
+    write_history(path, drill)
 }
 
 /// The content of a restored member.
@@ -93,12 +90,7 @@ impl ScratchDir {
 
     /// Removes the files of an interrupted drill.
     pub(crate) fn clear(path: &Path) -> Result<(), MaintenanceError> {
-        match std::fs::remove_dir_all(path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(file_error("remove", path.display())(error).into())
-            }
-            _ => Ok(()),
-        }
+        remove_tree(path)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -244,6 +236,7 @@ pub(crate) fn wait_for_leadership(
 
 #[cfg(test)]
 mod tests {
+    use super::super::source::tests::status;
     use super::*;
 
     #[test]
@@ -253,21 +246,11 @@ mod tests {
             revision: 12,
         };
         let compare = |revision, served| {
-            let status = MemberStatus {
-                version: String::new(),
-                cluster_id: 1,
-                member_id: 1,
+            let restored = MemberStatus {
                 revision,
-                size: ByteSize::from_mib(1),
-                in_use: ByteSize::from_mib(1),
-                quota: None,
-                leader_id: Some(1),
-                is_learner: false,
-                term: 1,
-                applied_index: 1,
-                errors: Vec::new(),
+                ..status(1, Some(1), 1)
             };
-            compare_served(&checked, &status, served)
+            compare_served(&checked, &restored, served)
         };
         assert_eq!(compare(12, Some(5)), Ok(()));
         assert_eq!(compare(12, None), Ok(()));

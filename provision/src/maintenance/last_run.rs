@@ -7,8 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::MaintenanceError;
-use super::runs::read_history;
-use crate::host::{Ownership, replace_file};
+use super::runs::{read_history, write_history, write_state_file};
 use crate::spec::ByteSize;
 
 /// Minimum number of copied bytes for a run to count as a sample of the copy rate. Smaller runs are dominated by
@@ -65,8 +64,7 @@ pub(crate) fn record_archive_state(
     state: &ArchiveState,
 ) -> Result<(), MaintenanceError> {
     let bytes = serde_json::to_vec(state).expect("strings and numbers serialize");
-    let ownership = Ownership::from_parent_dir(path, 0o640)?;
-    Ok(replace_file(path, &bytes, ownership)?)
+    write_state_file(path, &bytes)
 }
 
 /// The last recorded defragmentation; `None` if none has run yet.
@@ -76,13 +74,7 @@ pub(crate) fn last_defrag(path: &Path) -> Result<Option<LastDefrag>, Maintenance
 
 /// Records a defragmentation.
 pub(crate) fn record_defrag(path: &Path, defrag: LastDefrag) -> Result<(), MaintenanceError> {
-    let mut bytes = serde_json::to_vec_pretty(&defrag).expect("numbers always serialize");
-    bytes.push(b'\n');
-    Ok(replace_file(
-        path,
-        &bytes,
-        Ownership::from_parent_dir(path, 0o640)?,
-    )?)
+    write_history(path, &defrag)
 }
 
 #[cfg(test)]

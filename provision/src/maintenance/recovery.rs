@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::MaintenanceError;
-use super::backup::check_free_space;
-use super::backup_name::BackupName;
+use super::backup::{check_free_space, remove_tree};
+use super::backup_name::format_compact;
 use super::drill::wait_for_leadership;
 use crate::clock::{self, Deadline};
 use crate::host::{
@@ -73,10 +73,7 @@ pub(crate) fn restore_from_backup(
     // 1. Restore next to the present data.
     let restored = data.join(RESTORED);
     let restored_wal = wal.map(|wal| wal.join(RESTORED));
-    for leftover in [Some(&restored), restored_wal.as_ref()]
-        .into_iter()
-        .flatten()
-    {
+    for leftover in std::iter::once(&restored).chain(&restored_wal) {
         remove_tree(leftover)?;
         for end in UNFINISHED_SUFFIXES {
             remove_tree(&leftover.with_added_extension(end))?;
@@ -140,31 +137,12 @@ pub(crate) fn restore_from_backup(
 /// two runs may start within the same second.
 fn unique_timestamped_path(path: impl Fn(&str) -> PathBuf) -> (PathBuf, String) {
     loop {
-        let stamp = stamp();
+        let stamp = format_compact(clock::unix_seconds());
         let path = path(&stamp);
         if !path.exists() {
             return (path, stamp);
         }
         std::thread::sleep(NAME_RETRY_DELAY);
-    }
-}
-
-fn stamp() -> String {
-    let name = BackupName {
-        unix_seconds: clock::unix_seconds(),
-        revision: 0,
-    };
-    let name = name.to_string();
-    let time = name.split('-').nth(1).unwrap_or_default();
-    time.to_owned()
-}
-
-fn remove_tree(path: &Path) -> Result<(), MaintenanceError> {
-    match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(file_error("remove", path.display())(error).into())
-        }
-        _ => Ok(()),
     }
 }
 

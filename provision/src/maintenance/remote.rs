@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -183,7 +183,7 @@ impl<'a> RemoteBackups<'a> {
         if let Err(error) = copied {
             return Err(match upload.into_failure() {
                 Some(failure) => failure.into(),
-                None if error.kind() == std::io::ErrorKind::TimedOut => timeout_error("the upload"),
+                None if error.kind() == ErrorKind::TimedOut => timeout_error("the upload"),
                 None => file_error("read", path.display())(error).into(),
             });
         }
@@ -223,7 +223,7 @@ impl<'a> RemoteBackups<'a> {
         }
     }
 
-    /// The storage prefixs of all clusters with backups in the bucket.
+    /// The storage prefixes of all clusters with backups in the bucket.
     pub(crate) fn clusters(&self) -> Result<Vec<String>, MaintenanceError> {
         Ok(self.store.hex_named_dirs(&self.remote.prefix)?)
     }
@@ -367,7 +367,7 @@ impl<'a> RemoteBackups<'a> {
             check_deadline(deadline)
         });
         read.map_err(|error| match error {
-            StoreError::Sink(error) if error.kind() != std::io::ErrorKind::TimedOut => {
+            StoreError::Sink(error) if error.kind() != ErrorKind::TimedOut => {
                 file_error("write", to.display())(error).into()
             }
             error => map_store_error("the download", error),
@@ -484,7 +484,7 @@ fn copy(
 
 fn check_deadline(deadline: Deadline) -> std::io::Result<()> {
     if deadline.remaining().is_zero() {
-        Err(std::io::ErrorKind::TimedOut.into())
+        Err(ErrorKind::TimedOut.into())
     } else {
         Ok(())
     }
@@ -499,9 +499,7 @@ fn timeout_error(what: &str) -> MaintenanceError {
 
 fn map_store_error(what: &str, error: StoreError) -> MaintenanceError {
     match error {
-        StoreError::Sink(error) if error.kind() == std::io::ErrorKind::TimedOut => {
-            timeout_error(what)
-        }
+        StoreError::Sink(error) if error.kind() == ErrorKind::TimedOut => timeout_error(what),
         other => other.into(),
     }
 }
@@ -522,9 +520,7 @@ fn decrypt(
         copy(reader, &mut output, deadline, |_| {})
     };
     match copied {
-        Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
-            Err(timeout_error("decrypting"))
-        }
+        Err(error) if error.kind() == ErrorKind::TimedOut => Err(timeout_error("decrypting")),
         other => Ok(other.map_err(file_error("decrypt to", to.display()))?),
     }
 }

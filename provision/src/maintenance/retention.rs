@@ -34,12 +34,8 @@ pub(super) fn to_prune(
     let mut kept: BTreeSet<BackupName> = valid.last().copied().into_iter().collect();
     keep_newest_per_period(&valid, retention.hourly, |time| time / HOUR, &mut kept);
     keep_newest_per_period(&valid, retention.daily, |time| time / DAY, &mut kept);
-    keep_newest_per_period(
-        &valid,
-        retention.weekly,
-        |time| (time + MONDAY_SHIFT) / WEEK,
-        &mut kept,
-    );
+    let week = |time| (time + MONDAY_SHIFT) / WEEK;
+    keep_newest_per_period(&valid, retention.weekly, week, &mut kept);
     let Some(oldest) = kept.first() else {
         return BTreeSet::new();
     };
@@ -103,11 +99,8 @@ mod tests {
 
     #[track_caller]
     fn check(backups: &[u64], retention: (u32, u32, u32), kept: &[u64]) {
-        check_some(
-            &backups.iter().map(|time| (*time, true)).collect::<Vec<_>>(),
-            retention,
-            kept,
-        );
+        let valid: Vec<_> = backups.iter().map(|time| (*time, true)).collect();
+        check_some(&valid, retention, kept);
     }
 
     #[track_caller]
@@ -140,22 +133,12 @@ mod tests {
     #[test]
     fn newest_backup_of_each_period_is_kept() {
         let day = |day: u64, hour: u64| day * DAY + hour * HOUR;
-        check(
-            &[day(0, 1), day(0, 2), day(1, 1), day(1, 2)],
-            (0, 2, 0),
-            &[day(0, 2), day(1, 2)],
-        );
-        check(
-            &[day(0, 1), day(0, 2), day(1, 1), day(1, 2)],
-            (2, 0, 0),
-            &[day(1, 1), day(1, 2)],
-        );
+        let two_days = [day(0, 1), day(0, 2), day(1, 1), day(1, 2)];
+        check(&two_days, (0, 2, 0), &[day(0, 2), day(1, 2)]);
+        check(&two_days, (2, 0, 0), &[day(1, 1), day(1, 2)]);
         // Day 3 is a Sunday, day 4 a Monday.
-        check(
-            &[day(2, 0), day(3, 0), day(4, 0), day(5, 0)],
-            (0, 0, 2),
-            &[day(3, 0), day(5, 0)],
-        );
+        let two_weeks = [day(2, 0), day(3, 0), day(4, 0), day(5, 0)];
+        check(&two_weeks, (0, 0, 2), &[day(3, 0), day(5, 0)]);
         check(&[], (1, 1, 1), &[]);
     }
 

@@ -50,10 +50,20 @@ pub(crate) fn last_runs(path: &Path) -> Result<Option<RunHistory>, MaintenanceEr
 pub(crate) fn record_run(path: &Path, exit: Exit, now: u64) -> Result<(), MaintenanceError> {
     let before = last_runs(path).ok().flatten().unwrap_or_default();
     let runs = before.with_run(exit, now);
-    let mut bytes = serde_json::to_vec_pretty(&runs).expect("numbers always serialize");
+    write_history(path, &runs)
+}
+
+/// Replaces a history file with `record` as indented JSON.
+pub(super) fn write_history(path: &Path, record: &impl Serialize) -> Result<(), MaintenanceError> {
+    let mut bytes = serde_json::to_vec_pretty(record).expect("strings and numbers serialize");
     bytes.push(b'\n');
+    write_state_file(path, &bytes)
+}
+
+/// Replaces a file in the state directory. The file gets the directory's owner.
+pub(super) fn write_state_file(path: &Path, bytes: &[u8]) -> Result<(), MaintenanceError> {
     let ownership = Ownership::from_parent_dir(path, 0o640)?;
-    Ok(replace_file(path, &bytes, ownership)?)
+    Ok(replace_file(path, bytes, ownership)?)
 }
 
 /// Reads a history file; `None` before the first run.
@@ -101,10 +111,6 @@ mod tests {
         assert_eq!(record(Exit::Deferred, 5), runs(5, Some(1), Some(2), 2));
         std::fs::write(&path, "{").expect("damage");
         assert!(last_runs(&path).is_err());
-        record_run(&path, Exit::Done, 6).expect("replaced");
-        assert_eq!(
-            last_runs(&path).expect("read"),
-            Some(runs(6, Some(0), Some(6), 0))
-        );
+        assert_eq!(record(Exit::Done, 6), runs(6, Some(0), Some(6), 0));
     }
 }

@@ -104,11 +104,15 @@ pub(crate) fn connect(address: &MemberAddress) -> Result<MemberClient, MemberErr
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::spec::ByteSize;
 
-    fn status(member_id: u64, leader_id: Option<u64>, applied_index: u64) -> MemberStatus {
+    pub(crate) fn status(
+        member_id: u64,
+        leader_id: Option<u64>,
+        applied_index: u64,
+    ) -> MemberStatus {
         MemberStatus {
             version: "3.6.0".to_owned(),
             cluster_id: 9,

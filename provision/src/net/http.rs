@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::fmt;
+use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -275,22 +276,13 @@ pub(crate) async fn send(
 
 /// Returns the message of the innermost error, because "connection refused" is more informative than "transport error".
 pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
-    let mut deepest = error;
-    while let Some(source) = error_source(deepest) {
-        deepest = source;
-    }
-    deepest.to_string()
+    let chain = successors(Some(error), |error| error_source(*error));
+    chain.last().unwrap_or(error).to_string()
 }
 
 fn tls_error(error: &(dyn Error + 'static)) -> Option<rustls::Error> {
-    let mut error = Some(error);
-    while let Some(here) = error {
-        if let Some(found) = here.downcast_ref::<rustls::Error>() {
-            return Some(found.clone());
-        }
-        error = error_source(here);
-    }
-    None
+    successors(Some(error), |error| error_source(*error))
+        .find_map(|error| error.downcast_ref().cloned())
 }
 
 /// Returns the cause of `error`. `std::io::Error` needs special handling, because its `source` skips the error that it

@@ -1,9 +1,12 @@
 //! The directory of certificates: permissions, and replacing a certificate and its key together.
 
 use std::io::ErrorKind::NotFound;
+use std::io::Read;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, Uid};
+use serde::de::DeserializeOwned;
 
 use super::authority::PrivateKey;
 use super::{CertificateAuthority, LeafCertificate, PkiError, TrustedCas, verify_key_pair};
@@ -99,7 +102,6 @@ impl CertDir {
                 continue;
             }
             std::fs::create_dir_all(&path).map_err(file_error("create", path.display()))?;
-            use std::os::unix::fs::PermissionsExt;
             std::fs::set_permissions(&path, PermissionsExt::from_mode(mode))
                 .map_err(file_error("set the mode of", path.display()))?;
             if let Some(group) = self.owner.group.filter(|_| mode == 0o750) {
@@ -112,7 +114,6 @@ impl CertDir {
 
     /// The files that the service cannot read because they were created before its account existed.
     fn files_with_wrong_group(&self) -> Vec<PathBuf> {
-        use std::os::unix::fs::MetadataExt;
         if !Uid::effective().is_root() {
             return Vec::new();
         }
@@ -143,32 +144,19 @@ impl CertDir {
 
     /// The trusted CAs; `None` if there are none yet.
     pub(crate) fn trust(&self) -> Result<Option<TrustedCas>, PkiError> {
-        let path = self.bundle_path();
-        let Some(text) = read(&path)? else {
-            return Ok(None);
-        };
-        let trust = TrustedCas::read(&text).map_err(|why| PkiError::File { path, why })?;
-        Ok(Some(trust))
+        read_parsed(self.bundle_path(), TrustedCas::read)
     }
 
     /// The first of the trusted CA certificates, for display.
     pub(crate) fn bundle(&self) -> Result<Option<LeafCertificate>, PkiError> {
-        let path = self.bundle_path();
-        let Some(text) = read(&path)? else {
-            return Ok(None);
-        };
-        let leaf = LeafCertificate::read(&text).map_err(|why| PkiError::File { path, why })?;
-        Ok(Some(leaf))
+        read_parsed(self.bundle_path(), LeafCertificate::read)
     }
 
     /// Replaces the trusted CAs.
     pub(crate) fn write_bundle(&self, pem: &str) -> Result<(), PkiError> {
         let ownership = self.owner.ownership(0o644);
-        Ok(replace_file(
-            &self.bundle_path(),
-            pem.as_bytes(),
-            ownership,
-        )?)
+        replace_file(&self.bundle_path(), pem.as_bytes(), ownership)?;
+        Ok(())
     }
 
     /// Whether this host has the CA.
@@ -221,21 +209,13 @@ impl CertDir {
             ids: self.owner.group.map(|_| (0, 0)),
             mode: 0o600,
         };
-        Ok(replace_file(
-            &self.authority_path(name),
-            content,
-            ownership,
-        )?)
+        replace_file(&self.authority_path(name), content, ownership)?;
+        Ok(())
     }
 
     /// The certificate of a role; `None` if there is none.
     pub(crate) fn leaf(&self, role: LeafRole) -> Result<Option<LeafCertificate>, PkiError> {
-        let path = self.certificate_path(role);
-        let Some(text) = read(&path)? else {
-            return Ok(None);
-        };
-        let leaf = LeafCertificate::read(&text).map_err(|why| PkiError::File { path, why })?;
-        Ok(Some(leaf))
+        read_parsed(self.certificate_path(role), LeafCertificate::read)
     }
 
     /// Whether a role's key matches its certificate.
@@ -307,12 +287,7 @@ impl CertDir {
     /// it.
     fn change_key(&self, role: LeafRole) -> Result<(), PkiError> {
         let [cert_path, key_path] = [self.certificate_path(role), self.key_path(role)];
-        match std::fs::remove_file(&cert_path) {
-            Err(error) if error.kind() != NotFound => {
-                return Err(file_error("remove", cert_path.display())(error).into());
-            }
-            _ => {}
-        }
+        remove(&cert_path)?;
         self.rename_into_place(role, &key_path)?;
         self.rename_into_place(role, &cert_path)
     }
@@ -361,9 +336,32 @@ fn temp_path(path: &Path) -> PathBuf {
     path.with_extension(format!("{end}.new"))
 }
 
+/// Reads and parses a file; `None` if it does not exist.
+fn read_parsed<T>(
+    path: PathBuf,
+    parse: impl FnOnce(&str) -> Result<T, String>,
+) -> Result<Option<T>, PkiError> {
+    let parsed = read(&path)?.as_deref().map(parse).transpose();
+    parsed.map_err(|why| PkiError::File { path, why })
+}
+
+/// Reads a JSON file; `None` if it does not exist.
+pub(super) fn read_json<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, PkiError> {
+    read_parsed(path, |text| {
+        serde_json::from_str(text).map_err(|error| format!("it is damaged: {error}"))
+    })
+}
+
+/// Removes a file; does nothing if it does not exist.
+pub(super) fn remove(path: &Path) -> Result<(), PkiError> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == NotFound => Ok(()),
+        removed => Ok(removed.map_err(file_error("remove", path.display()))?),
+    }
+}
+
 /// The text of a file; `None` if it does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
-    use std::io::Read;
     let file = match std::fs::File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == NotFound => return Ok(None),

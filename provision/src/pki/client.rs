@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use certificates::provider;
 use rcgen::CertificateParams;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::authority::{PrivateKey, fingerprint};
 use super::protocol::{
-    Connection, Envelope, LeafCsr, SigningRequest, SigningResponse, TokenProof, provider,
+    Connection, Envelope, GrantedCertificates, LeafCsr, SigningRequest, SigningResponse, TokenProof,
 };
 use super::renewal::{
     IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, install_certificate, key,
@@ -77,15 +78,7 @@ pub(crate) fn can_renew(dir: &CertDir) -> bool {
 impl SignerRecord {
     /// The signing host; `None` if this host has not joined one.
     pub(super) fn read(dir: &CertDir) -> Result<Option<SignerRecord>, PkiError> {
-        let path = dir.path().join("signer.json");
-        let Some(text) = cert_dir::read(&path)? else {
-            return Ok(None);
-        };
-        let signer = serde_json::from_str(&text).map_err(|error| PkiError::File {
-            path,
-            why: format!("it is damaged: {error}"),
-        })?;
-        Ok(Some(signer))
+        cert_dir::read_json(dir.path().join("signer.json"))
     }
 
     fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
@@ -94,11 +87,8 @@ impl SignerRecord {
             mode: 0o644,
         };
         let bytes = serde_json::to_vec(self).expect("it can be serialized");
-        Ok(replace_file(
-            &dir.path().join("signer.json"),
-            &bytes,
-            ownership,
-        )?)
+        replace_file(&dir.path().join("signer.json"), &bytes, ownership)?;
+        Ok(())
     }
 }
 
@@ -149,33 +139,20 @@ pub(crate) fn join(
     }
     .write(dir)?;
     let mut issued = Vec::new();
-    for ((request, key), certificate) in requests.iter().zip(&keys).zip(&response.leaves) {
-        issued.push(install_certificate(
-            dir,
-            request,
-            RenewalReason::Requested,
-            certificate,
-            &key.pem,
-            &trust,
-            now,
-        )?);
+    for ((request, key), pem) in requests.iter().zip(&keys).zip(&response.leaves) {
+        let why = RenewalReason::Requested;
+        let installed = install_certificate(dir, request, why, pem, &key.pem, &trust, now)?;
+        issued.push(installed);
     }
     Ok(issued)
 }
 
-/// The trusted CAs and the CA that issues certificates now.
-pub(super) struct TrustBundle {
-    pub(super) bundle: String,
-    pub(super) authority: String,
-}
-
 /// Requests the trusted CAs.
-pub(super) fn fetch_bundle(dir: &CertDir, signer: &SignerRecord) -> Result<TrustBundle, PkiError> {
-    let response = request_as_member(dir, signer, Vec::new())?;
-    Ok(TrustBundle {
-        bundle: response.bundle,
-        authority: response.authority,
-    })
+pub(super) fn fetch_bundle(
+    dir: &CertDir,
+    signer: &SignerRecord,
+) -> Result<GrantedCertificates, PkiError> {
+    request_as_member(dir, signer, Vec::new())
 }
 
 /// Requests the given certificates from the signing host. Returns each certificate in PEM, together with its key.
@@ -238,12 +215,6 @@ fn request_as_member(
     exchange(&url, config, &signer.host, leaves, None)
 }
 
-struct GrantedCertificates {
-    bundle: String,
-    authority: String,
-    leaves: Vec<String>,
-}
-
 fn exchange(
     signer: &HttpUrl,
     config: Arc<ClientConfig>,
@@ -258,18 +229,8 @@ fn exchange(
     };
     let body = serde_json::to_string(&request).expect("a request can be serialized");
     match round_trip(signer, config, body, token) {
-        Ok(SigningResponse::Granted {
-            bundle,
-            authority,
-            leaves,
-        }) if leaves.len() == expected => Ok(GrantedCertificates {
-            bundle,
-            authority,
-            leaves,
-        }),
-        Ok(SigningResponse::Granted { .. }) => {
-            Err(refused(signer, "it returned too few certificates"))
-        }
+        Ok(SigningResponse::Granted(granted)) if granted.leaves.len() == expected => Ok(granted),
+        Ok(SigningResponse::Granted(_)) => Err(refused(signer, "it returned too few certificates")),
         Ok(SigningResponse::Refused(why)) => Err(refused(signer, &why)),
         Err(error) => Err(PkiError::SignerUnreachable {
             signer: signer.authority(),

@@ -61,12 +61,12 @@ fn nodes(root: &Path) -> [Node; 3] {
 fn token(signer: &Node, allowed: &str, hosts_max: u32) -> Token {
     let now = clock::unix_seconds();
     let pin = signer.dir.authority().expect("authority").fingerprint();
-    let allowance = TokenPolicy {
+    let policy = TokenPolicy {
         allowed: vec![allowed.to_owned()],
         hosts_max,
         expires_at: now + 600,
     };
-    TokenStore::update(&signer.dir, |tokens| tokens.create(pin, allowance, now))
+    TokenStore::update(&signer.dir, |tokens| tokens.create(pin, policy, now))
         .expect("file")
         .expect("token")
 }
@@ -76,31 +76,33 @@ fn with_signing_server(signer: &Node, work: impl FnOnce(&HttpUrl)) -> Vec<Connec
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
     let url = HttpUrl::on_loopback(port).with_tls(true);
-    let stopped = StopFlag(AtomicBool::new(false));
+    let stopped = AtomicBool::new(false);
     let connections = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         let server = scope.spawn(|| {
             let report = |connection: &ConnectionOutcome| {
-                connections.lock().expect("visits").push(connection.clone());
+                connections
+                    .lock()
+                    .expect("no panic")
+                    .push(connection.clone());
             };
-            let stop = || stopped.0.load(Ordering::SeqCst);
+            let stop = || stopped.load(Ordering::SeqCst);
             serve(&signer.dir, &signer.spec, &listener, stop, report)
         });
         {
             let _stop_guard = StopOnDrop(&stopped);
             work(&url);
         }
-        server.join().expect("the door").expect("served");
+        server.join().expect("no panic").expect("served");
     });
-    connections.into_inner().expect("visits")
+    connections.into_inner().expect("no panic")
 }
 
-struct StopFlag(AtomicBool);
-struct StopOnDrop<'a>(&'a StopFlag);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.0.store(true, Ordering::SeqCst);
+        self.0.store(true, Ordering::SeqCst);
     }
 }
 
@@ -109,17 +111,18 @@ fn join_with_token(
     token: &Token,
     signer: &HttpUrl,
 ) -> Result<Vec<IssuedCertificate>, PkiError> {
-    let invitation = JoinTarget {
+    let target = JoinTarget {
         token: token.clone(),
         signer: signer.clone(),
     };
-    join(
-        &node.dir,
-        &node.spec,
-        node.name,
-        &invitation,
-        clock::unix_seconds(),
-    )
+    let now = clock::unix_seconds();
+    join(&node.dir, &node.spec, node.name, &target, now)
+}
+
+#[track_caller]
+fn check_join_fails(node: &Node, token: &Token, signer: &HttpUrl, reason: &str) {
+    let error = join_with_token(node, token, signer).expect_err(reason);
+    assert!(error.to_string().contains(reason), "{error}");
 }
 
 fn renewed(node: &Node) -> Vec<IssuedCertificate> {
@@ -138,46 +141,32 @@ fn join_token_pins_the_ca_and_limits_certificate_names_and_host_count() {
             pin: "0".repeat(64),
             ..good.clone()
         };
-        let error = join_with_token(&n2, &wrong_pin, url)
-            .expect_err("pin")
-            .to_string();
-        assert!(error.contains("UnknownIssuer"), "{error}");
+        check_join_fails(&n2, &wrong_pin, url, "UnknownIssuer");
 
         // 2. Names that the token does not allow are rejected, and so is the secret of another token.
         let mut outside = node(root.path(), "n4", free_ports());
         outside.spec.tls.names = vec!["store.example.org".to_owned()];
-        let error = join_with_token(&outside, &narrow, url)
-            .expect_err("names")
-            .to_string();
-        assert!(
-            error.contains("does not allow the name store.example.org"),
-            "{error}"
+        check_join_fails(
+            &outside,
+            &narrow,
+            url,
+            "does not allow the name store.example.org",
         );
         let forged = Token {
             id: good.id.clone(),
             ..narrow.clone()
         };
-        let error = join_with_token(&n2, &forged, url)
-            .expect_err("secret")
-            .to_string();
-        assert!(error.contains("proof is wrong"), "{error}");
+        check_join_fails(&n2, &forged, url, "proof is wrong");
         assert!(
             n2.dir.trust().expect("readable").is_none(),
             "nothing was written"
         );
 
         // 3. The token lets one host join, and lets the same host join again.
-        assert_eq!(join_with_token(&n2, &good, url).expect("joined").len(), 4);
-        assert_eq!(
-            join_with_token(&n2, &good, url)
-                .expect("joined again")
-                .len(),
-            4
-        );
-        let error = join_with_token(&n3, &good, url)
-            .expect_err("used")
-            .to_string();
-        assert!(error.contains("as many hosts"), "{error}");
+        for _ in 0..2 {
+            assert_eq!(join_with_token(&n2, &good, url).expect("joined").len(), 4);
+        }
+        check_join_fails(&n3, &good, url, "as many hosts");
         assert!(!n2.dir.has_authority());
 
         // 4. A joined host renews as a member, and may renew only its own certificates.
@@ -188,12 +177,8 @@ fn join_token_pins_the_ca_and_limits_certificate_names_and_host_count() {
         let mut more = n2.spec.clone();
         more.tls.names = vec!["store.example.org".to_owned()];
         let error = renew(&n2.dir, &more, n2.name, now).expect_err("names");
-        assert!(
-            error
-                .to_string()
-                .contains("is not allowed to use the name store.example.org"),
-            "{error}"
-        );
+        let reason = "is not allowed to use the name store.example.org";
+        assert!(error.to_string().contains(reason), "{error}");
         assert_eq!(renewed(&n2), []);
     });
     let signed = |connection: &&ConnectionOutcome| {
@@ -212,26 +197,18 @@ fn without_tokens_only_joined_hosts_are_admitted() {
     let root = temp_dir();
     let [n1, n2, n3] = nodes(root.path());
     let now = clock::unix_seconds();
-    assert_eq!(admission(&n1.dir, now).expect("door"), Admission::Closed);
+    let admitted = || admission(&n1.dir, now).expect("readable");
+    assert_eq!(admitted(), Admission::Closed);
     // No host is allowed to connect, so the signing server exits by itself.
     with_signing_server(&n1, |_| ());
     let good = token(&n1, "*", 9);
-    assert_eq!(
-        admission(&n1.dir, now).expect("door"),
-        Admission::TokenHolders
-    );
+    assert_eq!(admitted(), Admission::TokenHolders);
     with_signing_server(&n1, |url| {
         join_with_token(&n2, &good, url).expect("joined");
         let revoked = TokenStore::update(&n1.dir, |tokens| tokens.tokens.clear());
         revoked.expect("file");
-        assert_eq!(
-            admission(&n1.dir, now).expect("door"),
-            Admission::JoinedOnly
-        );
-        let error = join_with_token(&n3, &good, url)
-            .expect_err("revoked")
-            .to_string();
-        assert!(error.contains("CertificateRequired"), "{error}");
+        assert_eq!(admitted(), Admission::JoinedOnly);
+        check_join_fails(&n3, &good, url, "CertificateRequired");
         assert_eq!(renewed(&n2), []);
     });
     // While no certificate is due, renewal succeeds even if the signing host is down.
@@ -254,17 +231,12 @@ fn another_host_can_sign_with_copied_ca() {
     let fingerprint = n1.dir.authority().expect("authority").fingerprint();
 
     // The first host is lost; only a copy of its CA directory is left.
-    let copy = |dir: &CertDir| {
-        dir.authority_path("ca.key")
-            .parent()
-            .expect("a directory")
-            .to_owned()
-    };
+    let ca_dir = |dir: &CertDir| dir.path().join("authority");
     n3.dir.create(false).expect("a directory");
-    copy_tree(&copy(&n1.dir), &copy(&n3.dir)).expect("copied");
+    copy_tree(&ca_dir(&n1.dir), &ca_dir(&n3.dir)).expect("copied");
     std::fs::remove_dir_all(n1.dir.path()).expect("removed");
     let now = clock::unix_seconds();
-    ensure_ca(&n3.dir, &n3.spec, now).expect("it goes on");
+    ensure_ca(&n3.dir, &n3.spec, now).expect("the copied CA");
     issue_missing(&n3.dir, &n3.spec, n3.name, now).expect("made");
     let good = token(&n3, "*", 1);
     assert_eq!(good.pin, fingerprint);
@@ -283,10 +255,7 @@ fn join_refuses_to_replace_another_clusters_ca() {
     let before = std::fs::read_to_string(n2.dir.bundle_path()).expect("bundle");
     let good = token(&n1, "*", 1);
     with_signing_server(&n1, |url| {
-        let error = join_with_token(&n2, &good, url)
-            .expect_err("another")
-            .to_string();
-        assert!(error.contains("trusts another CA"), "{error}");
+        check_join_fails(&n2, &good, url, "trusts another CA");
     });
     let after = std::fs::read_to_string(n2.dir.bundle_path()).expect("bundle");
     assert_eq!(before, after);
@@ -312,7 +281,7 @@ fn write_loop(nodes: &[Node; 3], results: &ClientResults, stopped: &AtomicBool) 
             dir.key_path(LeafRole::Client),
         ]
         .map(|path| std::fs::read_to_string(path).expect("a file"));
-        let config = probe::config(&texts[0], &texts[1], &texts[2]).expect("they fit");
+        let config = probe::config(&texts[0], &texts[1], &texts[2]).expect("a matching pair");
         count += 1;
         let url = node.spec.local_client();
         let put = (
@@ -382,10 +351,10 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
         }
 
         let results = Arc::new(ClientResults::default());
-        let stopped = StopFlag(AtomicBool::new(false));
+        let stopped = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let _stop_guard = StopOnDrop(&stopped);
-            let (nodes, results, stopped) = (&nodes, &*results, &stopped.0);
+            let (nodes, results, stopped) = (&nodes, &*results, &stopped);
             scope.spawn(|| write_loop(nodes, results, stopped));
             for node in nodes {
                 scope.spawn(|| status_loop(node, results, stopped));
@@ -425,17 +394,17 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
                 {
                     RotationProgress::Done => break,
                     RotationProgress::Reached(phase) => reached.push(phase),
-                    RotationProgress::Waiting {
-                        phase,
-                        pending: who,
-                    } => {
-                        assert!(who.iter().all(|one| !one.starts_with("n1 ")), "{who:?}");
+                    RotationProgress::Waiting { phase, pending } => {
+                        assert!(
+                            pending.iter().all(|one| !one.starts_with("n1 ")),
+                            "{pending:?}"
+                        );
                         if waited.last() != Some(&phase) {
-                            assert_eq!(who.len(), 2, "{who:?}");
+                            assert_eq!(pending.len(), 2, "{pending:?}");
                             waited.push(phase);
                         }
                         // Renew one host after the other, as the timers do.
-                        let late = &nodes[3 - who.len()];
+                        let late = &nodes[3 - pending.len()];
                         renewed(late);
                     }
                 }
@@ -445,7 +414,7 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
             assert_eq!(reached.len(), 3);
 
             // 4. Nothing of the old CA is left.
-            let new = first_authority(nodes);
+            let new = nodes[0].dir.authority().expect("authority");
             assert_ne!(new.fingerprint(), old.fingerprint());
             for node in nodes {
                 let trust = node.dir.trust().expect("readable").expect("trust");
@@ -463,8 +432,4 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
         assert!(failed.is_empty(), "{failed:?}");
         assert!(results.done.load(Ordering::SeqCst) > 100);
     });
-}
-
-fn first_authority(nodes: &[Node; 3]) -> CertificateAuthority {
-    nodes[0].dir.authority().expect("authority")
 }

@@ -31,13 +31,7 @@ impl JoinedHosts {
     /// Reads the recorded hosts.
     pub(crate) fn read(dir: &CertDir) -> Result<JoinedHosts, PkiError> {
         let path = dir.authority_path("hosts.json");
-        match cert_dir::read(&path)? {
-            None => Ok(JoinedHosts::default()),
-            Some(text) => serde_json::from_str(&text).map_err(|error| PkiError::File {
-                path,
-                why: format!("it is damaged: {error}"),
-            }),
-        }
+        Ok(cert_dir::read_json(path)?.unwrap_or_default())
     }
 
     pub(super) fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
@@ -113,7 +107,7 @@ mod tests {
         for lost in 0..10 {
             assert!(
                 hosts.find_by_fingerprint(&first).is_some(),
-                "after {lost} lost answers"
+                "after {lost} lost responses"
             );
             hosts
                 .record(who, Some(&first), Some(format!("lost {lost}")), 2)

@@ -1,8 +1,6 @@
 //! The certificates that a plan has to create.
 
-use super::{
-    CertDir, PkiError, RenewalReason, TrustedCas, certificate_spec, issue_missing, renewal_reason,
-};
+use super::{CertDir, PkiError, TrustedCas, certificate_spec, issue_missing, renewal_reason};
 use crate::clock;
 use crate::spec::{Cluster, LeafRole, Spec, TlsMode};
 
@@ -66,13 +64,6 @@ fn needs_issuing(
     now: u64,
 ) -> bool {
     let Some(trust) = trust else { return true };
-    renewal_reason(
-        dir,
-        spec,
-        &certificate_spec(spec, role, host),
-        trust,
-        None,
-        now,
-    )
-    .is_some_and(|why: RenewalReason| why.is_broken())
+    let request = certificate_spec(spec, role, host);
+    renewal_reason(dir, spec, &request, trust, None, now).is_some_and(|why| why.is_broken())
 }

@@ -11,6 +11,8 @@
 mod authority;
 mod cert_dir;
 mod client;
+#[cfg(test)]
+mod cluster_tests;
 mod hosts;
 pub(crate) mod kubeadm;
 mod leaf;
@@ -29,9 +31,6 @@ pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use cert_dir::{CertDir, FileOwner};
 pub(crate) use client::{JoinTarget, can_renew, join};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
-#[cfg(test)]
-mod cluster_tests;
-
 pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};
 pub(crate) use renewal::{

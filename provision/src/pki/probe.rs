@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use certificates::provider;
 use hyper::Method;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
-use super::protocol::provider;
 use crate::net::{HttpEndpoint, HttpError, HttpRequest};
 use crate::spec::{Host, HttpUrl};
 
@@ -18,21 +18,16 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Why a member did not respond.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ProbeError {
     /// The member rejects our certificate.
+    #[error("{0}")]
     Refused(String),
     /// We do not trust the member's certificate.
+    #[error("{0}")]
     NotTrusted(String),
+    #[error("{0}")]
     Unreachable(String),
-}
-
-impl std::fmt::Display for ProbeError {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (ProbeError::Refused(why) | ProbeError::NotTrusted(why) | ProbeError::Unreachable(why)) =
-            self;
-        formatter.write_str(why)
-    }
 }
 
 /// A client configuration that trusts the CAs in `bundle` and uses the given certificate. The bundle, the certificate

@@ -2,10 +2,8 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::crypto::CryptoProvider;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -51,15 +49,18 @@ pub(super) struct LeafCsr {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum SigningResponse {
-    Granted {
-        /// The trusted CAs.
-        bundle: String,
-        /// The CA that issues certificates now.
-        authority: String,
-        /// The issued certificates, in the order of the request.
-        leaves: Vec<String>,
-    },
+    Granted(GrantedCertificates),
     Refused(String),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct GrantedCertificates {
+    /// The trusted CAs.
+    pub(super) bundle: String,
+    /// The CA that issues certificates now.
+    pub(super) authority: String,
+    /// The issued certificates, in the order of the request.
+    pub(super) leaves: Vec<String>,
 }
 
 /// A connection after its handshake.
@@ -151,8 +152,4 @@ impl<C: TlsSide> Connection<C> {
         }
         Ok(serde_json::from_slice(&line)?)
     }
-}
-
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    certificates::provider()
 }

@@ -3,7 +3,8 @@
 use std::fmt;
 
 use super::authority::PrivateKey;
-use super::client::{SignerRecord, TrustBundle, fetch_bundle, request_certificates};
+use super::client::{SignerRecord, fetch_bundle, request_certificates};
+use super::protocol::GrantedCertificates;
 use super::{
     CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas,
     common_name, names,
@@ -50,6 +51,13 @@ pub(crate) struct IssuedCertificate {
 }
 
 impl RenewalReason {
+    /// `Age` if the fraction `renew_at` of the certificate's lifetime has elapsed.
+    pub(super) fn for_age(leaf: &LeafCertificate, renew_at: f64, now: u64) -> Option<Self> {
+        let is_due = leaf.time_at_fraction(renew_at) <= i64::try_from(now).unwrap_or(i64::MAX);
+        let days_left = leaf.days_left(now);
+        is_due.then_some(RenewalReason::Age { days_left })
+    }
+
     /// Whether the certificate is unusable. A certificate that is merely due for renewal is still usable.
     pub(crate) fn is_broken(&self) -> bool {
         !matches!(
@@ -122,10 +130,7 @@ pub(crate) fn renewal_reason(
     if issuer.is_some_and(|issuer| leaf.verify(role, issuer, now).is_err()) {
         return Some(RenewalReason::CaChanged);
     }
-    let now = i64::try_from(now).unwrap_or(i64::MAX);
-    (leaf.time_at_fraction(spec.tls.renew_at) <= now).then(|| RenewalReason::Age {
-        days_left: leaf.not_after.saturating_sub(now).div_euclid(86_400),
-    })
+    RenewalReason::for_age(&leaf, spec.tls.renew_at, now)
 }
 
 /// Creates the cluster's CA, unless this host already knows one.
@@ -247,16 +252,9 @@ fn issue_certificates(
         let issuer = TrustedCas::read(authority.pem()).map_err(PkiError::Refused)?;
         for (request, why) in wanted(&trust, Some(&issuer)) {
             let key = key(dir, &request, keys)?;
-            let certificate = authority.sign(&request, &key.pair, now)?;
-            issued.push(install_certificate(
-                dir,
-                &request,
-                why,
-                &certificate,
-                &key.pem,
-                &trust,
-                now,
-            )?);
+            let pem = authority.sign(&request, &key.pair, now)?;
+            let installed = install_certificate(dir, &request, why, &pem, &key.pem, &trust, now)?;
+            issued.push(installed);
         }
         return Ok(issued);
     }
@@ -282,16 +280,9 @@ fn issue_certificates(
     let requests: Vec<CertificateSpec> =
         wanted.iter().map(|(request, _)| request.clone()).collect();
     let pairs = request_certificates(dir, &signer, &requests, keys)?;
-    for ((request, why), (certificate, key)) in wanted.into_iter().zip(&pairs) {
-        issued.push(install_certificate(
-            dir,
-            &request,
-            why,
-            certificate,
-            &key.pem,
-            &trust,
-            now,
-        )?);
+    for ((request, why), (pem, key)) in wanted.into_iter().zip(&pairs) {
+        let installed = install_certificate(dir, &request, why, pem, &key.pem, &trust, now)?;
+        issued.push(installed);
     }
     Ok(issued)
 }
@@ -318,7 +309,7 @@ pub(super) fn key(
 fn adopt_bundle(
     dir: &CertDir,
     spec: &Spec,
-    received: &TrustBundle,
+    received: &GrantedCertificates,
     now: u64,
 ) -> Result<(TrustedCas, TrustedCas), PkiError> {
     let read = |pem: &str| {
@@ -414,6 +405,12 @@ mod tests {
         }
     }
 
+    fn with_certificates() -> Fixture {
+        let fixture = fixture();
+        fixture.issue_missing(NOW);
+        fixture
+    }
+
     impl Fixture {
         fn issue_missing(&self, now: u64) -> Vec<IssuedCertificate> {
             issue_missing(&self.dir, &self.spec, "n1", now).expect("made")
@@ -469,8 +466,7 @@ mod tests {
 
     #[test]
     fn renewal_happens_at_configured_lifetime_fraction() {
-        let fixture = fixture();
-        fixture.issue_missing(NOW);
+        let fixture = with_certificates();
         assert_eq!(fixture.renew(NOW + 59 * DAY), []);
         let renewed = fixture.renew(NOW + 60 * DAY);
         assert_eq!(renewed.len(), 4);
@@ -485,8 +481,7 @@ mod tests {
 
     #[test]
     fn unusable_certificates_are_reissued() {
-        let mut fixture = fixture();
-        fixture.issue_missing(NOW);
+        let mut fixture = with_certificates();
         let peer_key = fixture.content("peer.key");
         fixture.write("server.crt", "no certificate");
         fixture.write("client.key", &peer_key);
@@ -515,8 +510,7 @@ mod tests {
 
     #[test]
     fn expired_certificates_are_reissued_at_startup() {
-        let fixture = fixture();
-        fixture.issue_missing(NOW);
+        let fixture = with_certificates();
         let issued = fixture.issue_missing(NOW + 91 * DAY);
         assert_eq!(issued.len(), 4);
         assert!(
@@ -527,19 +521,13 @@ mod tests {
 
     #[test]
     fn lagging_clock_prevents_renewal_and_signing() {
-        let fixture = fixture();
-        fixture.issue_missing(NOW);
+        let fixture = with_certificates();
         let before = LeafRole::ALL.map(|role| fixture.content(&format!("{role}.crt")));
         for behind in [DAY, 400 * DAY, NOW] {
             assert_eq!(fixture.renew(NOW - behind), []);
             assert_eq!(fixture.issue_missing(NOW - behind), []);
-            let result = renew_all(
-                &fixture.dir,
-                &fixture.spec,
-                "n1",
-                NOW - behind,
-                KeyPolicy::Reuse,
-            );
+            let Fixture { dir, spec, .. } = &fixture;
+            let result = renew_all(dir, spec, "n1", NOW - behind, KeyPolicy::Reuse);
             let error = result.expect_err("it would end too early").to_string();
             assert!(error.contains("clock is behind 2027-01-15"), "{error}");
         }
@@ -549,8 +537,7 @@ mod tests {
 
     #[test]
     fn certificate_from_untrusted_ca_does_not_replace_installed_certificate_and_key() {
-        let fixture = fixture();
-        fixture.issue_missing(NOW);
+        let fixture = with_certificates();
         let before = ["server.crt", "server.key"].map(|name| fixture.content(name));
         let other_ca = CertificateAuthority::generate("other", NOW).expect("authority");
         let request = certificate_spec(&fixture.spec, LeafRole::Server, "n1");
@@ -565,7 +552,7 @@ mod tests {
             &trust,
             NOW,
         );
-        let error = refused.expect_err("a stranger signed").to_string();
+        let error = refused.expect_err("untrusted CA").to_string();
         assert!(error.contains("not issued by a trusted CA"), "{error}");
         let after = ["server.crt", "server.key"].map(|name| fixture.content(name));
         assert_eq!(before, after);
@@ -574,8 +561,7 @@ mod tests {
 
     #[test]
     fn replacement_interrupted_between_renames_is_completed() {
-        let fixture = fixture();
-        fixture.issue_missing(NOW);
+        let fixture = with_certificates();
         let dir = &fixture.dir;
         let request = certificate_spec(&fixture.spec, LeafRole::Server, "n1");
         let signer = dir.authority().expect("authority");
@@ -609,8 +595,7 @@ mod tests {
 
     #[test]
     fn readers_see_matching_pair_during_renewal() {
-        let fixture = fixture();
-        fixture.issue_missing(NOW);
+        let fixture = with_certificates();
         let dir = &fixture.dir;
         let stopped = AtomicBool::new(false);
         let renewed = |keys| renew_all(dir, &fixture.spec, "n1", NOW, keys).expect("renewed");
@@ -622,8 +607,8 @@ mod tests {
                 }
             }));
             stopped.store(true, Ordering::SeqCst);
-            result.expect("renewals go on");
-            readers.map(|reader| reader.join().expect("every pair fits"))
+            result.expect("renewals succeed");
+            readers.map(|reader| reader.join().expect("every pair matches"))
         });
         assert!(read.iter().all(|count| *count > 10), "{read:?}");
 
@@ -639,8 +624,7 @@ mod tests {
 
     #[test]
     fn ca_replacement_is_atomic_for_readers() {
-        let fixture = fixture();
-        fixture.issue_missing(NOW);
+        let fixture = with_certificates();
         let dir = &fixture.dir;
         let authorities =
             [(); 2].map(|()| CertificateAuthority::generate("x", NOW).expect("authority"));
@@ -670,8 +654,7 @@ mod tests {
 
     #[test]
     fn legacy_two_file_ca_is_readable() {
-        let fixture = fixture();
-        fixture.issue_missing(NOW);
+        let fixture = with_certificates();
         let authority = fixture.dir.authority().expect("authority");
         let both = fixture.content("authority/ca.key");
         let end = both.find("-----BEGIN CERTIFICATE").expect("both are in it");
@@ -687,8 +670,7 @@ mod tests {
     /// Interrupts a key replacement after each file operation, and checks the recovery.
     #[test]
     fn interrupted_key_change_recovers_matching_pair() {
-        let fixture = fixture();
-        fixture.issue_missing(NOW);
+        let fixture = with_certificates();
         let dir = &fixture.dir;
         let request = certificate_spec(&fixture.spec, LeafRole::Server, "n1");
         let signer = dir.authority().expect("authority");
@@ -720,10 +702,10 @@ mod tests {
     fn cluster_member_creates_ca_only_on_request() {
         let mut fixture = fixture();
         fixture.spec.cluster = Cluster::Join { known: Vec::new() };
-        let error = issue_missing(&fixture.dir, &fixture.spec, "n1", NOW).expect_err("whose?");
+        let error = issue_missing(&fixture.dir, &fixture.spec, "n1", NOW).expect_err("no CA yet");
         assert!(error.to_string().contains("provision pki join"), "{error}");
         assert!(!fixture.dir.has_authority());
-        ensure_ca(&fixture.dir, &fixture.spec, NOW).expect("founded");
+        ensure_ca(&fixture.dir, &fixture.spec, NOW).expect("CA created");
         assert_eq!(
             fixture.issue_missing(NOW).len(),
             fixture.spec.tls.roles().len()
@@ -742,11 +724,10 @@ mod tests {
 
     #[test]
     fn openssl_accepts_chain_names_and_usage() {
-        let fixture = fixture();
-        fixture.issue_missing(NOW);
-        let run = |arguments: &[&str]| {
+        let fixture = with_certificates();
+        let run = |arguments: &str| {
             let result = std::process::Command::new("openssl")
-                .args(arguments)
+                .args(arguments.split(' '))
                 .current_dir(fixture.dir.path())
                 .output()
                 .expect("openssl must be installed");
@@ -758,7 +739,7 @@ mod tests {
             );
             stdout
         };
-        let at = NOW.to_string();
+        let verify = format!("verify -attime {NOW} -CAfile ca.crt");
         for (role, purpose) in [
             ("server", "sslserver"),
             ("peer", "sslserver"),
@@ -766,30 +747,12 @@ mod tests {
             ("client", "sslclient"),
             ("metrics", "sslclient"),
         ] {
-            let file = format!("{role}.crt");
-            run(&[
-                "verify",
-                "-attime",
-                &at,
-                "-x509_strict",
-                "-purpose",
-                purpose,
-                "-CAfile",
-                "ca.crt",
-                &file,
-            ]);
+            run(&format!(
+                "{verify} -x509_strict -purpose {purpose} {role}.crt"
+            ));
         }
-        run(&[
-            "verify",
-            "-attime",
-            &at,
-            "-CAfile",
-            "ca.crt",
-            "-verify_hostname",
-            "localhost",
-            "server.crt",
-        ]);
-        let text = run(&["x509", "-noout", "-text", "-in", "ca.crt"]);
+        run(&format!("{verify} -verify_hostname localhost server.crt"));
+        let text = run("x509 -noout -text -in ca.crt");
         assert!(text.contains("CA:TRUE, pathlen:0"), "{text}");
         assert!(text.contains("ASN1 OID: prime256v1"), "{text}");
     }

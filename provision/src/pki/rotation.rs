@@ -3,14 +3,15 @@
 //! address of every member has shown that the previous step is complete.
 
 use std::fmt;
+use std::sync::Arc;
 
 use hyper::Method;
+use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 
 use super::probe::{self, ProbeError};
 use super::renewal::renew;
 use super::{CertDir, CertificateAuthority, CertificateSpec, PkiError, cert_dir, common_name};
-use crate::host::file_error;
 use crate::spec::{HttpUrl, LeafRole, Spec, TimeSpan};
 
 /// Validity of a certificate that is only used to test a member.
@@ -74,15 +75,7 @@ impl Rotation {
     /// # Errors
     /// When the rotation's file cannot be read or is damaged.
     pub(crate) fn read(dir: &CertDir) -> Result<Option<Rotation>, PkiError> {
-        let path = dir.authority_path("rotation.json");
-        let Some(text) = cert_dir::read(&path)? else {
-            return Ok(None);
-        };
-        let rotation = serde_json::from_str(&text).map_err(|error| PkiError::File {
-            path,
-            why: format!("it is damaged: {error}"),
-        })?;
-        Ok(Some(rotation))
+        cert_dir::read_json(dir.authority_path("rotation.json"))
     }
 
     fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
@@ -156,13 +149,7 @@ pub(crate) fn advance_rotation(
                 }
             }
             for name in ROTATION_FILES {
-                let path = dir.authority_path(name);
-                match std::fs::remove_file(&path) {
-                    Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                        return Err(file_error("remove", path.display())(error).into());
-                    }
-                    _ => {}
-                }
+                cert_dir::remove(&dir.authority_path(name))?;
             }
             return Ok(RotationProgress::Done);
         }
@@ -219,7 +206,7 @@ fn probe_config(
     role: LeafRole,
     bundle: &str,
     now: u64,
-) -> Result<std::sync::Arc<rustls::ClientConfig>, String> {
+) -> Result<Arc<ClientConfig>, String> {
     // The certificate has no names, because members would compare them with the connection's source address.
     let request = CertificateSpec {
         role,
@@ -233,10 +220,7 @@ fn probe_config(
     probe::config(bundle, &certificate, &key)
 }
 
-fn probe_version(
-    url: &HttpUrl,
-    config: std::sync::Arc<rustls::ClientConfig>,
-) -> Result<(), ProbeError> {
+fn probe_version(url: &HttpUrl, config: Arc<ClientConfig>) -> Result<(), ProbeError> {
     probe::send_request(url, config, (&Method::GET, "/version", "")).map(|_| ())
 }
 
@@ -302,12 +286,9 @@ fn members(dir: &CertDir, spec: &Spec, now: u64) -> Result<Vec<Member>, PkiError
     let config =
         probe_config(&dir.authority()?, LeafRole::Client, &bundle, now).map_err(list_error)?;
     let url = spec.local_client();
-    let response = probe::send_request(
-        &url,
-        config,
-        (&Method::POST, "/v3/cluster/member/list", "{}"),
-    )
-    .map_err(|error| list_error(format!("{url}: {error}")))?;
+    let request = (&Method::POST, "/v3/cluster/member/list", "{}");
+    let response = probe::send_request(&url, config, request)
+        .map_err(|error| list_error(format!("{url}: {error}")))?;
     let members: Members =
         serde_json::from_str(&response).map_err(|error| list_error(format!("{url}: {error}")))?;
     Ok(members.members)

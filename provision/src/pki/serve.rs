@@ -2,11 +2,10 @@
 //! joined, so that hosts can renew. Without a valid token, the TLS handshake requires a certificate of the cluster.
 
 use std::net::{TcpListener, TcpStream};
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
+use certificates::provider;
 use rcgen::CertificateSigningRequestParams;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -15,7 +14,7 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
 use super::authority::fingerprint;
 use super::hosts::JoinedHosts;
-use super::protocol::{Connection, Envelope, SigningRequest, SigningResponse, provider};
+use super::protocol::{Connection, Envelope, GrantedCertificates, SigningRequest, SigningResponse};
 use super::rate_limit::RateLimiter;
 use super::token::{TokenClaim, TokenStore, allows};
 use super::{CertDir, CertificateSpec, LeafCertificate, PkiError, cert_dir, common_name};
@@ -160,9 +159,7 @@ fn server_config(dir: &CertDir, admission: Admission) -> Result<Arc<ServerConfig
     };
     // 1. Build the chain from our own certificate and the CA certificate that a token pins.
     let mut chain = certificates(&text(dir.certificate_path(LeafRole::Server))?)?;
-    for authority in certificates(&text(dir.bundle_path())?)? {
-        chain.push(authority);
-    }
+    chain.extend(certificates(&text(dir.bundle_path())?)?);
     let key = text(dir.key_path(LeafRole::Server))?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| error.to_string())?;
 
@@ -198,23 +195,18 @@ fn handle_request(
 ) -> Result<(SigningResponse, String), String> {
     let to_message = |error: PkiError| error.to_string();
     let now = clock::unix_seconds();
-    let signing_request: SigningRequest =
+    let request: SigningRequest =
         serde_json::from_str(&envelope.body).map_err(|error| error.to_string())?;
-    let names: Vec<String> = signing_request
+    let names: Vec<String> = request
         .leaves
         .iter()
         .flat_map(|leaf| leaf.names.clone())
         .collect();
-    if names.len() > NAMES_MAX * LeafRole::ALL.len()
-        || signing_request.leaves.len() > LeafRole::ALL.len()
-    {
+    if names.len() > NAMES_MAX * LeafRole::ALL.len() || request.leaves.len() > LeafRole::ALL.len() {
         return Err("the request has more certificates or names than a host needs".to_owned());
     }
-    if signing_request.host.is_empty() || !is_certificate_name(&signing_request.host) {
-        return Err(format!(
-            "{:?} is not a valid host name",
-            signing_request.host
-        ));
+    if request.host.is_empty() || !is_certificate_name(&request.host) {
+        return Err(format!("{:?} is not a valid host name", request.host));
     }
     if let Some(bad) = names.iter().find(|name| !is_certificate_name(name)) {
         return Err(format!("{bad:?} is not a valid name for a certificate"));
@@ -227,7 +219,7 @@ fn handle_request(
             let binding = connection.binding().map_err(|error| error.to_string())?;
             let claim = TokenClaim {
                 id: &proof.id,
-                host: &signing_request.host,
+                host: &request.host,
                 binding: &binding,
                 message: &envelope.body,
                 proof: &proof.proof,
@@ -235,15 +227,15 @@ fn handle_request(
             TokenStore::update(dir, |tokens| tokens.redeem(&claim, &names, now))
                 .map_err(to_message)??
         }
-        None => authorize_joined_host(&hosts, connection, &signing_request, &names)?,
+        None => authorize_joined_host(&hosts, connection, &request, &names)?,
     };
 
     // 2. Sign the certificates.
     let authority = dir.authority().map_err(to_message)?;
     let mut leaves = Vec::new();
     let mut issued = None;
-    for leaf in &signing_request.leaves {
-        let request = CertificateSigningRequestParams::from_pem(&leaf.request)
+    for leaf in &request.leaves {
+        let csr = CertificateSigningRequestParams::from_pem(&leaf.request)
             .map_err(|error| format!("the request for {}: {error}", leaf.role))?;
         let listens = matches!(leaf.role, LeafRole::Server | LeafRole::Peer);
         if listens == leaf.names.is_empty() {
@@ -259,7 +251,7 @@ fn handle_request(
             validity: spec.tls.validity,
         };
         let pem = authority
-            .sign(&what, &request.public_key, now)
+            .sign(&what, &csr.public_key, now)
             .map_err(to_message)?;
         if leaf.role == LeafRole::Peer {
             issued = Some(LeafCertificate::read(&pem)?.fingerprint());
@@ -270,49 +262,38 @@ fn handle_request(
     // 3. Record the host before responding: an unrecorded host could not renew later.
     let presented = connection.tls().peer_certificates().and_then(<[_]>::first);
     let presented = presented.map(|presented| fingerprint(presented));
-    hosts.record(
-        (&signing_request.host, &allowed),
-        presented.as_ref(),
-        issued,
-        now,
-    )?;
+    hosts.record((&request.host, &allowed), presented.as_ref(), issued, now)?;
     hosts.write(dir).map_err(to_message)?;
     let bundle = cert_dir::read(&dir.bundle_path())
         .map_err(to_message)?
         .unwrap_or_default();
-    let roles: Vec<&str> = signing_request
-        .leaves
-        .iter()
-        .map(|leaf| leaf.role.name())
-        .collect();
+    let roles: Vec<&str> = request.leaves.iter().map(|leaf| leaf.role.name()).collect();
     let what = if roles.is_empty() {
-        format!("sent the trusted CAs to {}", signing_request.host)
+        format!("sent the trusted CAs to {}", request.host)
     } else {
-        format!("signed {} for {}", roles.join(", "), signing_request.host)
+        format!("signed {} for {}", roles.join(", "), request.host)
     };
-    Ok((
-        SigningResponse::Granted {
-            bundle,
-            authority: authority.pem().to_owned(),
-            leaves,
-        },
-        what,
-    ))
+    let granted = GrantedCertificates {
+        bundle,
+        authority: authority.pem().to_owned(),
+        leaves,
+    };
+    Ok((SigningResponse::Granted(granted), what))
 }
 
 /// The names allowed for a host that authenticates with a peer certificate from this signing host.
 fn authorize_joined_host(
     hosts: &JoinedHosts,
     connection: &Connection<ServerConnection>,
-    signing_request: &SigningRequest,
+    request: &SigningRequest,
     names: &[String],
 ) -> Result<Vec<String>, String> {
     let presented = connection.tls().peer_certificates().and_then(<[_]>::first);
     let presented = presented.ok_or("the host sent neither a token nor a certificate")?;
     let leaf = LeafCertificate::from_der(presented)?;
     let host = hosts.find_by_fingerprint(&fingerprint(presented));
-    let host = host
-        .filter(|host| host.name == signing_request.host && leaf.common_name == PEER_COMMON_NAME);
+    let host =
+        host.filter(|host| host.name == request.host && leaf.common_name == PEER_COMMON_NAME);
     let host = host.ok_or("no host has joined with this certificate; join again with a token")?;
     match names.iter().find(|name| !allows(&host.allowed, name)) {
         None => Ok(host.allowed.clone()),

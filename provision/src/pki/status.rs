@@ -1,9 +1,10 @@
 //! The state of all certificates of a host.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::names::advertised_names;
-use super::{CertDir, LeafCertificate, certificate_spec, kubeadm};
+use super::{CertDir, LeafCertificate, PkiError, certificate_spec, kubeadm};
 use crate::spec::{LeafRole, Spec, TlsMode};
 
 /// A certificate needs attention if it expires in fewer than this many days.
@@ -81,30 +82,32 @@ pub(crate) fn certificate_statuses(
     host: &str,
     now: u64,
 ) -> Vec<CertificateStatus> {
-    let mut certificate_statuses = vec![bundle(dir, now)];
-    certificate_statuses.extend(
-        spec.tls
-            .roles()
-            .iter()
-            .map(|role| row(dir, spec, *role, host, now)),
-    );
+    let mut rows = vec![bundle(dir, now)];
+    let roles = spec.tls.roles().iter();
+    rows.extend(roles.map(|role| row(dir, spec, *role, host, now)));
     let of_api_server = spec.tls.api_server_certificate();
-    certificate_statuses.extend(of_api_server.map(|path| api_server(path.as_path(), spec, now)));
-    certificate_statuses
+    rows.extend(of_api_server.map(|path| api_server(path.as_path(), spec, now)));
+    rows
+}
+
+/// The certificate and its problems, or the problem that kept it from being read.
+fn examine<P: IntoIterator<Item = CertificateProblem>>(
+    read: Result<Option<LeafCertificate>, PkiError>,
+    problems: impl FnOnce(&LeafCertificate) -> P,
+) -> (Option<LeafCertificate>, Vec<CertificateProblem>) {
+    let problem = match read {
+        Ok(Some(leaf)) => {
+            let problems = problems(&leaf).into_iter().collect();
+            return (Some(leaf), problems);
+        }
+        Ok(None) => ProblemKind::Missing.with_reason("the file is missing"),
+        Err(error) => ProblemKind::File.with_reason(error.to_string()),
+    };
+    (None, vec![problem])
 }
 
 fn bundle(dir: &CertDir, now: u64) -> CertificateStatus {
-    let (leaf, problems) = match dir.bundle() {
-        Ok(Some(leaf)) => {
-            let problems = validity_problem(&leaf, now).into_iter().collect();
-            (Some(leaf), problems)
-        }
-        Ok(None) => (
-            None,
-            vec![ProblemKind::Missing.with_reason("the file is missing")],
-        ),
-        Err(error) => (None, vec![ProblemKind::File.with_reason(error.to_string())]),
-    };
+    let (leaf, problems) = examine(dir.bundle(), |leaf| validity_problem(leaf, now));
     CertificateStatus {
         path: dir.bundle_path(),
         role: "ca",
@@ -116,17 +119,9 @@ fn bundle(dir: &CertDir, now: u64) -> CertificateStatus {
 }
 
 fn row(dir: &CertDir, spec: &Spec, role: LeafRole, host: &str, now: u64) -> CertificateStatus {
-    let (leaf, problems) = match dir.leaf(role) {
-        Ok(Some(leaf)) => {
-            let problems = find_problems(dir, spec, role, host, &leaf, now);
-            (Some(leaf), problems)
-        }
-        Ok(None) => (
-            None,
-            vec![ProblemKind::Missing.with_reason("the file is missing")],
-        ),
-        Err(error) => (None, vec![ProblemKind::File.with_reason(error.to_string())]),
-    };
+    let (leaf, problems) = examine(dir.leaf(role), |leaf| {
+        find_problems(dir, spec, role, host, leaf, now)
+    });
     CertificateStatus {
         path: dir.certificate_path(role),
         role: role.name(),
@@ -153,13 +148,8 @@ fn renewal(spec: &Spec, leaf: Option<&LeafCertificate>) -> String {
 
 /// The client certificate of the Kubernetes API server, which has no copy in `tls.dir`.
 fn api_server(path: &Path, spec: &Spec, now: u64) -> CertificateStatus {
-    let (leaf, problems) = match kubeadm::read_leaf(path) {
-        Ok(leaf) => {
-            let problems = validity_problem(&leaf, now).into_iter().collect();
-            (Some(leaf), problems)
-        }
-        Err(error) => (None, vec![ProblemKind::File.with_reason(error.to_string())]),
-    };
+    let read = kubeadm::read_leaf(path).map(Some);
+    let (leaf, problems) = examine(read, |leaf| validity_problem(leaf, now));
     CertificateStatus {
         path: path.to_owned(),
         role: "apiserver",
@@ -199,11 +189,9 @@ fn find_problems(
         // required.
         TlsMode::Files | TlsMode::Off => advertised_names(spec, role, host),
     };
-    problems.extend(
-        leaf.verify_names(&names)
-            .err()
-            .map(|why| ProblemKind::Name.with_reason(why)),
-    );
+    if let Err(why) = leaf.verify_names(&names) {
+        problems.push(ProblemKind::Name.with_reason(why));
+    }
     problems
 }
 
@@ -223,7 +211,6 @@ fn validity_problem(leaf: &LeafCertificate, now: u64) -> Option<CertificateProbl
 }
 
 fn check_key_mode(dir: &CertDir, role: LeafRole, leaf: &LeafCertificate) -> Result<(), String> {
-    use std::os::unix::fs::PermissionsExt;
     let path = dir.key_path(role);
     let mode = std::fs::metadata(&path)
         .map_err(|error| format!("{}: {error}", path.display()))?
@@ -241,7 +228,7 @@ fn check_key_mode(dir: &CertDir, role: LeafRole, leaf: &LeafCertificate) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use super::super::{FileOwner, issue_missing};
+    use super::super::{CertificateAuthority, FileOwner, issue_missing};
     use super::*;
     use crate::spec;
 
@@ -272,7 +259,6 @@ mod tests {
             "{expired:?}"
         );
 
-        use std::os::unix::fs::PermissionsExt;
         let open = PermissionsExt::from_mode(0o644);
         std::fs::set_permissions(dir.key_path(LeafRole::Client), open).expect("mode");
         std::fs::remove_file(dir.certificate_path(LeafRole::Peer)).expect("removed");
@@ -290,6 +276,7 @@ mod tests {
             .collect();
         assert_eq!(roles, ["peer", "client"]);
     }
+
     #[test]
     fn every_certificate_problem_is_reported() {
         let temporary = tempfile::tempdir().expect("temporary directory");
@@ -309,8 +296,7 @@ mod tests {
             [ProblemKind::Expired, ProblemKind::Name]
         );
         assert_eq!(kinds("n1", NOW - DAY), [ProblemKind::NotYetValid]);
-        let other_ca =
-            super::super::CertificateAuthority::generate("other", NOW).expect("authority");
+        let other_ca = CertificateAuthority::generate("other", NOW).expect("authority");
         dir.write_bundle(other_ca.pem()).expect("bundle");
         assert_eq!(kinds("n1", NOW), [ProblemKind::Chain]);
         assert_eq!(
@@ -331,8 +317,7 @@ mod tests {
             );
             spec::parse(&text, None).expect("good")
         };
-        let authority =
-            super::super::CertificateAuthority::generate("elsewhere", NOW).expect("authority");
+        let authority = CertificateAuthority::generate("elsewhere", NOW).expect("authority");
         dir.write_bundle(authority.pem()).expect("bundle");
         let mut wanted = certificate_spec(&spec("cluster-ca", "a.example"), LeafRole::Server, "n1");
         wanted.names = vec!["a.example".to_owned()];

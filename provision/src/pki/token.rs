@@ -154,13 +154,7 @@ impl TokenStore {
     /// Reads the stored tokens.
     pub(crate) fn read(dir: &CertDir) -> Result<TokenStore, PkiError> {
         let path = dir.authority_path("tokens.json");
-        match cert_dir::read(&path)? {
-            None => Ok(TokenStore::default()),
-            Some(text) => serde_json::from_str(&text).map_err(|error| PkiError::File {
-                path,
-                why: format!("it is damaged: {error}"),
-            }),
-        }
+        Ok(cert_dir::read_json(path)?.unwrap_or_default())
     }
 
     /// Creates a token, and removes the expired ones.
@@ -352,6 +346,16 @@ mod tests {
         (tokens, token)
     }
 
+    fn claim<'a>(token: &'a Token, host: &'a str, proof: &'a str) -> TokenClaim<'a> {
+        TokenClaim {
+            id: &token.id,
+            host,
+            binding: b"binding",
+            message: "message",
+            proof,
+        }
+    }
+
     fn redeem(
         tokens: &mut TokenStore,
         token: &Token,
@@ -360,13 +364,7 @@ mod tests {
         now: u64,
     ) -> Result<(), String> {
         let proof = token.proof(b"binding", "message");
-        let claim = TokenClaim {
-            id: &token.id,
-            host,
-            binding: b"binding",
-            message: "message",
-            proof: &proof,
-        };
+        let claim = claim(token, host, &proof);
         tokens.redeem(&claim, &[name.to_owned()], now).map(|_| ())
     }
 
@@ -418,25 +416,13 @@ mod tests {
             String::new(),
         ];
         for proof in &wrong {
-            let claim = TokenClaim {
-                id: &token.id,
-                host: "n2",
-                binding: b"binding",
-                message: "message",
-                proof,
-            };
+            let claim = claim(&token, "n2", proof);
             assert!(tokens.redeem(&claim, &[], 0).is_err(), "{proof}");
         }
         assert_eq!(redeem(&mut tokens, &token, "n2", "x", 0), Ok(()));
         // Repeated guessing invalidates the token.
         for proof in &wrong[..3] {
-            let claim = TokenClaim {
-                id: &token.id,
-                host: "n2",
-                binding: b"binding",
-                message: "message",
-                proof,
-            };
+            let claim = claim(&token, "n2", proof);
             assert!(tokens.redeem(&claim, &[], 0).is_err());
         }
         assert!(redeem(&mut tokens, &token, "n2", "x", 0).is_err());

@@ -104,12 +104,8 @@ fn azure(
             AzureKey::Signature(text) => builder.with_config(AzureConfigKey::SasKey, text),
         };
     }
-    Ok(Box::new(
-        builder
-            .with_account(account)
-            .build()
-            .map_err(|error| setup_error(&error))?,
-    ))
+    let bucket = builder.with_account(account).build();
+    Ok(Box::new(bucket.map_err(|error| setup_error(&error))?))
 }
 
 fn google(

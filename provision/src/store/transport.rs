@@ -2,7 +2,7 @@
 //! request fails.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -92,20 +92,16 @@ impl HttpTransport {
 
     /// Why the last request failed, if it did.
     pub(super) fn last_failure(&self) -> Option<RequestFailure> {
-        let mut failure = self
-            .0
-            .failure
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        failure.take()
+        self.failure().take()
     }
 
     fn record_failure(&self, failure: Option<RequestFailure>) {
-        *self
-            .0
-            .failure
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = failure;
+        *self.failure() = failure;
+    }
+
+    fn failure(&self) -> MutexGuard<'_, Option<RequestFailure>> {
+        let locked = self.0.failure.lock();
+        locked.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The endpoint of a request: the store, or a credential service.
@@ -140,13 +136,12 @@ impl HttpTransport {
         let (head, body) = request.into_parts();
         let endpoint = self.endpoint(&head.uri);
         let endpoint = endpoint.map_err(|why| (HttpErrorKind::Unknown, why))?;
-        let limit = match head
-            .uri
-            .authority()
-            .is_some_and(|it| it.as_str() == self.0.authority)
-        {
-            false if head.uri.scheme_str() == Some("http") => METADATA_CONNECT_TIMEOUT,
-            _ => CONNECT_TIMEOUT,
+        let server = head.uri.authority();
+        let is_store = server.is_some_and(|it| it.as_str() == self.0.authority);
+        let limit = if !is_store && head.uri.scheme_str() == Some("http") {
+            METADATA_CONNECT_TIMEOUT
+        } else {
+            CONNECT_TIMEOUT
         };
         let connect_error = |why: String| (HttpErrorKind::Connect, why);
         let stream = timeout(limit, endpoint.connect()).await;
@@ -232,17 +227,14 @@ impl HttpService for HttpTransport {
         // Amazon may send status 200 and then report an error in the body.
         let may_hide_errors = request.method() == Method::POST;
         let response = self.exchange(request).await.map_err(|(kind, cause)| {
+            let error = HttpError::new(kind, std::io::Error::other(cause.clone()));
             self.record_failure(Some(if server == self.0.authority {
-                RequestFailure::Unreachable {
-                    cause: cause.clone(),
-                }
+                RequestFailure::Unreachable { cause }
             } else {
-                RequestFailure::NoKeys {
-                    server: server.clone(),
-                    cause: cause.clone(),
-                }
+                let server = server.clone();
+                RequestFailure::NoKeys { server, cause }
             }));
-            HttpError::new(kind, std::io::Error::other(cause))
+            error
         })?;
         let (head, body) = response.into_parts();
         if !head.status.is_success() || may_hide_errors {

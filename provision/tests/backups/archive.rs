@@ -9,8 +9,8 @@ use proto::etcdserverpb::CompactionRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use serde_json::Value;
 
-use crate::disaster::{CLUSTER_TOKEN, run};
-use crate::fixture::{Host, Member, call, cluster, holdfast, stop_process, wait_for};
+use crate::disaster::{run, run_restore};
+use crate::fixture::{Host, Member, call, free_port, single_member, start, stop_process, wait_for};
 use crate::s3_server::{S3Server, SECRET, credentials};
 
 const ARCHIVE: &str = "[backup]\narchive = { enabled = true, interval = \"1s\" }\n";
@@ -37,12 +37,8 @@ impl Archiver {
         command
             .arg("--config")
             .arg(host.path("provision.toml"))
-            .args(["backup", "archive", "--dir"])
-            .arg(host.backups())
-            .arg("--state-dir")
-            .arg(host.path("state"))
-            .arg("--server")
-            .arg(holdfast())
+            .args(["backup", "archive"])
+            .args(host.path_flags())
             .stdin(Stdio::null());
         let log = std::fs::File::options()
             .append(true)
@@ -75,13 +71,7 @@ fn archive(host: &Host) -> u64 {
 fn restore(host: &Host, member: &mut Member, second: u64) {
     member.stop(Signal::SIGKILL);
     let at = format!("--at=@{second}");
-    run(
-        host,
-        "restore",
-        &member.data,
-        &[&at, "--confirm", CLUSTER_TOKEN],
-    )
-    .expect(0);
+    run_restore(host, &member.data, &[&at]).expect(0);
     member.restart();
     member.leader();
 }
@@ -113,8 +103,7 @@ fn segments(host: &Host) -> Vec<PathBuf> {
 
 #[test]
 fn archive_works_with_an_append_only_bucket() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let mut member = cluster(directory.path(), &["n1"]).remove(0);
+    let (directory, mut member) = single_member(0, 0);
     let store = S3Server::plain();
     store.refuse_deletes(true);
     let section = store.section(&credentials(directory.path(), SECRET), "");
@@ -171,12 +160,8 @@ fn archive_works_with_an_append_only_bucket() {
     host.configure(&format!(
         "{ARCHIVE}retention = {{ hourly = 1, daily = 0, weekly = 0 }}\n{section}"
     ));
-    assert!(
-        host.backup("prune", &[])
-            .expect(0)
-            .text()
-            .contains("old backups stay")
-    );
+    let pruned = host.backup("prune", &[]).expect(0);
+    pruned.expect_text("old backups stay");
     store.refuse_deletes(false);
     host.backup("prune", &[]).expect(0);
     assert_eq!(host.backup("list", &["--remote"]).result()["count"], 2);
@@ -185,18 +170,14 @@ fn archive_works_with_an_append_only_bucket() {
     member.stop(Signal::SIGKILL);
     std::fs::remove_dir_all(&member.data).expect("removed");
     std::fs::create_dir(&member.data).expect("created");
-    restore(
-        &Host::for_member(&member, &format!("{ARCHIVE}{section}")),
-        &mut member,
-        second,
-    );
+    let new_host = Host::for_member(&member, &format!("{ARCHIVE}{section}"));
+    restore(&new_host, &mut member, second);
     assert_eq!(value_length(&member), Some(100));
 }
 
 #[test]
 fn restore_rejects_times_after_a_missing_segment() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let mut member = cluster(directory.path(), &["n1"]).remove(0);
+    let (_directory, mut member) = single_member(0, 0);
     let host = Host::for_member(&member, ARCHIVE);
     // The archive starts from the existing backup.
     host.backup("create", &[]).expect(0);
@@ -205,17 +186,9 @@ fn restore_rejects_times_after_a_missing_segment() {
         archive(&host)
     });
     assert_eq!(host.backup("list", &[]).result()["count"], 1);
-    let plan = run(
-        &host,
-        "restore",
-        &member.data,
-        &[&format!("--at=@{}", seconds[1]), "--plan"],
-    );
-    assert_eq!(
-        plan.expect(4).result()["revision"],
-        3,
-        "while the member runs"
-    );
+    let at = format!("--at=@{}", seconds[1]);
+    let plan = run(&host, "restore", &member.data, &[&at, "--plan"]).expect(4);
+    assert_eq!(plan.result()["revision"], 3, "while the member runs");
 
     let has_entries = |path: &&PathBuf| {
         let name = path.file_name().expect("a name").to_string_lossy();
@@ -236,7 +209,7 @@ fn restore_rejects_times_after_a_missing_segment() {
         ("soon", "expected a time such as"),
     ] {
         let refused = run(&host, "restore", &member.data, &["--at", at, "--plan"]).expect(3);
-        assert!(refused.text().contains(why), "{refused:?}");
+        refused.expect_text(why);
     }
     restore(&host, &mut member, seconds[0]);
     assert_eq!(value_length(&member), Some(1));
@@ -244,26 +217,19 @@ fn restore_rejects_times_after_a_missing_segment() {
 
 #[test]
 fn clean_shutdown_flushes_the_archive() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let mut member = cluster(directory.path(), &["n1"]).remove(0);
-    let host = Host::for_member(
-        &member,
-        "[backup]\narchive = { enabled = true, interval = \"1h\" }",
-    );
+    let (_directory, mut member) = single_member(0, 0);
+    let host = Host::for_member(&member, &ARCHIVE.replace("1s", "1h"));
+    let state = host.path("state/archive.json");
     let mut archiver = Archiver::start(&host);
-    wait_for("the archiver", || {
-        host.path("state/archive.json").exists().then_some(())
-    });
+    wait_for("the archiver", || state.exists().then_some(()));
     member.fill(1, 1);
     let first = now() + 1;
     archiver.stop(Signal::SIGTERM);
     assert!(host.spans(&[])[0].contains(&first));
 
-    std::fs::remove_file(host.path("state/archive.json")).expect("removed");
+    std::fs::remove_file(&state).expect("removed");
     let _archiver = Archiver::start(&host);
-    wait_for("the archiver", || {
-        host.path("state/archive.json").exists().then_some(())
-    });
+    wait_for("the archiver", || state.exists().then_some(()));
     member.fill(1, 2);
     let second = now() + 1;
     member.stop(Signal::SIGTERM);
@@ -278,8 +244,7 @@ fn clean_shutdown_flushes_the_archive() {
 /// indexes and terms.
 #[test]
 fn rolled_back_data_dir_does_not_extend_the_archive() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let mut member = cluster(directory.path(), &["n1"]).remove(0);
+    let (directory, mut member) = single_member(0, 0);
     let host = Host::for_member(&member, ARCHIVE);
     let copy = directory.path().join("copy");
     member.stop(Signal::SIGTERM);
@@ -316,40 +281,28 @@ fn rolled_back_data_dir_does_not_extend_the_archive() {
 fn clusters_with_equal_ids_stay_separate_in_a_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = S3Server::plain();
-    let settings = format!(
-        "{ARCHIVE}{}",
-        store.section(&credentials(directory.path(), SECRET), "")
-    );
+    let section = store.section(&credentials(directory.path(), SECRET), "");
+    let settings = format!("{ARCHIVE}{section}");
     let peer = "http://127.0.0.1:2380";
     let [(first, one), (second, other)] = [1, 2].map(|bytes| {
         let flags = [
             ("initial-advertise-peer-urls", peer.to_owned()),
             ("initial-cluster", format!("n1={peer}")),
         ];
-        let member = crate::fixture::start(
-            &directory.path().join(bytes.to_string()),
-            "n1",
-            crate::fixture::free_port(),
-            &flags,
-        );
+        let data = directory.path().join(bytes.to_string());
+        let member = start(&data, "n1", free_port(), &flags);
         member.leader();
         member.fill(1, bytes);
         (Host::for_member(&member, &settings), member)
     });
     let early = archive(&first);
     let refused = run(&second, "restore", &other.data, &["--remote", "--plan"]).expect(8);
-    assert!(refused.text().contains("--cluster"), "{refused:?}");
+    refused.expect_text("--cluster");
     archive(&second);
     assert!(restore_error(&second, &other, early).contains("no backup from before"));
     for (host, mut member, bytes) in [(&first, one, 1), (&second, other, 2)] {
         member.stop(Signal::SIGKILL);
-        run(
-            host,
-            "restore",
-            &member.data,
-            &["--remote", "--confirm", CLUSTER_TOKEN],
-        )
-        .expect(0);
+        run_restore(host, &member.data, &["--remote"]).expect(0);
         member.restart();
         member.leader();
         assert_eq!(value_length(&member), Some(bytes));
@@ -358,8 +311,7 @@ fn clusters_with_equal_ids_stay_separate_in_a_bucket() {
 
 #[test]
 fn archiver_that_has_never_succeeded_is_reported() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let member = cluster(directory.path(), &["n1"]).remove(0);
+    let (directory, member) = single_member(0, 0);
     let store = S3Server::plain();
     let section = store.section(&credentials(directory.path(), "wrong"), "");
     let host = Host::for_member(&member, &format!("{ARCHIVE}{section}"));
@@ -372,6 +324,6 @@ fn archiver_that_has_never_succeeded_is_reported() {
         "{state}"
     );
     assert_eq!(host.names(), [""; 0], "no snapshot is taken for nothing");
-    let status = host.run(&["status".to_owned()]).expect(6);
+    let status = host.status().expect(6);
     assert_eq!(status.result()["archive_healthy"], false, "{status:?}");
 }

@@ -15,8 +15,7 @@ use aws_lc_rs::signature::KeyPair as _;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
-use crate::fixture::{Host, free_port, wait_for};
-use crate::remote::member;
+use crate::fixture::{Host, KEEP_ONE, free_port, run_command, single_member, wait_for};
 use crate::s3_server::{BUCKET, KEY, S3Options, S3Server, SECRET, credentials};
 
 /// A mock instance metadata service, whose instance role has the store's keys.
@@ -90,23 +89,22 @@ fn read_request_head(client: &mut TcpStream) -> String {
 
 #[test]
 fn backup_uses_instance_role_and_proxy() {
-    let (dir, member) = member(20, 1000);
+    let (_dir, member) = single_member(20, 1000);
     let store = S3Server::plain();
     let clients = Arc::new(AtomicU64::new(0));
     let proxy = format!("proxy = \"{}\"", proxy(clients.clone(), None));
     let section = store.section(Path::new("instance"), &proxy);
     let host = Host::for_member(&member, &section);
-    let service = metadata_service();
-    let variables = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*service)];
-    host.backup_with("create", &[], &variables).expect(0);
+    let mut create = host.backup_command("create");
+    create.env("AWS_EC2_METADATA_SERVICE_ENDPOINT", metadata_service());
+    run_command(&mut create).expect(0);
     assert_eq!(store.objects("SHA256SUMS").len(), 1);
     assert!(clients.load(Ordering::SeqCst) > 3);
-    drop(dir);
 }
 
 #[test]
 fn backup_needs_no_deletes_and_uploads_each_object_once() {
-    let (dir, member) = member(20, 1000);
+    let (dir, member) = single_member(20, 1000);
     let store = S3Server::plain();
     store.refuse_deletes(true);
     let keys = credentials(dir.path(), &format!("\"{SECRET}\""));
@@ -195,9 +193,9 @@ impl Azurite {
              connection: close\r\nauthorization: SharedKey {ACCOUNT}:{signature}\r\n{}\r\n\r\n",
             headers.replace('\n', "\r\n")
         );
-        socket.write_all(request.as_bytes()).expect("it reads");
+        socket.write_all(request.as_bytes()).expect("request sent");
         let mut response = String::new();
-        socket.read_to_string(&mut response).expect("it answers");
+        socket.read_to_string(&mut response).expect("a response");
         assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     }
 }
@@ -238,14 +236,12 @@ fn check_backup_lifecycle(host: &Host) {
     assert_eq!(listed.result()["count"], 1);
 }
 
-const KEEP_ONE: &str = "[backup]\nretention = { hourly = 0, daily = 0, weekly = 1 }\n";
-
 #[test]
 fn backups_work_with_azure_blob_storage() {
     let Some(azurite) = Azurite::start() else {
         return;
     };
-    let (dir, member) = member(20, 1 << 20);
+    let (dir, member) = single_member(20, 1 << 20);
     let key = BASE64_STANDARD.encode(ACCOUNT_KEY);
     let text = format!("AccountName={ACCOUNT};AccountKey={key};EndpointSuffix=test\n");
     // The account is part of the host name, which a test cannot resolve, so a proxy is used.
@@ -263,14 +259,14 @@ fn backups_work_with_azure_blob_storage() {
     ] {
         let host = Host::for_member(&member, &section(bucket, &format!("AccountKey={key}")));
         let failed = host.backup("create", &[]).expect(1);
-        assert!(failed.text().contains(expected), "{expected}: {failed:#?}");
+        failed.expect_text(expected);
     }
     check_backup_lifecycle(&Host::for_member(&member, &section(BUCKET, &text)));
 }
 
 #[test]
 fn backups_work_with_google_cloud_storage() {
-    let (dir, member) = member(20, 1 << 20);
+    let (dir, member) = single_member(20, 1 << 20);
     let account = KeyPair::generate(KeySize::Rsa2048).expect("a key");
     // Google Cloud Storage accepts the same requests as S3; only the signing differs.
     let store = S3Server::start(S3Options {
@@ -294,7 +290,6 @@ fn backups_work_with_google_cloud_storage() {
         )
     };
     let failed = Host::for_member(&member, &section("AccountKey=x")).backup("create", &[]);
-    let failed = failed.expect(1).text();
-    assert!(failed.contains("is not the JSON file"), "{failed}");
+    failed.expect(1).expect_text("is not the JSON file");
     check_backup_lifecycle(&Host::for_member(&member, &section(&text.to_string())));
 }

@@ -9,9 +9,8 @@ fn status_fails_while_another_member_is_down() {
     // The leader is never stopped, so that this host's member remains healthy.
     members.sort_by_cached_key(|member| member.id() != member.leader());
     let host = Host::for_member(&members[0], "");
-    let status = || host.run(&["status".to_owned()]);
     let healthy = wait_for("a healthy cluster", || {
-        Some(status()).filter(|output| output.result()["cluster_healthy"] == true)
+        Some(host.status()).filter(|output| output.result()["cluster_healthy"] == true)
     });
     // On a machine with systemd, the missing units determine the exit code, so the code is only checked without
     // systemd.
@@ -20,8 +19,8 @@ fn status_fails_while_another_member_is_down() {
     }
 
     members.pop().expect("a follower").kill();
-    let output = status().expect(6);
+    let output = host.status().expect(6);
     assert_eq!(output.result()["healthy"], true, "{output:#?}");
     assert_eq!(output.result()["cluster_healthy"], false, "{output:#?}");
-    assert!(output.text().contains("no response from n"), "{output:#?}");
+    output.expect_text("no response from n");
 }

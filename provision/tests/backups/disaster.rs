@@ -4,25 +4,26 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::fixture::{CommandOutput, Host, Member, cluster, free_port, holdfast, start, wait_for};
+use crate::fixture::{
+    CommandOutput, Host, Member, cluster, flip_bit, free_port, holdfast, run_command,
+    single_member, start, wait_for,
+};
 
 /// The default cluster token.
-pub(crate) const CLUSTER_TOKEN: &str = "holdfast-cluster";
+const CLUSTER_TOKEN: &str = "holdfast-cluster";
+const CONFIRM: [&str; 2] = ["--confirm", CLUSTER_TOKEN];
 const BUMP: i64 = 1_000_000_000;
 
 /// Runs `provision COMMAND` for a member that runs without a service.
 pub(crate) fn run(host: &Host, command: &str, data: &Path, arguments: &[&str]) -> CommandOutput {
-    let mut all: Vec<String> = vec![command.to_owned()];
-    let mut add = |flag: &str, value: &Path| {
-        all.extend([flag.to_owned(), value.display().to_string()]);
-    };
-    add("--dir", &host.backups());
-    add("--state-dir", &host.path("state"));
-    add("--server", &holdfast());
-    add("--data-dir", data);
-    all.push("--no-service".to_owned());
-    all.extend(arguments.iter().map(|argument| (*argument).to_owned()));
-    host.run(&all)
+    let mut command = host.command(&[command]);
+    command.args(host.path_flags()).arg("--data-dir").arg(data);
+    run_command(command.arg("--no-service").args(arguments))
+}
+
+/// Runs a confirmed `provision restore`.
+pub(crate) fn run_restore(host: &Host, data: &Path, arguments: &[&str]) -> CommandOutput {
+    run(host, "restore", data, &[arguments, &CONFIRM].concat())
 }
 
 /// The paths and sizes of all files below a directory.
@@ -66,17 +67,15 @@ fn check(data: &Path) {
 
 #[test]
 fn restore_requires_confirmation_keeps_old_data_and_bumps_revision() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let member = cluster(dir.path(), &["n1"]).remove(0);
-    member.fill(10, 100);
+    let (dir, member) = single_member(10, 100);
     let host = Host::for_member(&member, "");
     host.backup("create", &[]).expect(0);
     let saved = member.revision();
     member.fill(12, 100);
     let data = member.data.clone();
 
-    let refused = run(&host, "restore", &data, &["--confirm", CLUSTER_TOKEN]).expect(8);
-    assert!(refused.text().contains("the server answers"), "{refused:?}");
+    let refused = run(&host, "restore", &data, &CONFIRM).expect(8);
+    refused.expect_text("the server answers");
     let port = member.port();
     member.kill();
     let before = contents(&data);
@@ -92,7 +91,7 @@ fn restore_requires_confirmation_keeps_old_data_and_bumps_revision() {
 
     // Simulate a directory left behind by an interrupted run.
     std::fs::create_dir_all(data.join("restored/member/snap")).expect("a leftover");
-    let restored = run(&host, "restore", &data, &["--confirm", CLUSTER_TOKEN]).expect(0);
+    let restored = run(&host, "restore", &data, &CONFIRM).expect(0);
     assert_eq!(restored.result()["keys"], 10);
     let [kept] = &removed(&data)[..] else {
         panic!("one directory is kept")
@@ -117,18 +116,16 @@ fn restore_requires_confirmation_keeps_old_data_and_bumps_revision() {
 
 #[test]
 fn a_damaged_backup_is_not_restored() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let member = cluster(dir.path(), &["n1"]).remove(0);
-    member.fill(10, 100);
+    let (_dir, member) = single_member(10, 100);
     let host = Host::for_member(&member, "");
     host.backup("create", &[]).expect(0);
     let [name] = &host.names()[..] else {
         panic!("one backup")
     };
-    crate::fixture::flip_bit(&host.backups().join(name).join("snapshot.db"));
+    flip_bit(&host.backups().join(name).join("snapshot.db"));
     let data = member.kill();
     let before = contents(&data);
-    run(&host, "restore", &data, &["--confirm", CLUSTER_TOKEN]).expect(9);
+    run(&host, "restore", &data, &CONFIRM).expect(9);
     assert_eq!(contents(&data), before);
 }
 
@@ -169,17 +166,9 @@ fn three_members_restore_with_separate_wal_dirs() {
         let host = Host::named(&lost, name, &format!("peer = [\"{peer}\"]"));
         lost.kill();
         host.copy_backups_of(&source);
-        let wal_text = wal.display().to_string();
-        let list = list.join(",");
-        let arguments = [
-            "--wal-dir",
-            &wal_text,
-            "--initial-cluster",
-            &list,
-            "--confirm",
-            CLUSTER_TOKEN,
-        ];
-        run(&host, "restore", &data, &arguments).expect(0);
+        let wal_flag = format!("--wal-dir={}", wal.display());
+        let cluster_flag = format!("--initial-cluster={}", list.join(","));
+        run_restore(&host, &data, &[&wal_flag, &cluster_flag]).expect(0);
         assert_eq!(removed(&wal).len(), 1, "the old log is kept");
         members.push(start(&data, name, port, &flags));
     }
@@ -205,14 +194,8 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     let host = Host::for_member(&members[0], "");
     host.backup("create", &[]).expect(0);
     let data = members[0].data.clone();
-    let refused = run(
-        &host,
-        "recover-quorum",
-        &data,
-        &["--confirm", CLUSTER_TOKEN],
-    )
-    .expect(8);
-    assert!(refused.text().contains("has a leader"), "{refused:?}");
+    let refused = run(&host, "recover-quorum", &data, &CONFIRM).expect(8);
+    refused.expect_text("has a leader");
 
     // The cluster keeps working while one member is stopped. Only the other members can report that the cluster is
     // still alive.
@@ -223,11 +206,8 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     members[0].leader();
     let before = contents(&its_data);
     for command in ["recover-quorum", "restore"] {
-        let refused = run(&there, command, &its_data, &["--confirm", CLUSTER_TOKEN]).expect(8);
-        assert!(
-            refused.text().contains("running without this host"),
-            "{refused:?}"
-        );
+        let refused = run(&there, command, &its_data, &CONFIRM).expect(8);
+        refused.expect_text("running without this host");
         assert_eq!(contents(&its_data), before);
     }
 
@@ -242,13 +222,7 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     let inspected = run(&host, "recover-quorum", &data, &["--look"]).expect(0);
     assert_eq!(inspected.result()["revision"], revision);
     // The member is still running. It has no systemd service, so only the operator can stop it.
-    run(
-        &host,
-        "recover-quorum",
-        &data,
-        &["--confirm", CLUSTER_TOKEN],
-    )
-    .expect(3);
+    run(&host, "recover-quorum", &data, &CONFIRM).expect(3);
     let port = members[0].port();
     members.pop().expect("a member").kill();
     let before = contents(&data);
@@ -256,18 +230,9 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     run(&host, "recover-quorum", &data, &[]).expect(3);
     assert_eq!(contents(&data), before);
 
-    let recovered = run(
-        &host,
-        "recover-quorum",
-        &data,
-        &["--confirm", CLUSTER_TOKEN],
-    )
-    .expect(0);
-    let copy = recovered.result()["copy"]
-        .as_str()
-        .expect("a path")
-        .to_owned();
-    check(Path::new(&copy));
+    let recovered = run(&host, "recover-quorum", &data, &CONFIRM).expect(0);
+    let copy = recovered.result()["copy"].as_str().expect("a path");
+    check(Path::new(copy));
     let alone = start(&data, "n1", port, &[]);
     assert_eq!(alone.leader(), alone.id());
     assert_eq!(alone.revision(), revision);

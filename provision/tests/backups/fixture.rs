@@ -16,6 +16,8 @@ use proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest, StatusRespons
 use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
+/// A configuration that keeps only the newest backup.
+pub(crate) const KEEP_ONE: &str = "[backup]\nretention = { hourly = 0, daily = 0, weekly = 1 }\n";
 /// Time limit for each step; far more than a healthy machine needs.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -104,6 +106,14 @@ pub(crate) fn cluster(dir: &Path, names: &[&str]) -> Vec<Member> {
     members
 }
 
+/// Starts a single member with `keys` values of `bytes` bytes. Also returns the temporary directory that has its data.
+pub(crate) fn single_member(keys: u32, bytes: usize) -> (tempfile::TempDir, Member) {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let member = cluster(dir.path(), &["n1"]).remove(0);
+    member.fill(keys, bytes);
+    (dir, member)
+}
+
 /// Starts a member with the data directory `data`. It forms a single-member cluster unless `flags` lists other members.
 pub(crate) fn start(data: &Path, name: &str, port: u16, flags: &[(&str, String)]) -> Member {
     let url = format!("http://127.0.0.1:{port}");
@@ -149,7 +159,7 @@ pub(crate) fn call<T>(
 ) -> Result<T, String> {
     block_on(async {
         let response = async {
-            let channel = channel(url.to_owned()).await.ok_or("no connection")?;
+            let channel = channel(url).await.ok_or("no connection")?;
             request(channel).await.map_err(|status| status.to_string())
         };
         let response = tokio::time::timeout(Duration::from_secs(2), response).await;
@@ -194,9 +204,8 @@ impl Member {
     }
 
     pub(crate) fn status(&self) -> Option<StatusResponse> {
-        let url = self.url.clone();
-        block_on(async move {
-            let mut client = MaintenanceClient::new(channel(url).await?);
+        block_on(async {
+            let mut client = MaintenanceClient::new(channel(&self.url).await?);
             let response = client.status(StatusRequest {}).await.ok()?;
             Some(response.into_inner())
         })
@@ -223,9 +232,8 @@ impl Member {
 
     /// Puts `count` keys, each with an incompressible value of `bytes` bytes.
     pub(crate) fn fill(&self, count: u32, bytes: usize) {
-        let url = self.url.clone();
-        block_on(async move {
-            let mut client = KvClient::new(channel(url).await.expect("a member"));
+        block_on(async {
+            let mut client = KvClient::new(channel(&self.url).await.expect("a member"));
             let mut rng = fastrand::Rng::with_seed(1);
             for number in 0..count {
                 let mut value = vec![0; bytes];
@@ -247,9 +255,8 @@ impl Member {
 
     /// Whether a revision has been compacted.
     pub(crate) fn is_compacted_at(&self, revision: i64) -> bool {
-        let url = self.url.clone();
-        block_on(async move {
-            let mut client = KvClient::new(channel(url).await.expect("a member"));
+        block_on(async {
+            let mut client = KvClient::new(channel(&self.url).await.expect("a member"));
             let request = RangeRequest {
                 key: b"key-0".to_vec().into(),
                 revision,
@@ -262,26 +269,21 @@ impl Member {
 
     /// The value of a key.
     pub(crate) fn get(&self, key: &str) -> Option<Vec<u8>> {
-        let url = self.url.clone();
         let key = key.as_bytes().to_vec();
-        block_on(async move {
-            let mut client = KvClient::new(channel(url).await?);
+        block_on(async {
+            let mut client = KvClient::new(channel(&self.url).await?);
             let request = RangeRequest {
                 key: key.into(),
                 ..Default::default()
             };
             let response = client.range(request).await.ok()?.into_inner();
-            response
-                .kvs
-                .into_iter()
-                .next()
-                .map(|pair| pair.value.to_vec())
+            response.kvs.first().map(|pair| pair.value.to_vec())
         })
     }
 }
 
-async fn channel(url: String) -> Option<Channel> {
-    let endpoint = Endpoint::from_shared(url).expect("an address");
+async fn channel(url: &str) -> Option<Channel> {
+    let endpoint = Endpoint::from_shared(url.to_owned()).expect("an address");
     endpoint.connect().await.ok()
 }
 
@@ -313,6 +315,11 @@ impl CommandOutput {
     pub(crate) fn expect(self, code: i32) -> CommandOutput {
         assert_eq!(self.code, code, "{self:#?}");
         self
+    }
+
+    #[track_caller]
+    pub(crate) fn expect_text(&self, part: &str) {
+        assert!(self.text().contains(part), "no {part:?} in {self:#?}");
     }
 
     /// The last `result` field in the command's JSON output.
@@ -390,62 +397,46 @@ impl Host {
 
     /// Runs `provision backup SUBCOMMAND ...`.
     pub(crate) fn backup(&self, subcommand: &str, arguments: &[&str]) -> CommandOutput {
-        self.backup_with(subcommand, arguments, &[])
+        run_command(self.backup_command(subcommand).args(arguments))
     }
 
-    pub(crate) fn backup_with(
-        &self,
-        subcommand: &str,
-        arguments: &[&str],
-        variables: &[(&str, &str)],
-    ) -> CommandOutput {
-        let mut all = vec![
-            "backup".to_owned(),
-            subcommand.to_owned(),
-            "--dir".to_owned(),
-        ];
-        all.push(self.backups().display().to_string());
-        all.extend([
-            "--state-dir".to_owned(),
-            self.path("state").display().to_string(),
-        ]);
-        all.extend(["--server".to_owned(), holdfast().display().to_string()]);
-        all.extend(arguments.iter().map(|argument| (*argument).to_owned()));
-        self.run_with(&all, variables)
+    pub(crate) fn backup_command(&self, subcommand: &str) -> Command {
+        let mut command = self.command(&["backup", subcommand]);
+        command.args(self.path_flags());
+        command
     }
 
-    pub(crate) fn run(&self, arguments: &[String]) -> CommandOutput {
-        self.run_with(arguments, &[])
+    /// The flags that select this host's directories and the server's binary.
+    pub(crate) fn path_flags(&self) -> [String; 3] {
+        [
+            format!("--dir={}", self.backups().display()),
+            format!("--state-dir={}", self.path("state").display()),
+            format!("--server={}", holdfast().display()),
+        ]
     }
 
-    pub(crate) fn run_with(
-        &self,
-        arguments: &[String],
-        variables: &[(&str, &str)],
-    ) -> CommandOutput {
+    /// `provision --json ARGUMENTS` with this host's configuration.
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_provision"));
         command
-            .envs(variables.iter().copied())
-            .arg("--json")
-            .arg("--config")
+            .args(["--json", "--config"])
             .arg(self.path("provision.toml"))
             .args(arguments)
             .env_remove("JOURNAL_STREAM")
             .stdin(Stdio::null());
-        run_command(&mut command)
+        command
+    }
+
+    pub(crate) fn status(&self) -> CommandOutput {
+        run_command(&mut self.command(&["status"]))
     }
 
     /// The names of the backups.
     pub(crate) fn names(&self) -> Vec<String> {
         let mut names: Vec<String> = std::fs::read_dir(self.backups())
             .expect("the directory")
-            .map(|entry| {
-                entry
-                    .expect("an entry")
-                    .file_name()
-                    .into_string()
-                    .expect("a name")
-            })
+            .map(|entry| entry.expect("an entry").file_name())
+            .map(|name| name.into_string().expect("a name"))
             .collect();
         names.sort();
         names
@@ -480,20 +471,11 @@ pub(crate) fn flip_bit(path: &Path) {
 
 /// Runs `provision backup SUBCOMMAND` successfully, and returns its peak memory in bytes.
 pub(crate) fn peak_memory(host: &Host, subcommand: &str) -> u64 {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_provision"));
-    command
-        .arg("--json")
-        .arg("--config")
-        .arg(host.path("provision.toml"))
-        .args(["backup", subcommand, "--dir"])
-        .arg(host.backups())
-        .arg("--state-dir")
-        .arg(host.path("state"))
-        .arg("--server")
-        .arg(holdfast())
-        .stdin(Stdio::null())
-        .stdout(Stdio::null());
-    let mut process = command.spawn().expect("provision runs");
+    let mut command = host.backup_command(subcommand);
+    let mut process = command
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("provision runs");
     let status = format!("/proc/{}/status", process.id());
     let mut peak = 0;
     let exit_status = wait_for("the end of provision", || {

@@ -9,8 +9,8 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::disaster::{CLUSTER_TOKEN, run};
-use crate::fixture::{Host, free_port, start, tool};
+use crate::disaster::{run, run_restore};
+use crate::fixture::{Host, free_port, start, tool, wait_for};
 
 #[test]
 fn format_v2_data_dir_opens_and_its_backup_and_archive_restore() {
@@ -30,8 +30,7 @@ fn format_v2_data_dir_opens_and_its_backup_and_archive_restore() {
         let member = start(&data, "n1", port, &[]);
         let as_root =
             |arguments: &[&str]| tool(&member, &[arguments, &["--user=root:root"]].concat());
-        let history =
-            crate::fixture::wait_for("the member", || as_root(&["history", "signed"]).ok());
+        let history = wait_for("the member", || as_root(&["history", "signed"]).ok());
         let change = &history["changes"][0];
         assert_eq!(
             (&change["time"], &change["user"]),
@@ -49,25 +48,14 @@ fn format_v2_data_dir_opens_and_its_backup_and_archive_restore() {
         listed.result()["archive"],
         json!(["2026-12-26T01:34:02Z", "2026-12-26T01:34:11Z"])
     );
-    run(
-        &host,
-        "restore",
-        &data,
-        &["--at=2026-12-26T01:34:14Z", "--plan"],
-    )
-    .expect(8);
+    let not_archived = ["--at=2026-12-26T01:34:14Z", "--plan"];
+    run(&host, "restore", &data, &not_archived).expect(8);
     for (at, value) in [
         ("2026-12-26T01:34:05Z", None),
         ("2026-12-26T01:34:11Z", Some("2")),
         ("latest", Some("3")),
     ] {
-        run(
-            &host,
-            "restore",
-            &data,
-            &["--at", at, "--confirm", CLUSTER_TOKEN],
-        )
-        .expect(0);
+        run_restore(&host, &data, &["--at", at]).expect(0);
         let member = start(&data, "n1", port, &[]);
         member.leader();
         assert_eq!(member.get("base"), Some(b"0".to_vec()));

@@ -3,18 +3,16 @@
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
-use crate::fixture::{Host, cluster, flip_bit, holdfast, run_command};
+use crate::fixture::{Host, KEEP_ONE, cluster, flip_bit, holdfast, run_command, single_member};
 
 #[test]
 fn backup_is_verified_recorded_and_passes_a_drill() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let members = cluster(dir.path(), &["n1"]);
-    members[0].fill(50, 1000);
-    let host = Host::for_member(&members[0], "");
+    let (_dir, member) = single_member(50, 1000);
+    let host = Host::for_member(&member, "");
     let created = host.backup("create", &[]).expect(0);
     let meta = created.result()["backup"].clone();
-    assert_eq!(meta["revision"], members[0].revision());
-    assert_eq!(meta["member_id"], format!("{:x}", members[0].id()));
+    assert_eq!(meta["revision"], member.revision());
+    assert_eq!(meta["member_id"], format!("{:x}", member.id()));
 
     // Verify the backup with coreutils and the server's own tool.
     let [name] = &host.names()[..] else {
@@ -53,15 +51,10 @@ fn backup_is_verified_recorded_and_passes_a_drill() {
 
 #[test]
 fn corrupt_backup_fails_drill_and_is_marked_invalid() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let members = cluster(dir.path(), &["n1"]);
-    members[0].fill(50, 1000);
-    let host = Host::for_member(
-        &members[0],
-        "[backup]\nretention = { hourly = 0, daily = 0, weekly = 1 }",
-    );
+    let (_dir, member) = single_member(50, 1000);
+    let host = Host::for_member(&member, KEEP_ONE);
     host.backup("create", &[]).expect(0);
-    members[0].fill(1, 10);
+    member.fill(1, 10);
     host.backup("create", &[]).expect(0);
     let [older, newer] = &host.names()[..] else {
         panic!("{:?}", host.names())
@@ -70,10 +63,8 @@ fn corrupt_backup_fails_drill_and_is_marked_invalid() {
 
     host.backup("drill", &[]).expect(9);
     let verdict = host.drill_verdict();
-    assert_eq!(
-        (&verdict["passed"], &verdict["backup"]),
-        (&false.into(), &newer.as_str().into())
-    );
+    assert_eq!(verdict["passed"], false);
+    assert_eq!(verdict["backup"], **newer);
     assert!(verdict["why"].to_string().contains("SHA-256"), "{verdict}");
 
     let verified = host.backup("verify", &["--all"]).expect(9);
@@ -129,29 +120,25 @@ fn backup_prefers_a_follower_and_falls_back_to_leader() {
 
 #[test]
 fn prune_is_refused_after_a_failed_backup() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let mut members = cluster(dir.path(), &["n1"]);
-    let host = Host::for_member(
-        &members[0],
-        "[backup]\nretention = { hourly = 0, daily = 0, weekly = 1 }",
-    );
+    let (_dir, member) = single_member(0, 0);
+    let host = Host::for_member(&member, KEEP_ONE);
     for number in 0..2 {
-        members[0].fill(1 + number, 10);
+        member.fill(1 + number, 10);
         host.backup("create", &[]).expect(0);
     }
     assert_eq!(host.names().len(), 2);
-    members.remove(0).kill();
+    member.kill();
     host.backup("create", &[]).expect(6);
     let refused = host.backup("prune", &[]).expect(8);
-    assert!(refused.text().contains("exit code 6"), "{refused:?}");
+    refused.expect_text("exit code 6");
     assert_eq!(host.names().len(), 2);
 }
 
 #[test]
 fn full_disk_is_reported_without_leftovers() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let members = cluster(dir.path(), &["n1"]);
-    let host = Host::for_member(&members[0], "");
+    let (_dir, member) = single_member(0, 0);
+    let host = Host::for_member(&member, "");
+    let create = host.backup_command("create");
     let mut command = Command::new("unshare");
     command
         .args(["--mount", "sh", "-c"])
@@ -161,31 +148,18 @@ fn full_disk_is_reported_without_leftovers() {
         )
         .arg("sh")
         .arg(host.backups())
-        .arg(env!("CARGO_BIN_EXE_provision"))
-        .arg("--json")
-        .arg("--config")
-        .arg(host.path("provision.toml"))
-        .args(["backup", "create", "--dir"])
-        .arg(host.backups())
-        .arg("--state-dir")
-        .arg(host.path("state"))
-        .arg("--server")
-        .arg(holdfast())
+        .arg(create.get_program())
+        .args(create.get_args())
         .env("DIR", host.backups());
     let output = run_command(&mut command).expect(1);
-    assert!(
-        output.text().contains("not enough space for a backup"),
-        "{output:?}"
-    );
+    output.expect_text("not enough space for a backup");
     assert!(!output.errors.contains("holdfast-2"), "{output:?}");
 }
 
 #[test]
 fn progress_bar_is_shown_only_on_a_terminal() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let members = cluster(dir.path(), &["n1"]);
-    members[0].fill(50, 1000);
-    let host = Host::for_member(&members[0], "");
+    let (_dir, member) = single_member(50, 1000);
+    let host = Host::for_member(&member, "");
     let script = "\"$PROVISION\" --config \"$HOST/provision.toml\" backup create \
         --dir \"$HOST/backups\" --state-dir \"$HOST/state\" --server \"$SERVER\"";
     let run = |program: &str, arguments: &[&str]| {

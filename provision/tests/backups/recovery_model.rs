@@ -20,7 +20,7 @@ use proto::etcdserverpb::{
 };
 
 use crate::archive::{Archiver, next_second, now};
-use crate::disaster::{CLUSTER_TOKEN, run};
+use crate::disaster::{run, run_restore};
 use crate::fixture::{Host, Member, call, cluster, free_port, start, tool, wait_for};
 use crate::s3_server::{S3Server, SECRET, credentials};
 
@@ -198,10 +198,8 @@ impl Fixture {
 
     /// Replaces a host with a new one that has no data, backups or state.
     fn replace(&mut self, index: usize) {
-        let (id, port) = (
-            self.nodes[index].member.id(),
-            self.nodes[index].member.port(),
-        );
+        let member = &self.nodes[index].member;
+        let (id, port) = (member.id(), member.port());
         drop(self.nodes.remove(index));
         let url = &self.nodes[0].member.url;
         let peer = format!("http://127.0.0.1:{}", free_port());
@@ -377,42 +375,26 @@ fn undo_and_point_in_time_restore_match_acknowledged_writes() {
             let revision = plan.expect("no refusal")["to_revision"]
                 .as_i64()
                 .expect("a revision");
-            model.check(
-                second,
-                &keys_at(&node.member, revision),
-                &format!("undo through {}", node.name),
-            );
+            let keys = keys_at(&node.member, revision);
+            model.check(second, &keys, &format!("undo through {}", node.name));
         }
         let node = &fixture.nodes[rng.usize(..3)];
-        let plan = run(
-            &node.host,
-            "restore",
-            &node.member.data,
-            &["--at", &at, "--plan"],
-        );
+        let data = &node.member.data;
+        let plan = run(&node.host, "restore", data, &["--at", &at, "--plan"]);
         if plan.code == 8 && second < kept_from {
-            assert!(plan.text().contains("nearest restorable time"), "{plan:?}");
+            plan.expect_text("nearest restorable time");
             continue;
         }
         let revision = plan.expect(4).result()["revision"]
             .as_i64()
             .expect("a revision");
-        model.check(
-            second,
-            &keys_at(&node.member, revision),
-            &format!("restore on {}", node.name),
-        );
+        let keys = keys_at(&node.member, revision);
+        model.check(second, &keys, &format!("restore on {}", node.name));
     }
     let mut any_second = || rng.u64(kept_from..=last);
     let second = any_second();
-    let undo = [
-        "undo",
-        "/model/",
-        "--prefix",
-        "--yes",
-        "--to",
-        &format!("@{second}"),
-    ];
+    let at = format!("@{second}");
+    let undo = ["undo", "/model/", "--prefix", "--yes", "--to", &at];
     tool(&fixture.nodes[1].member, &undo).expect("undone");
     model.check(second, &keys_at(&fixture.nodes[2].member, 0), "undo");
 
@@ -426,13 +408,7 @@ fn undo_and_point_in_time_restore_match_acknowledged_writes() {
     let mut attempts = Vec::new();
     let restore = |member: &mut Member, second: u64| {
         member.stop(Signal::SIGKILL);
-        run(
-            &host,
-            "restore",
-            &member.data,
-            &["--at", &format!("@{second}"), "--confirm", CLUSTER_TOKEN],
-        )
-        .expect(0);
+        run_restore(&host, &member.data, &["--at", &format!("@{second}")]).expect(0);
         member.restart();
         keys_at(member, 0)
     };

@@ -4,16 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use crate::fixture::{Host, Member, cluster, flip_bit, holdfast, peak_memory};
+use crate::fixture::{Host, KEEP_ONE, Member, flip_bit, holdfast, peak_memory, single_member};
 use crate::s3_server::{S3Options, S3Server, SECRET, credentials, failing_proxy, section};
-
-/// Starts one member. Also returns the temporary directory for the member's data and the credentials.
-pub(crate) fn member(keys: u32, bytes: usize) -> (tempfile::TempDir, Member) {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let member = cluster(dir.path(), &["n1"]).remove(0);
-    member.fill(keys, bytes);
-    (dir, member)
-}
 
 fn host(dir: &Path, member: &Member, store: &S3Server, more: &str) -> Host {
     Host::for_member(member, &store.section(&credentials(dir, SECRET), more))
@@ -21,26 +13,17 @@ fn host(dir: &Path, member: &Member, store: &S3Server, more: &str) -> Host {
 
 #[test]
 fn remote_backup_can_be_uploaded_verified_drilled_and_pruned() {
-    let (dir, member) = member(20, 1000);
+    let (dir, member) = single_member(20, 1000);
     let store = S3Server::start(S3Options {
         is_shared: true,
         ..S3Options::default()
     });
-    let more = "[backup]\nretention = { hourly = 0, daily = 0, weekly = 1 }\n";
-    let host = Host::for_member(
-        &member,
-        &format!(
-            "{more}{}",
-            store.section(&credentials(dir.path(), SECRET), "")
-        ),
-    );
+    let section = store.section(&credentials(dir.path(), SECRET), "");
+    let host = Host::for_member(&member, &format!("{KEEP_ONE}{section}"));
     for number in 0..2 {
         member.fill(1 + number, 10);
         let created = host.backup("create", &[]).expect(0);
-        let location = created.result()["remote"]
-            .as_str()
-            .expect("a place")
-            .to_owned();
+        let location = created.result()["remote"].as_str().expect("a URL");
         assert!(location.contains("/backups/fleet/one/"), "{location}");
     }
     let listed = host.backup("list", &["--remote"]).expect(0);
@@ -55,10 +38,8 @@ fn remote_backup_can_be_uploaded_verified_drilled_and_pruned() {
     }
     host.backup("drill", &[]).expect(0);
     let verdict = host.drill_verdict();
-    assert_eq!(
-        (&verdict["passed"], &verdict["backup"]),
-        (&true.into(), &newest.as_str().into())
-    );
+    assert_eq!(verdict["passed"], true);
+    assert_eq!(verdict["backup"], newest);
     assert!(
         verdict["origin"].to_string().contains("http://127.0.0.1"),
         "{verdict}"
@@ -71,20 +52,15 @@ fn remote_backup_can_be_uploaded_verified_drilled_and_pruned() {
     member.fill(3, 10);
     host.backup("create", &[]).expect(0);
     let pruned = host.backup("prune", &[]).expect(0);
-    assert_eq!(
-        pruned.result()["removed_from_remote"]
-            .as_array()
-            .expect("names")
-            .len(),
-        2
-    );
+    let removed = pruned.result()["removed_from_remote"].as_array();
+    assert_eq!(removed.expect("names").len(), 2);
     assert_eq!(store.objects("SHA256SUMS").len(), 1);
     assert_eq!(store.objects("snapshot.db").len(), 1);
 }
 
 #[test]
 fn upload_with_wrong_secret_key_or_bucket_fails_but_keeps_local_backup() {
-    let (dir, member) = member(5, 10);
+    let (dir, member) = single_member(5, 10);
     let store = S3Server::plain();
     let good = store.section(&credentials(dir.path(), SECRET), "");
     let cases = [
@@ -100,7 +76,7 @@ fn upload_with_wrong_secret_key_or_bucket_fails_but_keeps_local_backup() {
             credentials(dir.path(), "another/secret");
         }
         let failed = host.backup("create", &[]).expect(1);
-        assert!(failed.text().contains(expected), "{expected}: {failed:#?}");
+        failed.expect_text(expected);
         assert!(
             !failed.text().contains(SECRET),
             "the secret is in the output"
@@ -114,7 +90,7 @@ fn upload_with_wrong_secret_key_or_bucket_fails_but_keeps_local_backup() {
 
 #[test]
 fn interrupted_upload_leaves_no_valid_backup() {
-    let (dir, member) = member(40, 1 << 20);
+    let (dir, member) = single_member(40, 1 << 20);
     let store = S3Server::plain();
     let key = credentials(dir.path(), SECRET);
     // Interrupt the upload during its first part, then during its second part.
@@ -122,7 +98,7 @@ fn interrupted_upload_leaves_no_valid_backup() {
         let proxy = failing_proxy(store.address, bytes);
         let host = Host::for_member(&member, &section(&format!("http://{proxy}"), &key, ""));
         let failed = host.backup("create", &[]).expect(1);
-        assert!(failed.text().contains("127.0.0.1"), "{failed:#?}");
+        failed.expect_text("127.0.0.1");
         assert_eq!(host.names().len(), 1, "it stays on the host");
         assert_eq!(store.objects("SHA256SUMS").len(), 0);
     }
@@ -133,7 +109,7 @@ fn interrupted_upload_leaves_no_valid_backup() {
 
 #[test]
 fn truncated_or_modified_remote_backups_are_invalid() {
-    let (dir, member) = member(20, 1000);
+    let (dir, member) = single_member(20, 1000);
     let store = S3Server::plain();
     let host = host(dir.path(), &member, &store, "");
     let mut names = Vec::new();
@@ -156,7 +132,7 @@ fn truncated_or_modified_remote_backups_are_invalid() {
     // Change the content but not the size, so that the damage is only detected by reading the object.
     flip_bit(changed);
     let drilled = host.backup("drill", &[]).expect(9);
-    assert!(drilled.text().contains("SHA-256"), "{drilled:#?}");
+    drilled.expect_text("SHA-256");
     assert_eq!(host.drill_verdict()["backup"], *names[1]);
     host.backup("verify", &["--remote", &names[1]]).expect(9);
     host.backup("drill", &[]).expect(0);
@@ -165,14 +141,14 @@ fn truncated_or_modified_remote_backups_are_invalid() {
 
 #[test]
 fn full_object_store_is_reported() {
-    let (dir, member) = member(40, 1 << 20);
+    let (dir, member) = single_member(40, 1 << 20);
     let store = S3Server::start(S3Options {
         disk_mib: Some(24),
         ..S3Options::default()
     });
     let host = host(dir.path(), &member, &store, "");
     let failed = host.backup("create", &[]).expect(1);
-    assert!(failed.text().contains("rejected"), "{failed:#?}");
+    failed.expect_text("rejected");
     assert_eq!(host.names().len(), 1);
     let listed = host.backup("list", &["--remote"]).expect(0).text();
     assert!(!listed.contains("\"verified\":true"), "{listed}");
@@ -180,7 +156,7 @@ fn full_object_store_is_reported() {
 
 #[test]
 fn a_large_backup_needs_little_memory() {
-    let (dir, member) = member(120, 1 << 20);
+    let (dir, member) = single_member(120, 1 << 20);
     let store = S3Server::plain();
     let host = host(dir.path(), &member, &store, "");
     let peak = peak_memory(&host, "create");
@@ -194,7 +170,7 @@ fn a_large_backup_needs_little_memory() {
 
 #[test]
 fn store_certificate_must_match_ca_file() {
-    let (dir, member) = member(5, 10);
+    let (dir, member) = single_member(5, 10);
     let (tls, authority) = certificates();
     let store = S3Server::start(S3Options {
         tls: Some(tls),
@@ -212,7 +188,7 @@ fn store_certificate_must_match_ca_file() {
     };
     of(&good).backup("create", &[]).expect(0);
     let failed = of(&other).backup("create", &[]).expect(1);
-    assert!(failed.text().contains("certificate"), "{failed:#?}");
+    failed.expect_text("certificate");
     assert_eq!(store.objects("SHA256SUMS").len(), 1);
 }
 
@@ -241,18 +217,13 @@ fn certificates() -> (Arc<rustls::ServerConfig>, String) {
 
 #[test]
 fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
-    let (dir, member) = member(20, 1000);
+    let (dir, member) = single_member(20, 1000);
     let store = S3Server::plain();
     let identity = dir.path().join("identity.txt");
     let made = Command::new("age-keygen").arg("-o").arg(&identity).output();
     let made = made.expect("age-keygen can be run: `make deps` installs it");
     let stderr = String::from_utf8_lossy(&made.stderr).into_owned();
-    let recipient = stderr
-        .trim()
-        .rsplit(' ')
-        .next()
-        .expect("a recipient")
-        .to_owned();
+    let recipient = stderr.trim().rsplit(' ').next().expect("a recipient");
     let encrypt_config = format!("encrypt_to = [\"{recipient}\"]");
     let decrypt_config = format!("{encrypt_config}\nidentity = \"{}\"", identity.display());
 
@@ -268,11 +239,8 @@ fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
 
     let reader = host(dir.path(), &member, &store, &decrypt_config);
     reader.backup("drill", &[]).expect(0);
-    assert!(
-        reader.drill_verdict()["origin"]
-            .to_string()
-            .contains("127.0.0.1")
-    );
+    let origin = reader.drill_verdict()["origin"].to_string();
+    assert!(origin.contains("127.0.0.1"), "{origin}");
 
     // The backup can also be decrypted without provision.
     let compressed = dir.path().join("plain.db.gz");

@@ -156,20 +156,13 @@ fn collect_files(dir: &Path, found: &mut Vec<PathBuf>) {
 /// Mounts a small file system at `root`, in a mount namespace private to this thread and its children.
 fn mount_small_disk(root: &Path, size: u32) {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("a mount namespace");
-    for arguments in [
-        vec!["--make-rprivate".to_owned(), "/".to_owned()],
-        vec![
-            "-t".to_owned(),
-            "tmpfs".to_owned(),
-            "-o".to_owned(),
-            format!("size={size}m"),
-            "small-disk".to_owned(),
-            root.display().to_string(),
-        ],
-    ] {
-        let ended = Command::new("mount").args(&arguments).status();
-        assert!(ended.expect("mount").success(), "{arguments:?}");
-    }
+    let mount = |arguments: &[&str], target: &Path| {
+        let status = Command::new("mount").args(arguments).arg(target).status();
+        assert!(status.expect("mount").success(), "{arguments:?}");
+    };
+    mount(&["--make-rprivate"], Path::new("/"));
+    let size = format!("size={size}m");
+    mount(&["-t", "tmpfs", "-o", &size, "small-disk"], root);
 }
 
 async fn serve(listener: TcpListener, service: S3Service, options: S3Options, state: Arc<State>) {
@@ -225,11 +218,7 @@ async fn respond(
         return Ok(refusal);
     }
     if head.method == Method::DELETE && state.refuses_deletes.load(Ordering::SeqCst) {
-        return Ok(error_response(
-            StatusCode::FORBIDDEN,
-            "AccessDenied",
-            "Access Denied",
-        ));
+        return Ok(access_denied("Access Denied"));
     }
     let query = head.uri.query().unwrap_or_default().to_owned();
     let is_download = head.method == Method::GET && query.is_empty();
@@ -253,11 +242,7 @@ fn violation(head: &Parts, body: &[u8]) -> Option<Response<s3s::Body>> {
     };
     if head.headers.keys().any(|name| is_unsigned(name.as_str())) {
         let message = "There were headers present in the request which were not signed";
-        return Some(error_response(
-            StatusCode::FORBIDDEN,
-            "AccessDenied",
-            message,
-        ));
+        return Some(access_denied(message));
     }
     let (code, message) = match value("content-md5") {
         Some(digest) if digest != BASE64_STANDARD.encode(Md5::digest(body)) => (
@@ -271,6 +256,10 @@ fn violation(head: &Parts, body: &[u8]) -> Option<Response<s3s::Body>> {
         _ => return None,
     };
     Some(error_response(StatusCode::BAD_REQUEST, code, message))
+}
+
+fn access_denied(message: &str) -> Response<s3s::Body> {
+    error_response(StatusCode::FORBIDDEN, "AccessDenied", message)
 }
 
 fn error_response(status: StatusCode, code: &str, message: &str) -> Response<s3s::Body> {

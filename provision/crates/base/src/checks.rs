@@ -168,7 +168,8 @@ impl Check {
 }
 
 impl CheckResult {
-    fn new(name: String, found: Result<String, String>) -> CheckResult {
+    /// Builds a result from the observed state, which is `Err` if the check failed.
+    pub fn new(name: String, found: Result<String, String>) -> CheckResult {
         let passed = found.is_ok();
         let (Ok(found) | Err(found)) = found;
         CheckResult {
@@ -306,77 +307,47 @@ impl RawCheck {
     fn validate(self) -> Result<Check, String> {
         self.require_one_subject()?;
         let attributes = self.attributes()?;
-        let check = match self {
-            Self {
-                file: Some(path),
-                empty,
-                ..
-            } => Check::Entry(EntryCheck::File {
+        let check = if let Some(path) = self.file {
+            Check::Entry(EntryCheck::File {
                 path: absolute(path)?,
                 attributes,
-                empty,
-            }),
-            Self {
-                folder: Some(path),
-                empty,
-                without_prefix,
-                ..
-            } => Check::Entry(EntryCheck::Dir {
+                empty: self.empty,
+            })
+        } else if let Some(path) = self.folder {
+            Check::Entry(EntryCheck::Dir {
                 path: absolute(path)?,
                 attributes,
-                empty,
-                without_prefix,
-            }),
-            Self {
-                absent: Some(path), ..
-            } => Check::Entry(EntryCheck::Absent {
-                path: absolute(path)?,
-            }),
-            Self {
-                unit: Some(_),
-                active: None,
-                enabled: None,
-                ..
-            } => {
+                empty: self.empty,
+                without_prefix: self.without_prefix,
+            })
+        } else if let Some(path) = self.absent {
+            let path = absolute(path)?;
+            Check::Entry(EntryCheck::Absent { path })
+        } else if let Some(name) = self.unit {
+            if self.active.is_none() && self.enabled.is_none() {
                 return Err("unit needs active or enabled".to_owned());
             }
-            Self {
-                unit: Some(name),
-                active,
-                enabled,
-                ..
-            } => Check::Unit {
+            Check::Unit {
                 name,
-                active,
-                enabled,
-            },
-            Self {
-                port: Some(port), ..
-            } => Check::Port(port),
-            Self {
-                command: Some(argv),
-                exit,
-                output,
-                ..
-            } => {
-                if argv.is_empty() {
-                    return Err("command needs a program".to_owned());
-                }
-                Check::Command {
-                    argv,
-                    exit: exit.unwrap_or(0),
-                    output,
-                }
+                active: self.active,
+                enabled: self.enabled,
             }
-            Self {
-                sysctl: Some(key),
-                value,
-                ..
-            } => Check::Sysctl {
-                key,
-                value: value.ok_or("sysctl needs a value")?,
-            },
-            _ => return Err("a check needs a subject".to_owned()),
+        } else if let Some(port) = self.port {
+            Check::Port(port)
+        } else if let Some(argv) = self.command {
+            if argv.is_empty() {
+                return Err("command needs a program".to_owned());
+            }
+            Check::Command {
+                argv,
+                exit: self.exit.unwrap_or(0),
+                output: self.output,
+            }
+        } else if let Some(key) = self.sysctl {
+            let value = self.value.ok_or("sysctl needs a value")?;
+            Check::Sysctl { key, value }
+        } else {
+            return Err("a check needs a subject".to_owned());
         };
         Ok(check)
     }

@@ -16,21 +16,14 @@ pub fn now() -> Instant {
 }
 
 /// The current Unix time in seconds, or zero if the clock is set before 1970.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "backups, histories and reports carry the date"
-)]
 pub fn unix_seconds() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs()
+    unix_time().as_secs()
 }
 
 /// The time since the Unix epoch, for comparison with another host's clock; zero if the clock is set before 1970.
 #[expect(
     clippy::disallowed_methods,
-    reason = "clocks of members are compared with this one"
+    reason = "backups carry the date, and clocks of members are compared with this one"
 )]
 pub fn unix_time() -> Duration {
     SystemTime::now()

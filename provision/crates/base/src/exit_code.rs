@@ -6,26 +6,26 @@ use std::process::ExitCode;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// Done, or nothing to do.
-    Done,
+    Done = 0,
     /// A failure that no other code describes.
-    Failed,
+    Failed = 1,
     /// At least one check of the host failed.
-    CheckFailed,
+    CheckFailed = 2,
     /// The configuration or the command line is invalid; nothing was changed.
-    BadConfiguration,
+    BadConfiguration = 3,
     /// Changes are pending, or a file was edited by hand.
-    ChangesPending,
+    ChangesPending = 4,
     /// The work was deferred, because a lock is held or a condition is not met. The systemd units count this code as
     /// success.
-    Deferred,
+    Deferred = 5,
     /// The member does not respond, or reports that it is unhealthy.
-    Unhealthy,
+    Unhealthy = 6,
     /// Part of the work is done; the next run resumes it.
-    PartlyDone,
+    PartlyDone = 7,
     /// Refused because data could be lost.
-    RefusedForSafety,
+    RefusedForSafety = 8,
     /// The result (a backup, an image) failed its verification.
-    VerificationFailed,
+    VerificationFailed = 9,
 }
 
 impl Exit {
@@ -46,18 +46,7 @@ impl Exit {
     /// The numeric exit code.
     #[must_use]
     pub fn code(self) -> u8 {
-        match self {
-            Exit::Done => 0,
-            Exit::Failed => 1,
-            Exit::CheckFailed => 2,
-            Exit::BadConfiguration => 3,
-            Exit::ChangesPending => 4,
-            Exit::Deferred => 5,
-            Exit::Unhealthy => 6,
-            Exit::PartlyDone => 7,
-            Exit::RefusedForSafety => 8,
-            Exit::VerificationFailed => 9,
-        }
+        self as u8
     }
 }
 

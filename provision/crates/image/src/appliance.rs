@@ -61,11 +61,8 @@ pub(super) struct Appliance {
 /// Starts the appliance unless it is already running, then puts and gets a key as a smoke test.
 pub(super) fn start(plan: &AppliancePlan) -> Result<Appliance, ImageError> {
     if !plan.image.is_file() {
-        return Err(ImageError::Missing {
-            what: "image",
-            path: plan.image.clone(),
-            remedy: "make it with `provision image build`".to_owned(),
-        });
+        let remedy = "make it with `provision image build`";
+        return Err(ImageError::missing("image", &plan.image, remedy));
     }
     let _lock = DirLock::acquire(&plan.dir)?;
     let dir = fs::canonicalize(&plan.dir).map_err(file_error("find", &plan.dir))?;
@@ -337,7 +334,7 @@ mod tests {
                 .arg("check")
                 .arg(disk)
                 .run()
-                .expect("its ground is there");
+                .expect("its backing file exists");
         }
     }
 

@@ -59,11 +59,8 @@ pub(super) struct BootTestPlan {
 /// Runs the whole boot test; the report is complete even if parts failed.
 pub(super) fn run(plan: &BootTestPlan) -> Result<TestReport, ImageError> {
     if !plan.image.is_file() {
-        return Err(ImageError::Missing {
-            what: "image",
-            path: plan.image.clone(),
-            remedy: "make it with `provision image build`".to_owned(),
-        });
+        let remedy = "make it with `provision image build`";
+        return Err(ImageError::missing("image", &plan.image, remedy));
     }
     let _lock = DirLock::acquire(&plan.work)?;
     let mut test = BootTest::prepare(plan)?;
@@ -145,12 +142,7 @@ impl<'a> BootTest<'a> {
         let bytes = self.report.figures.image_bytes;
         let ImageDescription { name, budget, .. } = &self.plan.description;
         let result = budget.check_file_size(name, bytes);
-        self.record_result(
-            "budget",
-            "the image is within its size budget",
-            clock::now(),
-            result,
-        );
+        self.run_case("budget", "the image is within its size budget", || result);
     }
 
     fn inspect_image(&mut self) -> Result<(), ImageError> {
@@ -350,30 +342,17 @@ impl<'a> BootTest<'a> {
             elapsed: start_time.elapsed(),
             cpu_time: machine.cpu_time(),
         };
-        let answered = got.is_ok();
-        if answered {
-            step.done("");
-        } else {
-            step.failed();
-        }
-        self.record_result(
-            part,
-            name,
-            start_time,
-            got.map(|_| format!("after {:.1} s", took.elapsed.as_secs_f64())),
-        );
-        answered.then_some(took)
+        let responded = got.is_ok();
+        step.finish(&got);
+        let result = got.map(|_| format!("after {:.1} s", took.elapsed.as_secs_f64()));
+        self.record_result(part, name, start_time, result);
+        responded.then_some(took)
     }
 
     fn check_boot_time(&mut self, took: BootTime) {
         let ImageDescription { name, budget, .. } = &self.plan.description;
         let result = budget.check_boot_time(name, self.accelerator, took);
-        self.record_result(
-            "budget",
-            "the boot is within its time budget",
-            clock::now(),
-            result,
-        );
+        self.run_case("budget", "the boot is within its time budget", || result);
     }
 
     fn put_and_get(&mut self, started: &RunningGuest) {
@@ -394,17 +373,9 @@ impl<'a> BootTest<'a> {
                 guest.try_text(&["true"])
             });
         let is_in = logged_in.is_ok();
-        if is_in {
-            step.done("");
-        } else {
-            step.failed();
-        }
-        self.record_result(
-            started.part,
-            "SSH accepts the credential's key",
-            start_time,
-            logged_in,
-        );
+        step.finish(&logged_in);
+        let name = "SSH accepts the credential's key";
+        self.record_result(started.part, name, start_time, logged_in);
         is_in
     }
 
@@ -472,41 +443,23 @@ impl<'a> BootTest<'a> {
         let ended = started
             .machine
             .wait_for_power_off(&mut step, POWER_OFF_TIMEOUT);
-        match &ended {
-            Ok(()) => {
-                step.done("");
-            }
-            Err(_) => step.failed(),
-        }
+        step.finish(&ended);
         let disk = ended.is_ok().then(|| started.machine.plan().disk.clone());
-        self.record_result(
-            started.part,
-            "powers off cleanly",
-            start_time,
-            ended.map(|()| String::new()),
-        );
+        let result = ended.map(|()| String::new());
+        self.record_result(started.part, "powers off cleanly", start_time, result);
         disk
     }
 
     fn check_image_unchanged(&mut self) -> Result<(), ImageError> {
         let start_time = clock::now();
         let after = digest::of_file(&self.plan.image)?;
-        let same = after == self.report.figures.sha256;
-        let found = if same {
-            "same sha256".to_owned()
+        let found = if after == self.report.figures.sha256 {
+            Ok("same sha256".to_owned())
         } else {
-            format!("now {after}")
+            Err(format!("now {after}"))
         };
         let name = "the file was not changed by its boots".to_owned();
-        self.record(
-            "sealed",
-            start_time,
-            CheckResult {
-                name,
-                passed: same,
-                found,
-            },
-        );
+        self.record("sealed", start_time, CheckResult::new(name, found));
         Ok(())
     }
 
@@ -523,11 +476,7 @@ impl<'a> BootTest<'a> {
 
     fn skip(&mut self, part: &'static str, reason: String) {
         if self.plan.ci {
-            let verdict = CheckResult {
-                name: "can run on this host".to_owned(),
-                passed: false,
-                found: reason,
-            };
+            let verdict = CheckResult::new("can run on this host".to_owned(), Err(reason));
             self.record(part, clock::now(), verdict);
         } else {
             self.report.skipped.push(format!("{part}: {reason}"));
@@ -541,19 +490,8 @@ impl<'a> BootTest<'a> {
         start_time: Instant,
         result: Result<String, ImageError>,
     ) {
-        let (passed, found) = match result {
-            Ok(found) => (true, found),
-            Err(error) => (false, error.to_string()),
-        };
-        self.record(
-            part,
-            start_time,
-            CheckResult {
-                name: name.to_owned(),
-                passed,
-                found,
-            },
-        );
+        let found = result.map_err(|error| error.to_string());
+        self.record(part, start_time, CheckResult::new(name.to_owned(), found));
     }
 
     fn record(&mut self, part: &'static str, start_time: Instant, verdict: CheckResult) {
@@ -561,18 +499,12 @@ impl<'a> BootTest<'a> {
     }
 
     fn record_with_duration(&mut self, part: &'static str, time: Duration, verdict: CheckResult) {
-        let CheckResult {
-            name,
-            passed,
-            found,
-        } = verdict;
-        let seconds = time.as_secs_f64();
         self.report.cases.push(TestCase {
             part,
-            name,
-            passed,
-            found,
-            seconds,
+            name: verdict.name,
+            passed: verdict.passed,
+            found: verdict.found,
+            seconds: time.as_secs_f64(),
         });
     }
 }
@@ -596,12 +528,9 @@ fn virtual_size(image: &Path) -> Result<u64, ImageError> {
         .run()?
         .text();
     let info: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
-    info["virtual-size"].as_u64().ok_or_else(|| {
-        ImageError::description(
-            image.display().to_string(),
-            "qemu-img does not report its size",
-        )
-    })
+    info["virtual-size"]
+        .as_u64()
+        .ok_or_else(|| ImageError::invalid(image, "qemu-img does not report its size"))
 }
 
 fn expect_value(client: &EtcdctlClient) -> Result<String, ImageError> {
@@ -649,15 +578,9 @@ fn run_service(guest: &Guest, unit: &str) -> Result<String, ImageError> {
     let invocation = guest
         .run(&["systemctl", "show", "-P", "InvocationID", unit])?
         .text();
-    let lines = guest
-        .run(&[
-            "journalctl",
-            "--no-pager",
-            "-o",
-            "cat",
-            &format!("_SYSTEMD_INVOCATION_ID={invocation}"),
-        ])?
-        .text();
+    let filter = format!("_SYSTEMD_INVOCATION_ID={invocation}");
+    let journal = ["journalctl", "--no-pager", "-o", "cat", &filter];
+    let lines = guest.run(&journal)?.text();
     if !run.status.success() {
         return Err(failed(unit, &format!("failed; its journal:\n{lines}")));
     }

@@ -37,7 +37,7 @@ pub(super) fn export(into: &Path) -> Result<usize, ImageError> {
             Ok(found) if found == content => {}
             Ok(_) => {
                 let message = "exists with other content; choose another directory";
-                return Err(ImageError::description(path.display().to_string(), message));
+                return Err(ImageError::invalid(&path, message));
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 missing.push((path, content));

@@ -222,12 +222,17 @@ fn test(arguments: &TestArguments, output: &Output) -> Result<(), ImageError> {
     }
     output.line(report.table().trim_end());
     output.result(json!(report));
-    let names: Vec<String> = report
-        .failures()
-        .iter()
-        .map(|case| case.name.clone())
-        .collect();
-    fail_on_failed_cases(&report.image, &names, report.cases.len())
+    let failures = report.failures();
+    if failures.is_empty() {
+        return Ok(());
+    }
+    let names: Vec<&str> = failures.iter().map(|case| case.name.as_str()).collect();
+    Err(ImageError::Verification {
+        image: report.image.clone(),
+        failed: names.len(),
+        total: report.cases.len(),
+        names: names.join(", "),
+    })
 }
 
 fn start(arguments: &StartArguments, output: &Output) -> Result<(), ImageError> {
@@ -252,16 +257,4 @@ fn start(arguments: &StartArguments, output: &Output) -> Result<(), ImageError> 
     ));
     output.result(json!(appliance));
     Ok(())
-}
-
-fn fail_on_failed_cases(image: &str, failed: &[String], total: usize) -> Result<(), ImageError> {
-    if failed.is_empty() {
-        return Ok(());
-    }
-    Err(ImageError::Verification {
-        image: image.to_owned(),
-        failed: failed.len(),
-        total,
-        names: failed.join(", "),
-    })
 }

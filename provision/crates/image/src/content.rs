@@ -63,11 +63,8 @@ impl SystemContent {
             return Self::read_tree(system);
         }
         if !system.is_file() {
-            return Err(ImageError::Missing {
-                what: "image or directory",
-                path: system.to_owned(),
-                remedy: "make it with `provision image build`".to_owned(),
-            });
+            let remedy = "make it with `provision image build`";
+            return Err(ImageError::missing("image or directory", system, remedy));
         }
         let sealed = OfflineImage::open(system, work)?;
         let status = sealed.read_text(DPKG_STATUS)?;

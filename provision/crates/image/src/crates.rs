@@ -59,12 +59,8 @@ pub(super) fn resolve_linked(
     let manifest = workspace.join("Cargo.toml");
     let lock = workspace.join("Cargo.lock");
     if !lock.is_file() {
-        return Err(ImageError::Missing {
-            what: "lock file",
-            path: lock,
-            remedy: "name the directory that the programs were built in with --workspace"
-                .to_owned(),
-        });
+        let remedy = "name the directory that the programs were built in with --workspace";
+        return Err(ImageError::missing("lock file", &lock, remedy));
     }
     let outcome = Subprocess::new("cargo")
         .args(["metadata", "--format-version=1", "--locked"])
@@ -76,13 +72,13 @@ pub(super) fn resolve_linked(
         ImageError::description("cargo metadata", format!("cannot be read: {error}"))
     })?;
     let text = fs::read_to_string(&lock).map_err(file_error("read", &lock))?;
-    let lock: LockFile = toml::from_str(&text)
-        .map_err(|error| ImageError::description(lock.display().to_string(), error.to_string()))?;
+    let lock: LockFile =
+        toml::from_str(&text).map_err(|error| ImageError::invalid(&lock, error.to_string()))?;
     let graph = DependencyGraph::new(&metadata, &lock);
     let found = programs.iter().map(|program| {
         graph.linked(program).ok_or_else(|| {
             let message = format!("has no package {program}");
-            ImageError::description(manifest.display().to_string(), message)
+            ImageError::invalid(&manifest, message)
         })
     });
     found.collect()

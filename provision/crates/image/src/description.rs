@@ -105,7 +105,7 @@ impl ImageDescription {
     /// Reads the description of an image and of its base system.
     pub(super) fn read(dir: &Path) -> Result<Self, ImageError> {
         let (path, text) = read(dir, "image.toml")?;
-        let invalid = |message| ImageError::description(path.display().to_string(), message);
+        let invalid = |message| ImageError::invalid(&path, message);
         let raw: RawDescription =
             toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         check_name("name", &raw.name).map_err(invalid)?;
@@ -123,9 +123,8 @@ impl ImageDescription {
         };
         let budget = match (&raw.budget, inherited) {
             (None, Some(inherited)) => inherited,
-            (own, _) => {
-                Budget::from_raw(own.as_ref().unwrap_or(&RawBudget::default())).map_err(invalid)?
-            }
+            (None, None) => Budget::default(),
+            (Some(own), _) => Budget::from_raw(own).map_err(invalid)?,
         };
         Ok(Self {
             dir: dir.to_owned(),
@@ -145,7 +144,7 @@ impl ImageDescription {
             toml::from_str::<RawDescription>(&text).is_ok_and(|raw| raw.like.is_some());
         if names_another {
             let message = "`like` cannot be chained; name the base image";
-            return Err(ImageError::description(path.display().to_string(), message));
+            return Err(ImageError::invalid(&path, message));
         }
         Self::read(dir)
     }
@@ -164,8 +163,8 @@ impl ImageDescription {
                 system: newer,
                 ..self
             }),
-            None => Err(ImageError::description(
-                self.dir.display().to_string(),
+            None => Err(ImageError::invalid(
+                &self.dir,
                 format!(
                     "the programs need glibc {major}.{minor}, and {} has an older one; build them on an older system, or name a newer one with newer_system",
                     self.system.name
@@ -195,7 +194,7 @@ impl BaseSystem {
     /// Reads the description of a base system.
     pub(super) fn read(dir: &Path) -> Result<Self, ImageError> {
         let (path, text) = read(dir, "system.toml")?;
-        let invalid = |message| ImageError::description(path.display().to_string(), message);
+        let invalid = |message| ImageError::invalid(&path, message);
         let raw: RawSystem = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         let like = raw.like.as_ref();
         let like = like.map(|like| Self::read(&dir.join(like)));
@@ -208,11 +207,8 @@ impl BaseSystem {
         for early in &system.early_files {
             let path = system.file(early);
             if !path.is_file() {
-                return Err(ImageError::Missing {
-                    what: "early file",
-                    path,
-                    remedy: "create it, or remove it from early_files in system.toml".to_owned(),
-                });
+                let remedy = "create it, or remove it from early_files in system.toml";
+                return Err(ImageError::missing("early file", &path, remedy));
             }
         }
         Ok(system)
@@ -269,11 +265,8 @@ impl BaseSystem {
 
     /// The source of the overlay file for a path on the target.
     pub(super) fn file(&self, target: &str) -> PathBuf {
-        let paths = self
-            .overlay_dirs()
-            .into_iter()
-            .map(|root| root.join(target));
-        let mut paths: Vec<PathBuf> = paths.collect();
+        let dirs = self.overlay_dirs();
+        let mut paths: Vec<PathBuf> = dirs.iter().map(|dir| dir.join(target)).collect();
         let own = paths.pop().unwrap_or_default();
         if own.exists() {
             own
@@ -303,8 +296,8 @@ impl BaseSystem {
                     continue;
                 }
                 if !metadata.is_file() {
-                    return Err(ImageError::description(
-                        path.display().to_string(),
+                    return Err(ImageError::invalid(
+                        &path,
                         "only files and directories can be copied into an image",
                     ));
                 }
@@ -409,22 +402,17 @@ mod tests {
     #[test]
     fn invalid_system_descriptions_are_rejected() {
         let base = "name = 'a'\nsuite = 'bookworm'\npackages = ['udev']\n";
-        check(&format!("{base}size = '8GiB'"), Ok(8 << 30));
-        check(&format!("{base}size = '8'"), Err("needs a unit"));
-        check(&format!("{base}size = '1.5GiB'"), Err("whole number"));
-        check(&format!("{base}size = '1MiB'"), Err("not between"));
-        check(
-            &format!("{base}size = '99999999999999TiB'"),
-            Err("too large"),
-        );
-        check(
-            &format!("{base}size = '8GiB'\ncolour = 1"),
-            Err("unknown field"),
-        );
-        check(
-            &format!("{base}size = '8GiB'\nearly_files = ['../x']"),
-            Err("early_files"),
-        );
+        for (more, expected) in [
+            ("size = '8GiB'", Ok(8 << 30)),
+            ("size = '8'", Err("needs a unit")),
+            ("size = '1.5GiB'", Err("whole number")),
+            ("size = '1MiB'", Err("not between")),
+            ("size = '99999999999999TiB'", Err("too large")),
+            ("size = '8GiB'\ncolour = 1", Err("unknown field")),
+            ("size = '8GiB'\nearly_files = ['../x']", Err("early_files")),
+        ] {
+            check(&format!("{base}{more}"), expected);
+        }
         check(
             "name = 'a b'\nsuite = 'c'\npackages = []\nsize = '8GiB'",
             Err("name \"a b\""),

@@ -12,9 +12,7 @@ pub(crate) enum ImageError {
     File {
         /// What was attempted, as in "read".
         attempt: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// The underlying I/O error.
         source: io::Error,
     },
     /// An image description, a checks file or an argument is invalid.
@@ -28,9 +26,7 @@ pub(crate) enum ImageError {
     /// An input of a step is missing.
     #[error("{what} {} is missing: {remedy}", path.display())]
     Missing {
-        /// The kind of input.
         what: &'static str,
-        /// The path at which the input was expected.
         path: PathBuf,
         /// How to create the missing input.
         remedy: String,
@@ -40,40 +36,29 @@ pub(crate) enum ImageError {
         "{program} is not installed: install the package that contains it; in a checkout of the sources, \
          packaging/tools/install-packages installs all of them"
     )]
-    ToolNotInstalled {
-        /// Name of the program.
-        program: String,
-    },
+    ToolNotInstalled { program: String },
     /// A program ran and failed.
     #[error("`{command}` ended with {status}; its last lines:\n{tail}")]
     Tool {
-        /// Command line as run.
         command: String,
         /// Exit code or signal.
         status: String,
-        /// The last lines of its output.
         tail: String,
     },
     /// A program timed out and was stopped.
     #[error("`{command}` did not end within {} s and was stopped; its last lines:\n{tail}", limit.as_secs())]
     ToolTimedOut {
-        /// Command line as run.
         command: String,
-        /// The timeout.
         limit: Duration,
-        /// The last lines of its output.
         tail: String,
     },
     /// A guest did not reach an expected state.
     #[error("{machine}: {message}; end of its serial log {}:\n{tail}", log.display())]
     Guest {
-        /// The name of the guest.
         machine: String,
         /// The state that was expected.
         message: String,
-        /// The path of the complete serial log.
         log: PathBuf,
-        /// The last lines of the guest's log.
         tail: String,
     },
     /// Checks of the built image failed.
@@ -81,11 +66,8 @@ pub(crate) enum ImageError {
     Verification {
         /// The image's file.
         image: String,
-        /// The number of failed checks.
         failed: usize,
-        /// The number of checks.
         total: usize,
-        /// The names of the failed checks.
         names: String,
     },
     /// An image does not match its checksums, or has no trusted signature.
@@ -93,7 +75,6 @@ pub(crate) enum ImageError {
     Untrusted {
         /// The image's name or file.
         image: String,
-        /// Why verification failed.
         reason: String,
     },
     /// An image exceeds the budget in its description.
@@ -110,12 +91,7 @@ pub(crate) enum ImageError {
     },
     /// Two systems differ.
     #[error("{first} and {second} differ")]
-    Different {
-        /// The first system.
-        first: String,
-        /// The second system.
-        second: String,
-    },
+    Different { first: String, second: String },
     /// Another run holds the directory's lock.
     #[error("{} is held by another run: wait for it to finish, or choose another directory", path.display())]
     Busy {
@@ -135,6 +111,19 @@ impl ImageError {
                 Exit::VerificationFailed
             }
             _ => Exit::Failed,
+        }
+    }
+
+    /// The file at `path` is invalid.
+    pub(super) fn invalid(path: &Path, message: impl Into<String>) -> Self {
+        Self::description(path.display().to_string(), message)
+    }
+
+    pub(super) fn missing(what: &'static str, path: &Path, remedy: impl Into<String>) -> Self {
+        Self::Missing {
+            what,
+            path: path.to_owned(),
+            remedy: remedy.into(),
         }
     }
 

@@ -46,24 +46,16 @@ mod tests {
 
     #[test]
     fn healthy_requires_status_200_and_health_true_in_body() {
-        let response =
-            |status: &str, body: &str| format!("HTTP/1.1 {status}\r\nA: b\r\n\r\n{body}");
-        assert!(is_healthy_response(&response(
-            "200 OK",
-            r#"{"health":"true","reason":""}"#
-        )));
-        assert!(is_healthy_response(&response(
-            "200 OK",
-            r#"{ "health": "true" }"#
-        )));
-        assert!(!is_healthy_response(&response(
+        let is_healthy = |status: &str, body: &str| {
+            is_healthy_response(&format!("HTTP/1.1 {status}\r\nA: b\r\n\r\n{body}"))
+        };
+        assert!(is_healthy("200 OK", r#"{"health":"true","reason":""}"#));
+        assert!(is_healthy("200 OK", r#"{ "health": "true" }"#));
+        assert!(!is_healthy(
             "503 Service Unavailable",
             r#"{"health":"true"}"#
-        )));
-        assert!(!is_healthy_response(&response(
-            "200 OK",
-            r#"{"health":"false"}"#
-        )));
+        ));
+        assert!(!is_healthy("200 OK", r#"{"health":"false"}"#));
         assert!(!is_healthy_response("HTTP/1.1 200 OK"));
         assert!(!is_healthy_response(""));
     }

@@ -267,29 +267,23 @@ impl Machine {
         mut poll: impl FnMut() -> Option<T>,
     ) -> Result<T, ImageError> {
         let deadline = clock::now() + limit;
-        loop {
+        let failure = loop {
             if let Some(seen) = poll() {
                 return Ok(seen);
             }
             if let Some(status) = self.child.try_wait().ok().flatten() {
-                return Err(self
-                    .plan
-                    .error(format!("QEMU exited with {status} before {what}")));
+                break format!("QEMU exited with {status} before {what}");
             }
             if self.kernel_panicked() {
-                return Err(self
-                    .plan
-                    .error(format!("its kernel panicked before {what}")));
+                break format!("its kernel panicked before {what}");
             }
             if clock::now() >= deadline {
-                let seconds = limit.as_secs();
-                return Err(self
-                    .plan
-                    .error(format!("timed out after {seconds} s: {what}")));
+                break format!("timed out after {} s: {what}", limit.as_secs());
             }
             step.tick(|| self.latest_line());
             std::thread::sleep(GUEST_POLL_INTERVAL);
-        }
+        };
+        Err(self.plan.error(failure))
     }
 
     /// Waits until the guest has powered itself off.
@@ -545,7 +539,7 @@ mod tests {
             cpu_ticks(&now) > before
         };
         while !grown() {
-            assert!(clock::now() < deadline, "looking costs time, too");
+            assert!(clock::now() < deadline, "polling itself uses CPU time");
         }
     }
 

@@ -42,7 +42,7 @@ impl OfflineImage {
             .text();
         let root_offset_bytes = root_start(&table).ok_or_else(|| {
             let message = "has no partition called root: it was not made by `provision image base`";
-            ImageError::description(image.display().to_string(), message)
+            ImageError::invalid(image, message)
         })? * SECTOR_BYTES;
         let mut sealed = Self {
             raw,

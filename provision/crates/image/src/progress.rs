@@ -66,6 +66,12 @@ impl Step {
         self.line("FAIL", "", Some(self.started.elapsed()));
     }
 
+    /// Reports success or failure, according to `result`.
+    pub(super) fn finish<T, E>(self, result: &Result<T, E>) {
+        let status = if result.is_ok() { "ok" } else { "FAIL" };
+        self.line(status, "", Some(self.started.elapsed()));
+    }
+
     fn line(&self, status: &str, detail: &str, elapsed: Option<Duration>) {
         let separator = if detail.is_empty() { "" } else { ": " };
         let time = elapsed

@@ -59,7 +59,7 @@ impl ImageArtifacts {
             .ok_or_else(|| {
                 let message =
                     "is not an image file: its name must end with one of .qcow2, .raw, .SHA256SUMS";
-                ImageError::description(given.display().to_string(), message)
+                ImageError::invalid(given, message)
             })?;
         Ok(Self::new(given.parent().unwrap_or(Path::new("")), name))
     }
@@ -160,12 +160,8 @@ impl ImageArtifacts {
         if path.is_file() {
             return Ok(path);
         }
-        Err(ImageError::Missing {
-            what: "list of digests",
-            path,
-            remedy: "it is written by `provision image build`, and comes with a released image"
-                .to_owned(),
-        })
+        let remedy = "it is written by `provision image build`, and comes with a released image";
+        Err(ImageError::missing("list of digests", &path, remedy))
     }
 
     fn untrusted(&self, reason: String) -> ImageError {
@@ -228,8 +224,12 @@ mod tests {
         }
     }
 
-    fn reason(result: Result<VerifiedImage, ImageError>) -> String {
-        result.expect_err("it must not be trusted").to_string()
+    impl SignedFixture {
+        #[track_caller]
+        fn check_rejected(&self, signers: Option<&Path>, reason: &str) {
+            let error = self.artifacts.verify(signers).expect_err(reason);
+            assert!(error.to_string().contains(reason), "{error}");
+        }
     }
 
     #[test]
@@ -251,7 +251,7 @@ mod tests {
             .args(["-c", script, "sh"])
             .arg(released.dir.path())
             .run()
-            .expect("the page about images says so");
+            .expect("the documented commands work");
     }
 
     #[test]
@@ -262,19 +262,16 @@ mod tests {
             let mut bytes = fs::read(&path).expect("it is there");
             bytes[0] ^= 1;
             fs::write(&path, bytes).expect("it can be written");
-            let text = reason(released.artifacts.verify(Some(&released.signers)));
-            assert!(text.contains("is not the file that was released"), "{text}");
-            assert!(text.contains(format), "{text}");
+            let reason = format!("{format} is not the file that was released");
+            released.check_rejected(Some(&released.signers), &reason);
         }
         let released = released();
         let sums = released.artifacts.sums();
         let text = fs::read_to_string(&sums).expect("it is there");
         fs::write(&sums, text.replace("  ", " *")).expect("it can be written");
-        let text = reason(released.artifacts.verify(Some(&released.signers)));
-        assert!(text.contains("signature"), "{text}");
+        released.check_rejected(Some(&released.signers), "signature");
         // Even if no signature is required, a malformed line is an error.
-        let text = reason(released.artifacts.verify(None));
-        assert!(text.contains("has the line"), "{text}");
+        released.check_rejected(None, "has the line");
     }
 
     #[test]
@@ -285,8 +282,7 @@ mod tests {
         let line = format!("stranger@example.org {}\n", stranger.public_line);
         let signers = other.path().join("signers");
         fs::write(&signers, line).expect("it can be written");
-        let text = reason(released.artifacts.verify(Some(&signers)));
-        assert!(text.contains("signature"), "{text}");
+        released.check_rejected(Some(&signers), "signature");
 
         // Sign with the right key, but in the wrong namespace.
         let sums = released.artifacts.sums();
@@ -297,25 +293,21 @@ mod tests {
             .arg(&sums)
             .run()
             .expect("ssh-keygen runs");
-        let text = reason(released.artifacts.verify(Some(&released.signers)));
-        assert!(text.contains("signature"), "{text}");
+        released.check_rejected(Some(&released.signers), "signature");
 
         fs::remove_file(released.artifacts.signature()).expect("it is there");
-        let text = reason(released.artifacts.verify(Some(&released.signers)));
-        assert!(text.contains("is not signed"), "{text}");
+        released.check_rejected(Some(&released.signers), "is not signed");
     }
 
     #[test]
     fn image_without_a_checksum_is_rejected() {
         let released = released();
         fs::write(released.artifacts.image(ImageFormat::Raw), "x").expect("it can be written");
-        let text = reason(released.artifacts.verify(Some(&released.signers)));
-        assert!(text.contains("does not name holdfast-x.raw"), "{text}");
+        released.check_rejected(Some(&released.signers), "does not name holdfast-x.raw");
 
         let sums = released.artifacts.sums();
         fs::write(&sums, "").expect("it can be written");
-        let text = reason(released.artifacts.verify(None));
-        assert!(text.contains("names no image"), "{text}");
+        released.check_rejected(None, "names no image");
     }
 
     #[test]

@@ -1,7 +1,5 @@
 //! The report of an image test: a table for people, JSON for machines, JUnit XML for CI.
 
-use std::fmt::Write;
-
 use serde::Serialize;
 
 /// The result of one test case.
@@ -53,84 +51,54 @@ impl TestReport {
 
     /// Renders a human-readable table.
     pub(super) fn table(&self) -> String {
-        let mut text = String::new();
+        let mut lines = Vec::new();
         for case in &self.cases {
             let verdict = if case.passed { "ok" } else { "FAIL" };
             let found = case.found.lines().next().unwrap_or_default();
-            line(
-                &mut text,
-                &format!(
-                    "{verdict:<4}  {:<6}  {:<58}  {:>7.1} s  {found}",
-                    case.part, case.name, case.seconds
-                ),
-            );
+            lines.push(format!(
+                "{verdict:<4}  {:<6}  {:<58}  {:>7.1} s  {found}",
+                case.part, case.name, case.seconds
+            ));
             for more in case.found.lines().skip(1).filter(|_| !case.passed) {
-                line(&mut text, &format!("      {more}"));
+                lines.push(format!("      {more}"));
             }
         }
         for skipped in &self.skipped {
-            line(&mut text, &format!("skip  {skipped}"));
+            lines.push(format!("skip  {skipped}"));
         }
         let figures = &self.figures;
+        let [file_mib, disk_mib] = [figures.image_bytes, figures.disk_bytes].map(mebibytes);
+        lines.extend([
+            String::new(),
+            format!("image               {}", self.image),
+            format!("size of the file    {file_mib:.1} MiB"),
+            format!("size of the disk    {disk_mib:.1} MiB"),
+            format!("sha256              {}", figures.sha256),
+            format!("accelerator         {}", figures.accelerator),
+        ]);
+        // Cluster guests are configured while they boot, so their boot time is not meaningful.
+        if !self.cases.iter().any(|case| case.part == "bios") {
+            return join_lines(&lines);
+        }
         let seconds = |value: Option<f64>| {
             value.map_or_else(|| "never".to_owned(), |seconds| format!("{seconds:.1} s"))
         };
-        line(&mut text, "");
-        line(&mut text, &format!("image               {}", self.image));
-        line(
-            &mut text,
-            &format!(
-                "size of the file    {:.1} MiB",
-                mebibytes(figures.image_bytes)
-            ),
-        );
-        line(
-            &mut text,
-            &format!(
-                "size of the disk    {:.1} MiB",
-                mebibytes(figures.disk_bytes)
-            ),
-        );
-        line(
-            &mut text,
-            &format!("sha256              {}", figures.sha256),
-        );
-        line(
-            &mut text,
-            &format!("accelerator         {}", figures.accelerator),
-        );
-        // Cluster guests are configured while they boot, so their boot time is not meaningful.
-        if !self.cases.iter().any(|case| case.part == "bios") {
-            return text;
-        }
-        line(
-            &mut text,
-            &format!(
-                "to the first get    {} by BIOS, {} of CPU time",
-                seconds(figures.first_get_seconds),
-                seconds(figures.first_get_work_seconds)
-            ),
-        );
-        line(
-            &mut text,
-            &format!(
-                "                    {} at the second boot",
-                seconds(figures.second_get_seconds)
-            ),
-        );
+        let first = seconds(figures.first_get_seconds);
+        let cpu_time = seconds(figures.first_get_work_seconds);
+        let second = seconds(figures.second_get_seconds);
+        lines.extend([
+            format!("to the first get    {first} by BIOS, {cpu_time} of CPU time"),
+            format!("                    {second} at the second boot"),
+        ]);
         if let Some(multi_user) = &figures.multi_user {
-            line(&mut text, &format!("reported by guest   {multi_user}"));
+            lines.push(format!("reported by guest   {multi_user}"));
         }
         let failed = self.failures().len();
-        line(
-            &mut text,
-            &format!(
-                "{} passed, {failed} failed, {} skipped",
-                self.cases.len() - failed,
-                self.skipped.len()
-            ),
-        );
-        text
+        let (passed, skipped) = (self.cases.len() - failed, self.skipped.len());
+        lines.push(format!(
+            "{passed} passed, {failed} failed, {skipped} skipped"
+        ));
+        join_lines(&lines)
     }
 
     pub(super) fn json(&self) -> String {
@@ -140,16 +108,13 @@ impl TestReport {
     /// Renders JUnit XML: one suite, with a test case for each check.
     pub(super) fn junit(&self) -> String {
         let total: f64 = self.cases.iter().map(|case| case.seconds).sum();
-        let mut text = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
-        line(
-            &mut text,
-            &format!(
-                "<testsuite name=\"image {}\" tests=\"{}\" failures=\"{}\" time=\"{total:.3}\">",
-                escape_xml(&self.image),
-                self.cases.len(),
-                self.failures().len()
-            ),
-        );
+        let mut lines = vec!["<?xml version=\"1.0\" encoding=\"UTF-8\"?>".to_owned()];
+        lines.push(format!(
+            "<testsuite name=\"image {}\" tests=\"{}\" failures=\"{}\" time=\"{total:.3}\">",
+            escape_xml(&self.image),
+            self.cases.len(),
+            self.failures().len()
+        ));
         for case in &self.cases {
             let (part, name) = (case.part, escape_xml(&case.name));
             let head = format!(
@@ -157,27 +122,26 @@ impl TestReport {
                 case.seconds
             );
             if case.passed {
-                line(&mut text, &format!("{head}/>"));
+                lines.push(format!("{head}/>"));
             } else {
                 let message = escape_xml(case.found.lines().next().unwrap_or_default());
-                line(&mut text, &format!("{head}>"));
-                line(
-                    &mut text,
-                    &format!(
-                        "    <failure message=\"{message}\">{}</failure>",
-                        escape_xml(&case.found)
-                    ),
-                );
-                line(&mut text, "  </testcase>");
+                lines.push(format!("{head}>"));
+                lines.push(format!(
+                    "    <failure message=\"{message}\">{}</failure>",
+                    escape_xml(&case.found)
+                ));
+                lines.push("  </testcase>".to_owned());
             }
         }
-        text.push_str("</testsuite>\n");
-        text
+        lines.push("</testsuite>".to_owned());
+        join_lines(&lines)
     }
 }
 
-fn line(text: &mut String, line: &str) {
-    writeln!(text, "{}", line.trim_end()).expect("a string takes everything");
+/// Ends each line with a line break, in place of its trailing white space.
+fn join_lines(lines: &[String]) -> String {
+    let terminated = |line: &String| format!("{}\n", line.trim_end());
+    lines.iter().map(terminated).collect()
 }
 
 #[expect(

@@ -13,12 +13,9 @@ const NAMESPACE: &str = "holdfast-image";
 /// Signs a file, and writes the signature next to it.
 pub(super) fn sign(path: &Path, key: &Path) -> Result<PathBuf, ImageError> {
     if !key.is_file() {
-        return Err(ImageError::Missing {
-            what: "key",
-            path: key.to_owned(),
-            remedy: "make one with `ssh-keygen -t ed25519 -f FILE`, or name the .pub of one in your agent"
-                .to_owned(),
-        });
+        let remedy =
+            "make one with `ssh-keygen -t ed25519 -f FILE`, or name the .pub of one in your agent";
+        return Err(ImageError::missing("key", key, remedy));
     }
     let mut signature = path.as_os_str().to_owned();
     signature.push(".sig");
@@ -41,11 +38,12 @@ pub(super) fn verify(path: &Path, signature: &Path, signers: &Path) -> Result<St
         reason,
     };
     if !signers.is_file() {
-        return Err(ImageError::Missing {
-            what: "file of allowed signers",
-            path: signers.to_owned(),
-            remedy: "create it with one line per signer: `NAME ssh-ed25519 AAAA…`".to_owned(),
-        });
+        let remedy = "create it with one line per signer: `NAME ssh-ed25519 AAAA…`";
+        return Err(ImageError::missing(
+            "file of allowed signers",
+            signers,
+            remedy,
+        ));
     }
     if !signature.is_file() {
         let reason = format!("it is not signed: {} is missing", signature.display());

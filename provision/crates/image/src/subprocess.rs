@@ -124,19 +124,10 @@ impl Subprocess {
 
     /// Like `run`, but also reports the command as a progress step.
     pub(super) fn run_step(self, mut step: Step) -> Result<CommandOutput, ImageError> {
-        match self
-            .run_unchecked(Some(&mut step))
-            .and_then(CommandOutput::success)
-        {
-            Ok(outcome) => {
-                step.done("");
-                Ok(outcome)
-            }
-            Err(error) => {
-                step.failed();
-                Err(error)
-            }
-        }
+        let outcome = self.run_unchecked(Some(&mut step));
+        let outcome = outcome.and_then(CommandOutput::success);
+        step.finish(&outcome);
+        outcome
     }
 
     /// Runs the command and accepts any exit code. Only a spawn failure or a timeout is an error.
@@ -161,13 +152,8 @@ impl Subprocess {
             .take()
             .map(|pipe| read_output(pipe, Arc::clone(&lines)));
 
-        let ended = self.wait(&mut child, &lines, &mut step);
-        let timed_out = ended.is_none();
-        let status = match ended {
-            Some(status) => status,
-            None => terminate(&mut child).map_err(file_error("end", Path::new(&self.program)))?,
-        };
-        if timed_out {
+        let Some(status) = self.wait(&mut child, &lines, &mut step) else {
+            terminate(&mut child).map_err(file_error("end", Path::new(&self.program)))?;
             // Grandchildren may hold the pipes open indefinitely, so the reader threads are detached.
             let tail = lock(&lines).tail();
             return Err(ImageError::ToolTimedOut {
@@ -175,7 +161,7 @@ impl Subprocess {
                 limit: self.timeout,
                 tail,
             });
-        }
+        };
         if let Some(errors) = errors {
             let _ = errors.join();
         }
@@ -224,11 +210,7 @@ impl Subprocess {
             ErrorKind::NotFound => ImageError::ToolNotInstalled {
                 program: self.program.to_string_lossy().into_owned(),
             },
-            _ => ImageError::File {
-                attempt: "run",
-                path: PathBuf::from(&self.program),
-                source,
-            },
+            _ => file_error("run", Path::new(&self.program))(source),
         })
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct BackupMeta {
     /// The member's incarnation as 16 hexadecimal digits; absent if the member had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) incarnation: Option<String>,
-    /// The storage prefixs of this host's earlier incarnations.
+    /// The storage prefixes of this host's earlier incarnations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) predecessors: Vec<String>,
     /// Completion time, in Unix seconds on the cluster's clock. The snapshot contains no entry with a later timestamp.

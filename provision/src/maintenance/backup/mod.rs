@@ -110,6 +110,14 @@ pub(super) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), Mainten
     Ok(())
 }
 
+/// Removes a directory with its content; does nothing if it does not exist.
+pub(super) fn remove_tree(path: &Path) -> Result<(), MaintenanceError> {
+    match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        removed => Ok(removed.map_err(file_error("remove", path.display()))?),
+    }
+}
+
 pub(super) fn new_file(path: &Path) -> Result<File, MaintenanceError> {
     let made = OpenOptions::new()
         .write(true)

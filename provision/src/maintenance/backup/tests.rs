@@ -166,6 +166,16 @@ fn create_in(dir: &Path, client: &mut MemberClient) -> MaintenanceError {
     create(client, &options).expect_err("no backup")
 }
 
+/// Prunes all but one backup for each of the last `daily` days. Returns the names of the pruned backups.
+fn prune_to_days(dir: &Path, daily: u32, dry_run: bool) -> Vec<String> {
+    let retention = Retention {
+        hourly: 0,
+        daily,
+        weekly: 0,
+    };
+    prune(dir, retention, &BTreeSet::new(), dry_run).expect("prune")
+}
+
 /// Writes a backup that was never verified.
 fn write_unverified(dir: &Path, name: &str) {
     std::fs::create_dir(dir.join(name)).expect("directory");
@@ -173,11 +183,7 @@ fn write_unverified(dir: &Path, name: &str) {
 }
 
 /// Writes a backup whose metadata marks it as verified.
-fn write_verified(dir: &Path, name: &str) {
-    write_verified_for("c", dir, name);
-}
-
-fn write_verified_for(cluster: &str, dir: &Path, name: &str) {
+fn write_verified(cluster: &str, dir: &Path, name: &str) {
     write_unverified(dir, name);
     write_sidecar_files(&dir.join(name), &meta(cluster, name), "").expect("notes");
 }
@@ -265,20 +271,13 @@ fn pruning_keeps_last_backup_of_previous_cluster() {
             unix_seconds: now - seconds_ago,
             revision: 1,
         };
-        write_verified_for(cluster, dir, &name.to_string());
+        write_verified(cluster, dir, &name.to_string());
         name.to_string()
     };
     let (older, last) = (made("right", 400), made("right", 300));
     let (first, newest) = (made("mistake", 200), made("mistake", 100));
-    let (expired, keep_none) = (
-        made("long gone", 90 * 24 * 3600),
-        Retention {
-            hourly: 0,
-            daily: 0,
-            weekly: 0,
-        },
-    );
-    let mut removed = prune(dir, keep_none, &BTreeSet::new(), false).expect("prune");
+    let expired = made("long gone", 90 * 24 * 3600);
+    let mut removed = prune_to_days(dir, 0, false);
     removed.sort();
     assert_eq!(removed, [expired, older, first]);
     assert_eq!(names(dir), [last, newest]);
@@ -289,23 +288,16 @@ fn pruning_keeps_newest_valid_backup_and_unrelated_dirs() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let dir = dir.path();
     for day in 1..=3 {
-        write_verified(dir, &format!("holdfast-2026010{day}T000000Z-r{day}"));
+        write_verified("c", dir, &format!("holdfast-2026010{day}T000000Z-r{day}"));
     }
     write_unverified(dir, "holdfast-20260104T000000Z-r4");
     write_unverified(dir, "other-20260101T000000Z-r1");
-    let retention = |daily| Retention {
-        hourly: 0,
-        daily,
-        weekly: 0,
-    };
-    let named = prune(dir, retention(2), &BTreeSet::new(), true).expect("dry run");
+
+    let named = prune_to_days(dir, 2, true);
     assert_eq!(named, ["holdfast-20260101T000000Z-r1"]);
     assert_eq!(names(dir).len(), 5);
-    assert_eq!(
-        prune(dir, retention(2), &BTreeSet::new(), false).expect("prune"),
-        named
-    );
-    prune(dir, retention(0), &BTreeSet::new(), false).expect("prune");
+    assert_eq!(prune_to_days(dir, 2, false), named);
+    prune_to_days(dir, 0, false);
     assert_eq!(
         names(dir),
         [
@@ -317,14 +309,7 @@ fn pruning_keeps_newest_valid_backup_and_unrelated_dirs() {
     // Once the third backup is marked as damaged, no verified backup is left, so nothing is pruned.
     let damaged = dir.join("holdfast-20260103T000000Z-r3").join(DAMAGED);
     std::fs::write(damaged, "").expect("mark");
-    assert!(
-        list(dir)
-            .expect("list")
-            .iter()
-            .all(|backup| !backup.verified)
-    );
-    assert_eq!(
-        prune(dir, retention(0), &BTreeSet::new(), false).expect("prune"),
-        Vec::<String>::new()
-    );
+    let backups = list(dir).expect("list");
+    assert!(backups.iter().all(|backup| !backup.verified));
+    assert_eq!(prune_to_days(dir, 0, false), Vec::<String>::new());
 }

@@ -1,7 +1,7 @@
 //! Verifies the files of a backup and the content of its snapshot.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
@@ -48,12 +48,7 @@ fn verify_files(
 ) -> Result<Result<BackupMeta, String>, MaintenanceError> {
     let read = |name: &str| match std::fs::read_to_string(path.join(name)) {
         Ok(text) => Ok(Ok(text)),
-        Err(error)
-            if matches!(
-                error.kind(),
-                std::io::ErrorKind::NotFound | std::io::ErrorKind::InvalidData
-            ) =>
-        {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
             Ok(Err(format!("{name}: {error}")))
         }
         Err(error) => Err(file_error("read", path.join(name).display())(error)),
@@ -69,7 +64,7 @@ fn verify_files(
     for name in [SNAPSHOT, META, CONFIG] {
         let found = match hash_file(&path.join(name)) {
             Ok(found) => found,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
                 return Ok(Err(format!("{name} is missing")));
             }
             Err(error) => return Err(file_error("read", path.join(name).display())(error).into()),

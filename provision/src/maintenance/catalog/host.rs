@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use super::super::MaintenanceError;
-use super::super::runs::read_history;
-use crate::host::{Ownership, replace_file};
+use super::super::runs::{read_history, write_state_file};
 use crate::member::LogPosition;
 
 /// The file that lists this host's incarnations, in the maintenance state directory.
@@ -19,7 +18,7 @@ pub(crate) struct HostIdentity {
     pub(crate) running: Option<String>,
     /// The incarnation of the member, running or not.
     pub(crate) incarnation: Option<u64>,
-    /// The storage prefixs of the incarnations that this host has been part of earlier.
+    /// The storage prefixes of the incarnations that this host has been part of earlier.
     pub(super) recorded: Vec<String>,
 }
 
@@ -57,11 +56,6 @@ pub(crate) fn record_incarnation(state: &Path, id: &str) -> Result<(), Maintenan
     }
     ids.push(id.to_owned());
     let ids = &ids[ids.len().saturating_sub(RECORDED_MAX)..];
-    let path = state.join(INCARNATIONS_FILE);
     let text = serde_json::to_vec(ids).expect("strings serialize");
-    Ok(replace_file(
-        &path,
-        &text,
-        Ownership::from_parent_dir(&path, 0o640)?,
-    )?)
+    write_state_file(&state.join(INCARNATIONS_FILE), &text)
 }

@@ -69,7 +69,7 @@ impl<'a> BackupRepository<'a> {
         backups.map(super::BackupMeta::storage_key)
     }
 
-    /// The storage prefixs of the incarnations that have backups in this repository.
+    /// The storage prefixes of the incarnations that have backups in this repository.
     pub(crate) fn ids(&self) -> Result<BTreeSet<String>, MaintenanceError> {
         let remote = self.remote.as_ref().map(RemoteBackups::clusters);
         let remote = remote.transpose()?.unwrap_or_default();

@@ -48,10 +48,8 @@ pub(crate) fn renew(
     let of_api_server = (API_SERVER_CLIENT, LeafRole::Client);
     for (name, role) in MEMBER_CERTIFICATES.into_iter().chain([of_api_server]) {
         let renewed = CertificatePair::read(dir, name, role).and_then(|pair| {
-            let Some(why) = pair
-                .renewal_reason(tls, now)
-                .or(all.then_some(RenewalReason::Requested))
-            else {
+            let due = RenewalReason::for_age(&pair.leaf, tls.renew_at, now);
+            let Some(why) = due.or(all.then_some(RenewalReason::Requested)) else {
                 return Ok(None);
             };
             let leaf = pair.renew(dir, tls, now)?;
@@ -127,14 +125,6 @@ impl CertificatePair {
             role,
             certificate,
             key,
-        })
-    }
-
-    fn renewal_reason(&self, tls: &Tls, now: u64) -> Option<RenewalReason> {
-        let is_due =
-            self.leaf.time_at_fraction(tls.renew_at) <= i64::try_from(now).unwrap_or(i64::MAX);
-        is_due.then(|| RenewalReason::Age {
-            days_left: self.leaf.days_left(now),
         })
     }
 

@@ -4,10 +4,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::super::architecture::Architecture;
-use super::super::error::{ImageError, file_error};
-use super::super::subprocess::Subprocess;
 use super::layout::{SECTOR_BYTES, SectorRange};
+use crate::architecture::Architecture;
+use crate::error::{ImageError, file_error};
+use crate::subprocess::Subprocess;
 
 /// The size of the boot code that fits before the MBR's disk signature and partition entries.
 pub(super) const BOOT_CODE_BYTES: usize = 440;
@@ -62,8 +62,7 @@ pub(super) fn build_bios_loader(
     make_image(&core_image, work)?;
     let boot = fs::read(boot_image).map_err(file_error("read", boot_image))?;
     let core = fs::read(&core_image).map_err(file_error("read", &core_image))?;
-    patch(&boot, core, partition)
-        .map_err(|message| ImageError::description(boot_image.display().to_string(), message))
+    patch(&boot, core, partition).map_err(|message| ImageError::invalid(boot_image, message))
 }
 
 /// An mmdebstrap hook that extracts the signed EFI binaries into the tree `$1`. The packages are not installed, because

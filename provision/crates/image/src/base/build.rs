@@ -1,30 +1,30 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::super::description::BaseSystem;
-use super::super::digest;
-use super::super::error::{ImageError, file_error};
-use super::super::progress::{Step, skip};
-use super::super::remove::remove;
-use super::super::subprocess::Subprocess;
 use super::{disk, tree};
+use crate::description::BaseSystem;
+use crate::digest;
+use crate::error::{ImageError, file_error};
+use crate::progress::{Step, skip};
+use crate::remove::remove;
+use crate::subprocess::Subprocess;
 
 /// The version of the build procedure. Increment it when the disk assembly changes.
 const RECIPE_VERSION: &str = "3";
 
 /// The output files of a base build.
-pub(in super::super) struct BaseFiles {
+pub(crate) struct BaseFiles {
     /// Bootable disk, qcow2.
-    pub(in super::super) disk: PathBuf,
+    pub(crate) disk: PathBuf,
     /// The kernel alone, for the KVM probe.
-    pub(in super::super) kernel: PathBuf,
+    pub(crate) kernel: PathBuf,
     /// Digest of the disk's inputs.
-    pub(in super::super) stamp: PathBuf,
+    pub(crate) stamp: PathBuf,
 }
 
 impl BaseFiles {
     /// The output paths for `system` in `dir`.
-    pub(in super::super) fn new(system: &BaseSystem, dir: &Path) -> Self {
+    pub(crate) fn new(system: &BaseSystem, dir: &Path) -> Self {
         let named = |ending: &str| dir.join(format!("{}-base.{ending}", system.name));
         Self {
             disk: named("qcow2"),
@@ -37,7 +37,7 @@ impl BaseFiles {
 /// Builds the base disk in `dir`, unless its inputs are unchanged. Trees are cached in `cache`.
 ///
 /// Only root can set the file owners inside the image, so other users re-execute through sudo.
-pub(in super::super) fn build(
+pub(crate) fn build(
     system: &BaseSystem,
     dir: &Path,
     cache: &Path,

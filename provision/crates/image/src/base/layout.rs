@@ -16,7 +16,7 @@
 use std::fmt::Write;
 
 /// The sector size that the partition table uses.
-pub(in super::super) const SECTOR_BYTES: u64 = 512;
+pub(crate) const SECTOR_BYTES: u64 = 512;
 /// Partitions start at whole MiB, so that no page of a flash disk is shared.
 const ALIGNMENT_SECTORS: u64 = 2048;
 /// The size of the BIOS boot partition. It holds GRUB's core image, which has a few hundred sectors.
@@ -28,13 +28,13 @@ const BACKUP_TABLE_SECTORS: u64 = 33;
 
 /// A range of `count` sectors from `start`.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(in super::super) struct SectorRange {
-    pub(in super::super) start: u64,
-    pub(in super::super) count: u64,
+pub(crate) struct SectorRange {
+    pub(crate) start: u64,
+    pub(crate) count: u64,
 }
 
 impl SectorRange {
-    pub(in super::super) fn offset_bytes(self) -> u64 {
+    pub(crate) fn offset_bytes(self) -> u64 {
         self.start * SECTOR_BYTES
     }
 
@@ -49,16 +49,16 @@ impl SectorRange {
 
 /// The three partitions of a disk.
 #[derive(Debug, Clone, PartialEq)]
-pub(in super::super) struct Layout {
+pub(crate) struct Layout {
     pub(super) disk_bytes: u64,
     pub(super) bios_boot: SectorRange,
     pub(super) esp: SectorRange,
-    pub(in super::super) root: SectorRange,
+    pub(crate) root: SectorRange,
 }
 
 impl Layout {
     /// The layout of a disk of `disk_bytes`, which must be at least 1 GiB.
-    pub(in super::super) fn for_disk_size(disk_bytes: u64) -> Self {
+    pub(crate) fn for_disk_size(disk_bytes: u64) -> Self {
         let total = disk_bytes / SECTOR_BYTES;
         let bios_boot = SectorRange {
             start: ALIGNMENT_SECTORS,

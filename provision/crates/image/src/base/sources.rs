@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::Path;
 
-use super::super::error::ImageError;
-use super::super::subprocess::Subprocess;
+use crate::error::ImageError;
+use crate::subprocess::Subprocess;
 
 const DEBIAN_MIRROR: &str = "http://deb.debian.org/debian";
 const DEBIAN_SECURITY_MIRROR: &str = "http://deb.debian.org/debian-security";

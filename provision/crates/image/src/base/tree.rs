@@ -6,14 +6,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::super::description::BaseSystem;
-use super::super::digest;
-use super::super::error::{ImageError, file_error};
-use super::super::progress::{Step, skip};
-use super::super::remove::remove;
-use super::super::subprocess::Subprocess;
 use super::boot_loader;
 use super::sources::AptSources;
+use crate::description::BaseSystem;
+use crate::digest;
+use crate::error::{ImageError, file_error};
+use crate::progress::{Step, skip};
+use crate::remove::remove;
+use crate::subprocess::Subprocess;
 use provision_base::clock;
 
 /// Debian's archive keys, from the package debian-archive-keyring.
@@ -216,13 +216,10 @@ fn clean(tree: &Path) -> Result<(), ImageError> {
     ] {
         remove(&tree.join(left_over))?;
     }
-    for dir in ["var/lib/apt/lists", "var/cache/apt", "var/log", "etc/ssh"] {
-        let host_keys_only = dir == "etc/ssh";
-        remove_files(&tree.join(dir), |name| {
-            !host_keys_only || name.starts_with("ssh_host_")
-        })?;
+    for dir in ["var/lib/apt/lists", "var/cache/apt", "var/log"] {
+        remove_files(&tree.join(dir), |_| true)?;
     }
-    Ok(())
+    remove_files(&tree.join("etc/ssh"), |name| name.starts_with("ssh_host_"))
 }
 
 fn remove_files(dir: &Path, should_remove: impl Fn(&str) -> bool + Copy) -> Result<(), ImageError> {

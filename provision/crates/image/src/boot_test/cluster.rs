@@ -6,14 +6,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::super::budget::BootTime;
-use super::super::error::{ImageError, file_error};
-use super::super::guest::{EtcdctlClient, Guest};
-use super::super::machine::{ExtraDisk, Firmware, PrivateNetwork, free_port};
-use super::super::offline_image::OfflineImage;
-use super::super::progress::Step;
-use super::super::subprocess::Subprocess;
 use super::{BootTest, RunningGuest, failed};
+use crate::budget::BootTime;
+use crate::error::{ImageError, file_error};
+use crate::guest::{EtcdctlClient, Guest};
+use crate::machine::{ExtraDisk, Firmware, PrivateNetwork, free_port};
+use crate::offline_image::OfflineImage;
+use crate::progress::Step;
+use crate::subprocess::Subprocess;
 use provision_base::clock;
 use provision_base::paths;
 
@@ -61,18 +61,14 @@ impl BootTest<'_> {
     ) -> Option<T> {
         let start_time = clock::now();
         let step = Step::start(PART, name);
-        match action() {
-            Ok((value, found)) => {
-                step.done("");
-                self.record_result(PART, name, start_time, Ok(found));
-                Some(value)
-            }
-            Err(error) => {
-                step.failed();
-                self.record_result(PART, name, start_time, Err(error));
-                None
-            }
-        }
+        let result = action();
+        step.finish(&result);
+        let (value, found) = match result {
+            Ok((value, found)) => (Some(value), Ok(found)),
+            Err(error) => (None, Err(error)),
+        };
+        self.record_result(PART, name, start_time, found);
+        value
     }
 
     /// Runs the cluster test; stops at the first failed step.

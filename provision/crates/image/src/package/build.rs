@@ -86,7 +86,7 @@ impl<'a> Program<'a> {
     fn read(path: &'static str, source: &'a Path) -> Result<Program<'a>, ImageError> {
         let content = std::fs::read(source).map_err(file_error("read", source))?;
         let architecture = elf::architecture(&content)
-            .ok_or_else(|| ImageError::description(source.display().to_string(), "not a program for amd64 or arm64; name one with --holdfast, --provision or --provision-image"))?;
+            .ok_or_else(|| ImageError::invalid(source, "not a program for amd64 or arm64; name one with --holdfast, --provision or --provision-image"))?;
         Ok(Program {
             path,
             source,
@@ -161,8 +161,8 @@ fn common_architecture<'a>(
     let first = *programs.peek().expect("a package has programs");
     match programs.find(|program| program.architecture != first.architecture) {
         None => Ok(first.architecture),
-        Some(other) => Err(ImageError::description(
-            other.source.display().to_string(),
+        Some(other) => Err(ImageError::invalid(
+            other.source,
             format!(
                 "built for {}, but {} is for {}; build all for the same architecture",
                 other.architecture,
