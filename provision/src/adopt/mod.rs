@@ -112,7 +112,7 @@ impl Settings {
         let Some(first) = self.pair("").or_else(|| self.pair("peer-")) else {
             return Ok(None);
         };
-        let authorities = self
+        let ca_file = self
             .ca_file()
             .ok_or("it has certificates but no trusted-ca-file, so clients cannot verify it")?;
         // kubeadm creates a client certificate for health checks, so use that certificate if it exists.
@@ -125,7 +125,7 @@ impl Settings {
             false => first,
         };
         Ok(Some(TlsFiles {
-            ca_file: authorities,
+            ca_file,
             pair: Some(pair),
         }))
     }
@@ -136,14 +136,14 @@ impl Settings {
     }
 
     fn ca_file(&self) -> Option<PathBuf> {
-        let of_members = || self.path("peer-trusted-ca-file");
-        self.path("trusted-ca-file").or_else(of_members)
+        let peer = || self.path("peer-trusted-ca-file");
+        self.path("trusted-ca-file").or_else(peer)
     }
 
     /// The peer CA file, if it differs from the client CA file.
     fn peer_ca_file(&self) -> Option<PathBuf> {
-        let of_members = self.path("peer-trusted-ca-file");
-        of_members.filter(|path| Some(path) != self.ca_file().as_ref())
+        let peer = self.path("peer-trusted-ca-file");
+        peer.filter(|path| Some(path) != self.ca_file().as_ref())
     }
 
     /// kubeadm's certificate directory, if this is the etcd of a control plane host and uses the files there.
@@ -165,21 +165,17 @@ impl Settings {
     /// # Errors
     /// As [`Settings::tls`].
     pub(crate) fn files_to_copy(&self) -> Result<Vec<FileToCopy>, String> {
-        let Some(TlsFiles {
-            ca_file: authorities,
-            pair,
-        }) = self.tls()?
-        else {
+        let Some(TlsFiles { ca_file, pair }) = self.tls()? else {
             return Ok(Vec::new());
         };
         let copy = |from: PathBuf, name: String| FileToCopy { from, name };
-        let mut copied = vec![copy(authorities, "ca.crt".to_owned())];
-        let peer_authorities = self.peer_ca_file();
-        copied.extend(peer_authorities.map(|from| copy(from, PEER_CA.to_owned())));
-        let (own, of_members) = (self.pair(""), self.pair("peer-"));
+        let mut copied = vec![copy(ca_file, "ca.crt".to_owned())];
+        let peer_ca = self.peer_ca_file();
+        copied.extend(peer_ca.map(|from| copy(from, PEER_CA.to_owned())));
+        let (server, peer) = (self.pair(""), self.pair("peer-"));
         let pairs = [
-            (LeafRole::Server, own.clone().or_else(|| of_members.clone())),
-            (LeafRole::Peer, of_members.or(own)),
+            (LeafRole::Server, server.clone().or_else(|| peer.clone())),
+            (LeafRole::Peer, peer.or(server)),
             (LeafRole::Client, pair),
         ];
         for (role, pair) in pairs {
@@ -199,13 +195,9 @@ impl Settings {
         let own = own.ok_or("it is not in its own member list")?;
         let mut table = TomlBuilder::default();
         table.add("node", "name", text(&own.name));
-        table.add(
-            "node",
-            "data_dir",
-            text(&self.data_dir().display().to_string()),
-        );
+        table.add("node", "data_dir", path_text(&self.data_dir()));
         if let Some(wal) = self.path("wal-dir") {
-            table.add("node", "wal_dir", text(&wal.display().to_string()));
+            table.add("node", "wal_dir", path_text(&wal));
         }
         let token = self.get("initial-cluster-token").unwrap_or("etcd-cluster");
         table.add("cluster", "token", text(token));
@@ -230,10 +222,10 @@ impl Settings {
     fn add_tls(&self, members: &[PeerMember], table: &mut TomlBuilder) -> Result<(), String> {
         let mut client_urls = self.client_urls();
         client_urls.extend(self.urls("advertise-client-urls", ""));
-        let mut of_members = self.urls("listen-peer-urls", "http://localhost:2380");
-        of_members.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
+        let mut peer_urls = self.urls("listen-peer-urls", "http://localhost:2380");
+        peer_urls.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
         let is_secure = |url: &String| url.starts_with("https://");
-        let all = client_urls.iter().chain(&of_members);
+        let all = client_urls.iter().chain(&peer_urls);
         if !all.clone().any(is_secure) {
             return Ok(());
         }
@@ -249,7 +241,7 @@ impl Settings {
         if requires_cert && !cn_is_user {
             table.add("tls", "names_users", false);
         }
-        let plain = [("client", &client_urls), ("peer", &of_members)];
+        let plain = [("client", &client_urls), ("peer", &peer_urls)];
         let plain = plain.iter().filter(|(_, urls)| !urls.iter().all(is_secure));
         let plain: Vec<&str> = plain.map(|(kind, _)| *kind).collect();
         if !plain.is_empty() {
@@ -259,7 +251,7 @@ impl Settings {
             table.add("tls", "peer_ca", text(PEER_CA));
         }
         if let Some(dir) = self.kubeadm_dir() {
-            table.add("tls", "kubeadm_dir", text(&dir.display().to_string()));
+            table.add("tls", "kubeadm_dir", path_text(&dir));
             // Use the same validity as kubeadm, whose upgrades renew the certificates again after `adopt --back`.
             table.add("tls", "validity", text("365d"));
         }
@@ -321,21 +313,17 @@ impl Settings {
         let retention = self.get("auto-compaction-retention").unwrap_or("0");
         let mode = self.get("auto-compaction-mode").unwrap_or("periodic");
         // A bare number means hours.
-        let hours = retention.parse::<u64>();
-        table.add(
-            "storage",
-            "compaction",
-            match (mode, hours) {
-                (_, Ok(0)) => "{ mode = \"off\" }".to_owned(),
-                ("revision", _) => format!("{{ mode = \"revision\", revisions = {retention} }}"),
-                (_, Ok(hours)) => format!("{{ mode = \"periodic\", retention = \"{hours}h\" }}"),
-                (_, Err(_)) => {
-                    format!("{{ mode = \"periodic\", retention = {} }}", text(retention))
-                }
-            },
-        );
+        let compaction = match (mode, retention.parse::<u64>()) {
+            (_, Ok(0)) => "{ mode = \"off\" }".to_owned(),
+            ("revision", _) => format!("{{ mode = \"revision\", revisions = {retention} }}"),
+            (_, Ok(hours)) => format!("{{ mode = \"periodic\", retention = \"{hours}h\" }}"),
+            (_, Err(_)) => {
+                format!("{{ mode = \"periodic\", retention = {} }}", text(retention))
+            }
+        };
+        table.add("storage", "compaction", compaction);
         if let Some(count) = number("snapshot-count")? {
-            table.add("storage", "snapshot_count", count.to_string());
+            table.add("storage", "snapshot_count", count);
         }
         for (key, name) in [
             ("heartbeat", "heartbeat-interval"),
@@ -349,7 +337,7 @@ impl Settings {
             table.add("limits", "request", text(&format!("{bytes}B")));
         }
         if let Some(count) = number("max-txn-ops")? {
-            table.add("limits", "operations_per_txn", count.to_string());
+            table.add("limits", "operations_per_txn", count);
         }
         Ok(())
     }
@@ -397,6 +385,10 @@ fn list<'a>(values: impl Iterator<Item = &'a str>) -> String {
 
 fn text(value: &str) -> String {
     Value::String(value.to_owned()).to_string()
+}
+
+fn path_text(path: &Path) -> String {
+    text(&path.display().to_string())
 }
 
 /// Splits a list of URLs. Listeners need IP addresses, and etcd accepts only one name there: localhost. Duplicates are

@@ -37,8 +37,7 @@ fn members(case: &Path) -> Vec<PeerMember> {
             id,
             name: name.to_owned(),
             peer_urls: vec![peer.to_owned()],
-            client_urls: Vec::new(),
-            is_learner: false,
+            ..PeerMember::default()
         }
     };
     (1..).zip(lines(case, "members")).map(member).collect()
@@ -65,8 +64,7 @@ fn config_for(arguments: &[&str], environment: &[(&str, &str)]) -> Result<String
         id: 1,
         name: "a".to_owned(),
         peer_urls: vec!["http://localhost:2380".to_owned()],
-        client_urls: Vec::new(),
-        is_learner: false,
+        ..PeerMember::default()
     };
     settings(&process)?.configuration(1, &[own])
 }

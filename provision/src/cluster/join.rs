@@ -158,7 +158,7 @@ fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, ClusterError
     let (unstarted, old): (Vec<_>, Vec<_>) = matching.partition(|member| is_unstarted(member));
     match (old.first(), mode) {
         (Some(old), JoinMode::Replace) => {
-            check_removal(state, old)?;
+            check_removal(&state.members, &state.healthy, old)?;
             return Ok(JoinStep::Remove { id: old.id });
         }
         (Some(_), JoinMode::Join) if state.data == DataDirContent::Member => {
@@ -229,8 +229,12 @@ fn foreign_data_error(what: &str) -> ClusterError {
 ///
 /// # Errors
 /// When the removal is not safe.
-pub(crate) fn check_removal(state: &JoinState, old: &PeerMember) -> Result<(), ClusterError> {
-    if state.healthy.contains(&old.id) {
+pub(crate) fn check_removal(
+    members: &[PeerMember],
+    healthy: &BTreeSet<u64>,
+    old: &PeerMember,
+) -> Result<(), ClusterError> {
+    if healthy.contains(&old.id) {
         return Err(ClusterError::Unsafe(format!(
             "member {:x} ({}) is healthy, so it is not replaced; stop it first if it must be removed",
             old.id, old.name
@@ -239,15 +243,8 @@ pub(crate) fn check_removal(state: &JoinState, old: &PeerMember) -> Result<(), C
     if old.is_learner {
         return Ok(());
     }
-    let voters: Vec<&PeerMember> = state
-        .members
-        .iter()
-        .filter(|member| !member.is_learner)
-        .collect();
-    let healthy = voters
-        .iter()
-        .filter(|member| state.healthy.contains(&member.id))
-        .count();
+    let voters: Vec<&PeerMember> = members.iter().filter(|it| !it.is_learner).collect();
+    let healthy = voters.iter().filter(|it| healthy.contains(&it.id)).count();
     let left = voters.len() - 1;
     if left == 0 {
         return Err(ClusterError::Unsafe(format!(
@@ -280,11 +277,9 @@ pub(crate) fn check_departure(
         return Ok(());
     }
     let stays = |member: &&PeerMember| !member.is_learner && member.id != leaving.id;
-    let left = members.iter().filter(stays).count();
-    let healthy_left = members.iter().filter(stays);
-    let healthy_left = healthy_left
-        .filter(|member| healthy.contains(&member.id))
-        .count();
+    let remaining = || members.iter().filter(stays);
+    let left = remaining().count();
+    let healthy_left = remaining().filter(|it| healthy.contains(&it.id)).count();
     if left == 0 {
         return Err(ClusterError::Unsafe(format!(
             "{} is the only voting member, so its data is the cluster",
@@ -314,10 +309,9 @@ impl JoinState {
             JoinStep::Add => {
                 self.members.push(PeerMember {
                     id: UNASSIGNED_ID,
-                    name: String::new(),
                     peer_urls: vec![self.peer.clone()],
-                    client_urls: Vec::new(),
                     is_learner: true,
+                    ..PeerMember::default()
                 });
                 self.record(Stage::Joining, UNASSIGNED_ID);
             }

@@ -114,48 +114,43 @@ fn respond(mut stream: impl Read + Write, body: &str) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::test_server::path;
+    use crate::member::test_server::{free_ports, path};
     use crate::member::{MemberAddress, ProbeResult, TlsFiles, peer_address, probe_peer};
     use crate::pki::{CertDir, FileOwner};
 
+    fn ready() -> BootstrapReady {
+        BootstrapReady {
+            name: "n1".to_owned(),
+            founds: "2a".to_owned(),
+        }
+    }
+
     #[test]
     fn ready_listener_responds_until_dropped() {
-        let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = free.local_addr().expect("address").port();
-        drop(free);
+        let [port] = free_ports();
         let url = HttpUrl::on_loopback(port);
         let address = MemberAddress {
             url: url.clone(),
             tls: None,
         };
-        let ready = BootstrapReady {
-            name: "n1".to_owned(),
-            founds: "2a".to_owned(),
-        };
         let timeout = Duration::from_secs(5);
-        let listener =
-            ReadyListener::bind(std::slice::from_ref(&url), &ready, None).expect("listens");
-        assert_eq!(
-            probe_peer(&address, timeout),
-            ProbeResult::Ready(ready.clone())
-        );
-        let taken =
-            ReadyListener::bind(std::slice::from_ref(&url), &ready, None).expect_err("taken");
+        let bind = || ReadyListener::bind(std::slice::from_ref(&url), &ready(), None);
+        let listener = bind().expect("listens");
+        assert_eq!(probe_peer(&address, timeout), ProbeResult::Ready(ready()));
+        let taken = bind().expect_err("taken");
         assert!(taken.to_string().contains(&url.to_string()), "{taken}");
         drop(listener);
         assert!(matches!(
             probe_peer(&address, timeout),
             ProbeResult::Unreachable(_)
         ));
-        drop(ReadyListener::bind(std::slice::from_ref(&url), &ready, None).expect("free again"));
+        drop(bind().expect("free again"));
     }
 
     #[test]
     fn tls_listener_requires_cert_and_drops_slow_clients() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = free.local_addr().expect("address").port();
-        drop(free);
+        let [port] = free_ports();
         let text = format!(
             "[node]\nname = \"n1\"\n[listen]\nclient = [\"https://127.0.0.1:1\"]\npeer = [\"https://127.0.0.1:{port}\"]\n[tls]\nmode = \"cluster-ca\"\n"
         );
@@ -166,17 +161,10 @@ mod tests {
         crate::pki::issue_missing(&pki, &spec, "n1", now).expect("certificates");
         let address = peer_address(&spec, spec.listen.peer[0].clone());
         let files = address.tls.clone().expect("TLS is on");
-        let ready = BootstrapReady {
-            name: "n1".to_owned(),
-            founds: "2a".to_owned(),
-        };
         let config = files.server_config().expect("good files");
-        let listener = ReadyListener::bind(&spec.listen.peer, &ready, Some(&config)).expect("on");
+        let listener = ReadyListener::bind(&spec.listen.peer, &ready(), Some(&config)).expect("on");
         let timeout = Duration::from_secs(5);
-        assert_eq!(
-            probe_peer(&address, timeout),
-            ProbeResult::Ready(ready.clone())
-        );
+        assert_eq!(probe_peer(&address, timeout), ProbeResult::Ready(ready()));
         for unauthenticated in [
             MemberAddress {
                 url: address.url.clone().with_tls(false),
@@ -200,7 +188,7 @@ mod tests {
                 std::thread::sleep(POLL_INTERVAL);
             }
         });
-        assert_eq!(probe_peer(&address, timeout), ProbeResult::Ready(ready));
+        assert_eq!(probe_peer(&address, timeout), ProbeResult::Ready(ready()));
         drop(listener);
         slow_client.join().expect("it was disconnected");
     }

@@ -4,11 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{
     BootstrapDecision, BootstrapRefusal, BootstrapSpec, ClusterError, DataDirContent,
-    JoinEnvironment, JoinMode, JoinState, JoinStep,
-};
-use super::{
-    check_departure, decide_bootstrap, initial_cluster_id, join_cluster, plan_steps,
-    unknown_members,
+    JoinEnvironment, JoinMode, JoinState, JoinStep, check_departure, decide_bootstrap,
+    initial_cluster_id, join_cluster, plan_steps, unknown_members,
 };
 use crate::execute::{execute, record_cluster};
 use crate::exit_code::Exit;
@@ -16,11 +13,10 @@ use crate::facts::{Facts, recorded_state};
 use crate::host::fake::FakeHost;
 use crate::host::{Entry, Target};
 use crate::member::{BootstrapReady, MemberAddress, PeerMember, ProbeResult};
-use crate::paths;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{self, SERVER_UNIT};
 use crate::plan::{Goal, PlanOptions, plan};
 use crate::render::{DesiredState, desired};
-use crate::spec::{self, Cluster, ListedMember, Spec, StartMode};
+use crate::spec::{self, Cluster, StartMode};
 use crate::state::{ClusterRecord, RecordedMember, Stage};
 
 fn config(own: &str) -> String {
@@ -34,10 +30,6 @@ fn config(own: &str) -> String {
 
 fn peer(name: &str) -> String {
     format!("http://{name}.example:2380")
-}
-
-fn listed(spec: &Spec) -> &[ListedMember] {
-    spec.cluster.listed()
 }
 
 fn member(id: u64, name: &str, has_started: bool) -> PeerMember {
@@ -55,9 +47,19 @@ fn member(id: u64, name: &str, has_started: bool) -> PeerMember {
     }
 }
 
+/// A member that was added as a learner and has not started, so it has no name yet.
+fn added_learner(id: u64, name: &str) -> PeerMember {
+    PeerMember {
+        id,
+        peer_urls: vec![peer(name)],
+        is_learner: true,
+        ..PeerMember::default()
+    }
+}
+
 /// The decision of host a for these responses of b and c.
 fn decide(b: ProbeResult, c: ProbeResult) -> Result<BootstrapDecision, BootstrapRefusal> {
-    let spec = spec::parse(&config("a"), None).expect("good");
+    let spec = spec::parse(&config("a"), None).expect("valid configuration");
     let Cluster::Static {
         members, expect, ..
     } = &spec.cluster
@@ -75,8 +77,8 @@ fn decide(b: ProbeResult, c: ProbeResult) -> Result<BootstrapDecision, Bootstrap
 }
 
 fn own_cluster() -> u64 {
-    let spec = spec::parse(&config("a"), None).expect("good");
-    initial_cluster_id(listed(&spec), &spec.token)
+    let spec = spec::parse(&config("a"), None).expect("valid configuration");
+    initial_cluster_id(spec.cluster.listed(), &spec.token)
 }
 
 fn no_response() -> ProbeResult {
@@ -99,6 +101,7 @@ fn running_member(members: Vec<PeerMember>) -> ProbeResult {
 
 #[test]
 fn bootstrap_waits_for_a_quorum_of_empty_hosts() {
+    let only_b_started = ["a", "b", "c"].map(|name| member(1, name, name == "b"));
     for (b, c, hosts) in [
         (ready("b"), no_response(), 2),
         (no_response(), ready("c"), 2),
@@ -106,15 +109,7 @@ fn bootstrap_waits_for_a_quorum_of_empty_hosts() {
         // Another initial member has already started. The cases cover that member before and after it has read its own
         // log.
         (running_member(vec![]), no_response(), 2),
-        (
-            running_member(
-                ["a", "b", "c"]
-                    .map(|name| member(1, name, name == "b"))
-                    .to_vec(),
-            ),
-            no_response(),
-            2,
-        ),
+        (running_member(only_b_started.to_vec()), no_response(), 2),
     ] {
         let expected = Ok(BootstrapDecision::Create { ready: hosts });
         assert_eq!(decide(b.clone(), c), expected, "{b:?}");
@@ -128,16 +123,15 @@ fn bootstrap_waits_for_a_quorum_of_empty_hosts() {
 
 #[test]
 fn configured_members_missing_from_member_list_are_reported_as_unknown() {
-    let spec = spec::parse(&config("a"), None).expect("good");
+    let spec = spec::parse(&config("a"), None).expect("valid configuration");
     let entry = |name: &str, peer: String| PeerMember {
         id: 1,
         name: name.to_owned(),
         peer_urls: vec![peer],
-        client_urls: Vec::new(),
-        is_learner: false,
+        ..PeerMember::default()
     };
     let alone = [entry("a", "http://a:2380".to_owned())];
-    assert_eq!(unknown_members(listed(&spec), &alone), ["b", "c"]);
+    assert_eq!(unknown_members(spec.cluster.listed(), &alone), ["b", "c"]);
     // One member was added after the cluster was created, and another member has not published its name yet.
     let all = [
         entry("a", peer("a")),
@@ -145,7 +139,8 @@ fn configured_members_missing_from_member_list_are_reported_as_unknown() {
         entry("c", "http://192.0.2.3:2380".to_owned()),
         entry("d", peer("d")),
     ];
-    assert_eq!(unknown_members(listed(&spec), &all), Vec::<String>::new());
+    let unknown = unknown_members(spec.cluster.listed(), &all);
+    assert_eq!(unknown, Vec::<String>::new());
 }
 
 #[test]
@@ -179,9 +174,8 @@ fn healthy_member_leaves_only_if_quorum_remains() {
 
 #[test]
 fn running_cluster_is_never_bootstrapped_again() {
-    let in_it = running_member(vec![member(7, "a", true), member(8, "b", true)]);
-    for probes in [[in_it.clone(), ready("c")], [ready("b"), in_it]] {
-        let [b, c] = probes;
+    let served = running_member(vec![member(7, "a", true), member(8, "b", true)]);
+    for (b, c) in [(served.clone(), ready("c")), (ready("b"), served)] {
         let refusal = decide(b, c).expect_err("it has served");
         assert!(
             matches!(refusal, BootstrapRefusal::LostData { member: 7, .. }),
@@ -193,57 +187,40 @@ fn running_cluster_is_never_bootstrapped_again() {
         );
         assert_eq!(ClusterError::from(refusal).exit().code(), 8);
     }
-    let strangers = running_member(vec![member(8, "b", true)]);
-    let refusal = decide(strangers, ready("c")).expect_err("it is not in it");
-    assert!(
-        matches!(refusal, BootstrapRefusal::NotAMember { .. }),
-        "{refusal}"
-    );
-    let mut added = member(9, "a", false);
-    added.name.clear();
-    added.is_learner = true;
-    let refusal = decide(
-        running_member(vec![added, member(8, "b", true)]),
-        ready("c"),
-    )
-    .expect_err("added");
-    assert!(
-        matches!(refusal, BootstrapRefusal::AlreadyAdded { .. }),
-        "{refusal}"
-    );
+    let assert_refusal = |b: ProbeResult, is_expected: fn(&BootstrapRefusal) -> bool| {
+        let refusal = decide(b, ready("c")).expect_err("a cluster exists");
+        assert!(is_expected(&refusal), "{refusal}");
+    };
+    let b = member(8, "b", true);
+    assert_refusal(running_member(vec![b.clone()]), |refusal| {
+        matches!(refusal, BootstrapRefusal::NotAMember { .. })
+    });
+    assert_refusal(running_member(vec![added_learner(9, "a"), b]), |refusal| {
+        matches!(refusal, BootstrapRefusal::AlreadyAdded { .. })
+    });
+
     // Another cluster may also list a member of this name.
-    let other = ProbeResult::Member {
+    let other_cluster = |members| ProbeResult::Member {
         cluster_id: 5,
-        members: vec![member(1, "a", false), member(2, "b", true)],
+        members,
     };
-    let refusal = decide(other, ready("c")).expect_err("another cluster");
-    assert!(
-        matches!(refusal, BootstrapRefusal::AlreadyAdded { cluster: 5, .. }),
-        "{refusal}"
-    );
-    let empty = ProbeResult::Member {
-        cluster_id: 5,
-        members: vec![],
-    };
-    let refusal = decide(empty, ready("c")).expect_err("another cluster");
-    assert!(
-        matches!(refusal, BootstrapRefusal::NotAMember { cluster: 5, .. }),
-        "{refusal}"
-    );
+    let members = vec![member(1, "a", false), member(2, "b", true)];
+    assert_refusal(other_cluster(members), |refusal| {
+        matches!(refusal, BootstrapRefusal::AlreadyAdded { cluster: 5, .. })
+    });
+    assert_refusal(other_cluster(vec![]), |refusal| {
+        matches!(refusal, BootstrapRefusal::NotAMember { cluster: 5, .. })
+    });
 }
 
 #[test]
 fn mismatched_configurations_refuse_to_bootstrap() {
-    for reported in [
-        BootstrapReady {
-            name: "b".to_owned(),
-            founds: "2a".to_owned(),
-        },
-        BootstrapReady {
-            name: "c".to_owned(),
-            founds: format!("{:x}", own_cluster()),
-        },
+    for (name, founds) in [
+        ("b", "2a".to_owned()),
+        ("c", format!("{:x}", own_cluster())),
     ] {
+        let name = name.to_owned();
+        let reported = BootstrapReady { name, founds };
         let refusal = decide(ProbeResult::Ready(reported), ready("c")).expect_err("they differ");
         assert!(
             matches!(refusal, BootstrapRefusal::ConfigMismatch { .. }),
@@ -332,7 +309,7 @@ impl FakeEnvironment {
 
     fn desired_and_facts(&self) -> Result<(DesiredState, Facts), ClusterError> {
         let config = config(self.name);
-        let mut spec = spec::parse(&config, None).expect("good");
+        let mut spec = spec::parse(&config, None).expect("valid configuration");
         spec.start = StartMode::from_record(self.record().as_ref(), &spec);
         let desired = desired(&spec, &config)?;
         let facts = Facts::gather(&self.host, &desired)?;
@@ -427,10 +404,7 @@ impl JoinEnvironment for FakeEnvironment {
                 self.count_change()?;
                 let id = self.next_id;
                 self.next_id += 1;
-                let mut fresh = member(id, self.name, false);
-                fresh.name.clear();
-                fresh.is_learner = true;
-                self.members.push(fresh);
+                self.members.push(added_learner(id, self.name));
                 self.record_stage(Stage::Joining, id)?;
             }
             JoinStep::RecordJoining { id } => self.record_stage(Stage::Joining, *id)?,
@@ -445,10 +419,10 @@ impl JoinEnvironment for FakeEnvironment {
                 }
                 self.count_change()?;
                 self.data = DataDirContent::Member;
-                let whole = member(*id, self.name, true);
+                let started = member(*id, self.name, true);
                 let own = self.own().expect("added before it is started");
-                own.name = whole.name;
-                own.client_urls = whole.client_urls;
+                own.name = started.name;
+                own.client_urls = started.client_urls;
             }
             JoinStep::Promote { id } => {
                 self.count_change()?;
@@ -466,11 +440,11 @@ impl JoinEnvironment for FakeEnvironment {
     }
 }
 
-fn two() -> Vec<PeerMember> {
+fn two_members() -> Vec<PeerMember> {
     vec![member(1, "a", true), member(2, "b", true)]
 }
 
-fn three() -> Vec<PeerMember> {
+fn three_members() -> Vec<PeerMember> {
     vec![
         member(1, "a", true),
         member(2, "b", true),
@@ -481,27 +455,30 @@ fn three() -> Vec<PeerMember> {
 /// Runs all steps without interruption, then again with an interruption after each change, and expects the same final
 /// state every time.
 fn check_resumable(start: &FakeEnvironment, mode: JoinMode, archives: usize) {
-    let mut whole = start.clone();
-    let planned = plan_steps(&whole.observe().expect("a look"), mode).expect("a way");
-    let taken = join_cluster(&mut whole, mode).expect("all the way");
-    assert!(taken >= 4, "{taken} steps are no way");
+    let mut complete = start.clone();
+    let planned = plan_steps(&complete.observe().expect("the state"), mode).expect("a plan");
+    let taken = join_cluster(&mut complete, mode).expect("an uninterrupted run");
+    assert!(taken >= 4, "only {taken} steps");
     let planned: Vec<String> = planned.iter().map(JoinStep::to_string).collect();
-    assert_eq!(planned, whole.taken, "the plan is what is done");
-    assert_eq!(whole.archived, archives);
-    let own = whole.own().expect("a member").clone();
+    assert_eq!(planned, complete.taken, "the executed steps match the plan");
+    assert_eq!(complete.archived, archives);
+    let own = complete.own().expect("a member").clone();
     assert!(
         !own.is_learner && own.name == "c" && own.id >= 100,
         "{own:?}"
     );
-    assert_eq!(whole.members.len(), 3);
-    let environment = whole.environment();
+    assert_eq!(complete.members.len(), 3);
+    let environment = complete.environment();
     assert!(
         !environment.contains("c=http"),
         "a start without data is refused: {environment}"
     );
-    let changes = whole.host.calls.clone();
-    assert_eq!(join_cluster(&mut whole, mode).expect("once more"), 0);
-    assert_eq!(whole.host.calls, changes, "the second run changes nothing");
+    let changes = complete.host.calls.clone();
+    assert_eq!(join_cluster(&mut complete, mode).expect("a second run"), 0);
+    assert_eq!(
+        complete.host.calls, changes,
+        "the second run changes nothing"
+    );
 
     let mut cuts = 0;
     loop {
@@ -515,12 +492,12 @@ fn check_resumable(start: &FakeEnvironment, mode: JoinMode, archives: usize) {
             .unwrap_or_else(|error| panic!("after {cuts} changes: {error}"));
         assert_eq!(
             fake.observable_state(),
-            whole.observable_state(),
+            complete.observable_state(),
             "after {cuts} changes"
         );
         cuts += 1;
     }
-    assert!(cuts >= 6, "{cuts} places to stop");
+    assert!(cuts >= 6, "only {cuts} interruption points");
     for cut in 0..changes.len() {
         let mut fake = start.clone();
         fake.host.cut_power_after(cut);
@@ -532,7 +509,7 @@ fn check_resumable(start: &FakeEnvironment, mode: JoinMode, archives: usize) {
             .unwrap_or_else(|error| panic!("after {cut} changes of the host: {error}"));
         assert_eq!(
             fake.observable_state(),
-            whole.observable_state(),
+            complete.observable_state(),
             "after {cut} changes of the host"
         );
     }
@@ -540,16 +517,13 @@ fn check_resumable(start: &FakeEnvironment, mode: JoinMode, archives: usize) {
 
 #[test]
 fn join_resumes_after_any_interruption() {
-    check_resumable(&FakeEnvironment::new(two()), JoinMode::Join, 0);
+    check_resumable(&FakeEnvironment::new(two_members()), JoinMode::Join, 0);
 }
 
 #[test]
 fn join_reuses_manually_added_member() {
-    let mut fake = FakeEnvironment::new(two());
-    let mut added = member(100, "c", false);
-    added.name.clear();
-    added.is_learner = true;
-    fake.members.push(added);
+    let mut fake = FakeEnvironment::new(two_members());
+    fake.members.push(added_learner(100, "c"));
     join_cluster(&mut fake, JoinMode::Join).expect("joined");
     assert_eq!(fake.members.len(), 3);
 }
@@ -557,9 +531,9 @@ fn join_reuses_manually_added_member() {
 #[test]
 fn replace_resumes_after_any_interruption() {
     // 1. The host has lost both its data and its membership record.
-    check_resumable(&FakeEnvironment::new(three()), JoinMode::Replace, 0);
+    check_resumable(&FakeEnvironment::new(three_members()), JoinMode::Replace, 0);
     // 2. Only the data is lost.
-    let mut recorded = FakeEnvironment::new(three());
+    let mut recorded = FakeEnvironment::new(three_members());
     recorded.record_stage(Stage::Member, 3).expect("record");
     check_resumable(&recorded, JoinMode::Replace, 0);
     // 3. The data is there but unusable.
@@ -588,21 +562,18 @@ fn run_bootstrap(fake: &mut FakeEnvironment) -> Result<(), ClusterError> {
 
 #[test]
 fn bootstrap_resumes_after_any_power_cut() {
-    let start = FakeEnvironment::new(three());
-    let mut whole = start.clone();
-    run_bootstrap(&mut whole).expect("all the way");
-    assert!(
-        !whole.environment().contains("c=http"),
-        "{}",
-        whole.environment()
-    );
-    let restarts = whole
+    let start = FakeEnvironment::new(three_members());
+    let mut complete = start.clone();
+    run_bootstrap(&mut complete).expect("an uninterrupted run");
+    let environment = complete.environment();
+    assert!(!environment.contains("c=http"), "{environment}");
+    let restarts = complete
         .host
         .calls
         .iter()
         .filter(|call| call.starts_with("restart"));
-    assert_eq!(restarts.count(), 0, "{:?}", whole.host.calls);
-    let changes = whole.host.calls.len();
+    assert_eq!(restarts.count(), 0, "{:?}", complete.host.calls);
+    let changes = complete.host.calls.len();
     for cut in 0..changes {
         let mut fake = start.clone();
         fake.host.cut_power_after(cut);
@@ -613,15 +584,15 @@ fn bootstrap_resumes_after_any_power_cut() {
         fake.host.boot();
         run_bootstrap(&mut fake)
             .unwrap_or_else(|error| panic!("after {cut} of {changes}: {error}"));
-        assert_eq!(fake.environment(), whole.environment(), "after {cut}");
-        assert_eq!(fake.record(), whole.record(), "after {cut}");
-        assert_eq!(fake.host.active, whole.host.active, "after {cut}");
+        assert_eq!(fake.environment(), complete.environment(), "after {cut}");
+        assert_eq!(fake.record(), complete.record(), "after {cut}");
+        assert_eq!(fake.host.active, complete.host.active, "after {cut}");
     }
 }
 
 #[test]
 fn apply_before_bootstrap_cannot_create_a_cluster() {
-    let mut fake = FakeEnvironment::new(three());
+    let mut fake = FakeEnvironment::new(three_members());
     fake.bring_up().expect("an apply");
     let environment = fake.environment();
     assert!(environment.contains("STATE=\"existing\""), "{environment}");
@@ -639,15 +610,10 @@ fn assert_refused(fake: &FakeEnvironment, mode: JoinMode, exit: Exit, words: &st
 
 #[test]
 fn replace_refuses_healthy_member_or_missing_quorum() {
-    let mut fake = FakeEnvironment::new(three());
-    let replace = JoinMode::Replace;
+    let mut fake = FakeEnvironment::new(three_members());
+    let (replace, refused) = (JoinMode::Replace, Exit::RefusedForSafety);
     fake.healthy.insert(3);
-    assert_refused(
-        &fake,
-        replace,
-        Exit::RefusedForSafety,
-        "is healthy, so it is not replaced",
-    );
+    assert_refused(&fake, replace, refused, "is healthy, so it is not replaced");
     fake.healthy = BTreeSet::from([1]);
     assert_refused(
         &fake,
@@ -656,12 +622,7 @@ fn replace_refuses_healthy_member_or_missing_quorum() {
         "1 of 3 voting members are healthy, but 2",
     );
     let mut alone = FakeEnvironment::new(vec![member(3, "c", true)]);
-    assert_refused(
-        &alone,
-        replace,
-        Exit::RefusedForSafety,
-        "only voting member",
-    );
+    assert_refused(&alone, replace, refused, "only voting member");
     // One of two members is lost, so there is no quorum to remove the lost member.
     alone.members = vec![member(1, "a", true), member(3, "c", true)];
     alone.healthy = BTreeSet::from([1]);
@@ -678,7 +639,7 @@ fn join_refuses_cluster_with_loopback_peer_url() {
 
 #[test]
 fn join_does_not_replace_a_member_that_lost_its_data() {
-    let mut fake = FakeEnvironment::new(three());
+    let mut fake = FakeEnvironment::new(three_members());
     let join = JoinMode::Join;
     assert_refused(&fake, join, Exit::RefusedForSafety, "provision replace c");
     fake.data = DataDirContent::Member;

@@ -8,7 +8,7 @@ use super::MemberOverview;
 use crate::clock;
 use crate::member::{
     Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, ProbeResult,
-    peer_address, probe_peer,
+    parallel_map, peer_address, probe_peer,
 };
 use crate::spec::{HttpUrl, Spec};
 
@@ -38,10 +38,8 @@ impl ClusterQuery<'_> {
             Err(why) => match self.members_from_peers() {
                 Ok(members) => self.query_all(&members),
                 Err(mut unresponsive) => {
-                    unresponsive.insert(
-                        0,
-                        unreachable_member(self.spec.local_client().to_string(), why),
-                    );
+                    let local = unreachable_member(self.spec.local_client().to_string(), why);
+                    unresponsive.insert(0, local);
                     unresponsive
                 }
             },
@@ -64,19 +62,13 @@ impl ClusterQuery<'_> {
         });
         let mut unresponsive = Vec::new();
         for (peer, probed) in probed {
-            match probed {
+            let why = match probed {
                 ProbeResult::Member { members, .. } if !members.is_empty() => return Ok(members),
-                ProbeResult::Member { .. } => {
-                    unresponsive.push(unreachable_member(peer, "it is starting".to_owned()));
-                }
-                ProbeResult::Ready(_) => unresponsive.push(unreachable_member(
-                    peer,
-                    "its server has not been started yet".to_owned(),
-                )),
-                ProbeResult::Unreachable(why) | ProbeResult::Unrecognized(why) => {
-                    unresponsive.push(unreachable_member(peer, why));
-                }
-            }
+                ProbeResult::Member { .. } => "it is starting".to_owned(),
+                ProbeResult::Ready(_) => "its server has not been started yet".to_owned(),
+                ProbeResult::Unreachable(why) | ProbeResult::Unrecognized(why) => why,
+            };
+            unresponsive.push(unreachable_member(peer, why));
         }
         Err(unresponsive)
     }
@@ -115,18 +107,6 @@ impl ClusterQuery<'_> {
         }
         Err(why)
     }
-}
-
-/// Calls `query` on all items in parallel, so that an unresponsive member does not delay the others.
-fn parallel_map<T: Sync, R: Send>(all: &[T], query: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let ask = &query;
-    std::thread::scope(|scope| {
-        let handles: Vec<_> = all.iter().map(|it| scope.spawn(move || ask(it))).collect();
-        let result = handles.into_iter().map(std::thread::ScopedJoinHandle::join);
-        result
-            .map(|response| response.expect("queries do not panic"))
-            .collect()
-    })
 }
 
 /// Extracts the cluster's alarms from the responses. Every member that responds reports the alarms of the whole

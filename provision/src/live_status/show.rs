@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{BackupOverview, MemberOverview, Overview, UnitOverview};
+use super::{BackupOverview, CertificateOverview, MemberOverview, Overview, UnitOverview};
 use crate::maintenance::fragmentation;
 use crate::member::{Alarm, MemberStatus, OUT_OF_SPACE};
 use crate::output::wrap_text;
@@ -45,6 +45,9 @@ impl Severity {
     }
 }
 
+/// Colours a text according to its severity.
+type Paint<'a> = &'a dyn Fn(Severity, &str) -> String;
+
 /// Formats the overview for a terminal. `paint` colours a text with an ANSI code, or returns the text unchanged.
 pub(crate) fn render_table(
     overview: &Overview,
@@ -83,41 +86,38 @@ pub(crate) fn render_table(
     }
     lines.push(String::new());
     let (severity, text) = alarms(overview);
-    lines.extend(labelled("alarms", &text, &|text| paint(severity, text)));
+    lines.extend(labelled("alarms", &text, severity, &paint));
     for unit in &overview.units {
         lines.extend(unit_lines(unit, &paint));
     }
     let (severity, text) = backup(overview);
-    lines.extend(labelled("backup", &text, &|text| paint(severity, text)));
+    lines.extend(labelled("backup", &text, severity, &paint));
     for certificate in &overview.certificates {
         let (severity, text) = match &certificate.expires_at {
             Ok(expires_at) => certificate_expiry(*expires_at, overview.unix_seconds),
             Err(why) => (Severity::Bad, why.clone()),
         };
         let text = format!("{}: {text}", certificate.role);
-        lines.extend(labelled("certificate", &text, &|text| {
-            paint(severity, text)
-        }));
+        lines.extend(labelled("certificate", &text, severity, &paint));
     }
     lines
 }
 
 /// Formats `text` next to its label, on as many lines as necessary. A label that is too long gets its own line.
-fn labelled(label: &str, text: &str, paint: &dyn Fn(&str) -> String) -> Vec<String> {
+fn labelled(mut label: &str, text: &str, severity: Severity, paint: Paint<'_>) -> Vec<String> {
     let mut lines = Vec::new();
-    let mut label = label;
     if label.chars().count() + 2 > LABEL_WIDTH {
         lines.push(label.to_owned());
         label = "";
     }
     for line in wrap_text(text, WIDTH - LABEL_WIDTH) {
-        lines.push(format!("{label:<LABEL_WIDTH$}{}", paint(&line)));
+        lines.push(format!("{label:<LABEL_WIDTH$}{}", paint(severity, &line)));
         label = "";
     }
     lines
 }
 
-fn unit_lines(unit: &UnitOverview, paint: &dyn Fn(Severity, &str) -> String) -> Vec<String> {
+fn unit_lines(unit: &UnitOverview, paint: Paint<'_>) -> Vec<String> {
     let word = match (unit.is_active, unit.should_be_active) {
         (true, true) => "active",
         (true, false) => "active, but should not be",
@@ -135,7 +135,7 @@ fn unit_lines(unit: &UnitOverview, paint: &dyn Fn(Severity, &str) -> String) -> 
         .unwrap_or_default();
     let mut lines = vec![format!("{:<27} {}{next}", unit.name, paint(severity, word))];
     if let Some(failure) = &unit.failure {
-        lines.extend(labelled("", failure, &|text| paint(Severity::Bad, text)));
+        lines.extend(labelled("", failure, Severity::Bad, paint));
     }
     lines
 }
@@ -144,13 +144,13 @@ fn member_lines(
     member: &MemberOverview,
     overview: &Overview,
     applied: u64,
-    paint: &dyn Fn(Severity, &str) -> String,
+    paint: Paint<'_>,
 ) -> Vec<String> {
     let (status, latency) = match &member.response {
         Ok((status, latency)) => (status, *latency),
         Err(why) => {
             let text = format!("does not answer: {why}");
-            return labelled(&member.name, &text, &|text| paint(Severity::Bad, text));
+            return labelled(&member.name, &text, Severity::Bad, paint);
         }
     };
     let (quota_severity, share) = quota_usage(status, overview);
@@ -189,7 +189,7 @@ fn member_lines(
         .iter()
         .filter(|error| !is_shown_elsewhere(error))
     {
-        lines.extend(labelled("", error, &|text| paint(Severity::Bad, text)));
+        lines.extend(labelled("", error, Severity::Bad, paint));
     }
     lines
 }
@@ -202,12 +202,7 @@ pub(crate) fn responding_summary(members: &[MemberOverview]) -> String {
 
 /// Formats the overview as one line, which shows only the worst value of each kind.
 pub(crate) fn render_line(overview: &Overview) -> String {
-    let responses = || {
-        overview
-            .members
-            .iter()
-            .filter_map(|member| member.response.as_ref().ok())
-    };
+    let responses = || overview.members.iter().flat_map(|member| &member.response);
     let share = responses()
         .map(|(status, _)| quota_usage(status, overview).1)
         .fold(0.0, f64::max);
@@ -277,7 +272,7 @@ pub(crate) fn render_json(overview: &Overview) -> Value {
         }),
         Err(why) => json!({ "name": member.name, "error": why }),
     };
-    let unit = |unit: &super::UnitOverview| {
+    let unit = |unit: &UnitOverview| {
         json!({
             "unit": unit.name,
             "active": unit.is_active,
@@ -286,7 +281,7 @@ pub(crate) fn render_json(overview: &Overview) -> Value {
             "next": unit.next,
         })
     };
-    let certificate = |certificate: &super::CertificateOverview| match &certificate.expires_at {
+    let certificate = |certificate: &CertificateOverview| match &certificate.expires_at {
         Ok(expires_at) => json!({ "role": certificate.role, "ends": expires_at }),
         Err(why) => json!({ "role": certificate.role, "error": why }),
     };
@@ -318,16 +313,9 @@ pub(crate) fn leader_name(members: &[MemberOverview]) -> Option<&str> {
 }
 
 fn applied_max(overview: &Overview) -> u64 {
-    let applied = |member: &MemberOverview| {
-        let (status, _) = member.response.as_ref().ok()?;
-        Some(status.applied_index)
-    };
-    overview
-        .members
-        .iter()
-        .filter_map(applied)
-        .max()
-        .unwrap_or(0)
+    let responses = overview.members.iter().flat_map(|member| &member.response);
+    let applied = responses.map(|(status, _)| status.applied_index);
+    applied.max().unwrap_or(0)
 }
 
 fn role(status: &MemberStatus) -> &'static str {
@@ -436,7 +424,6 @@ fn millis(latency: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::CertificateOverview;
     use super::*;
     use crate::spec::ByteSize;
 
@@ -532,18 +519,14 @@ certificate     server: 90 days left";
             |overview: &mut Overview| overview.members[0].response = Err("refused".to_owned());
         check(&gone, "n1              does not answer: refused");
         check(&gone, "leader none   1 of 2");
-        check(
-            &|overview| {
-                overview.members[1] = member(
-                    "n2",
-                    MemberStatus {
-                        leader_id: None,
-                        ..status(2, 1)
-                    },
-                );
-            },
-            "no leader",
-        );
+        let n2_follows = |leader_id| {
+            let status = MemberStatus {
+                leader_id,
+                ..status(2, 1)
+            };
+            move |overview: &mut Overview| overview.members[1] = member("n2", status.clone())
+        };
+        check(&n2_follows(None), "no leader");
         check(
             &|overview| overview.alarms = Ok(vec![Alarm::NoSpace]),
             "alarms          NOSPACE: the cluster rejects writes; to recover: provision\n                defrag --recover-space",
@@ -561,18 +544,7 @@ certificate     server: 90 days left";
             "unknown",
         );
         // The members disagree about which of them is the leader.
-        check(
-            &|overview| {
-                overview.members[1] = member(
-                    "n2",
-                    MemberStatus {
-                        leader_id: Some(2),
-                        ..status(2, 1)
-                    },
-                );
-            },
-            "leader n1",
-        );
+        check(&n2_follows(Some(2)), "leader n1");
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! Blocking versions of the gRPC calls for maintenance.
 
-use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,7 +49,7 @@ impl DetachedRuntime {
     }
 
     fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        let runtime = self.0.as_ref().expect("it exists until the drop");
+        let runtime = self.0.as_ref().expect("the runtime is taken only in drop");
         runtime.block_on(future)
     }
 }
@@ -203,12 +202,16 @@ impl MemberClient {
         })
     }
 
+    /// Connects to a member and requests its status.
+    pub(crate) fn status_at(address: &MemberAddress) -> Result<MemberStatus, MemberError> {
+        MemberClient::connect(address)?.status()
+    }
+
     /// Requests the member's status.
     pub(crate) fn status(&mut self) -> Result<MemberStatus, MemberError> {
-        let mut maintenance = self.maintenance.clone();
-        let response = self.call("Maintenance.Status", self.read_timeout, async move {
-            maintenance.status(StatusRequest {}).await
-        })?;
+        let mut maintenance = self.maintenance();
+        let call = maintenance.status(StatusRequest {});
+        let response = self.call("Maintenance.Status", self.read_timeout, call)?;
         let header = response.header.unwrap_or_default();
         Ok(MemberStatus {
             version: response.version,
@@ -231,20 +234,16 @@ impl MemberClient {
     /// # Errors
     /// When the call fails. Not every server implements this call.
     pub(crate) fn alarms(&mut self) -> Result<Vec<Alarm>, MemberError> {
-        let mut maintenance = self.maintenance.clone();
+        let mut maintenance = self.maintenance();
         let request = AlarmRequest {
             action: alarm_request::AlarmAction::Get.into(),
             member_id: 0,
             alarm: AlarmType::None.into(),
         };
-        let response = self.call("Maintenance.Alarm", self.read_timeout, async move {
-            maintenance.alarm(request).await
-        })?;
-        Ok(response
-            .alarms
-            .iter()
-            .map(|member| Alarm::from_proto(member.alarm))
-            .collect())
+        let call = maintenance.alarm(request);
+        let response = self.call("Maintenance.Alarm", self.read_timeout, call)?;
+        let alarms = response.alarms.iter();
+        Ok(alarms.map(|it| Alarm::from_proto(it.alarm)).collect())
     }
 
     /// Returns the hash of the key history up to a revision, and the revision of the last compaction (-1 if nothing was
@@ -257,19 +256,17 @@ impl MemberClient {
         revision: i64,
         timeout: Duration,
     ) -> Result<(u32, i64), MemberError> {
-        let mut maintenance = self.maintenance.clone();
-        let response = self.call("Maintenance.HashKV", timeout, async move {
-            maintenance.hash_kv(HashKvRequest { revision }).await
-        })?;
+        let mut maintenance = self.maintenance();
+        let call = maintenance.hash_kv(HashKvRequest { revision });
+        let response = self.call("Maintenance.HashKV", timeout, call)?;
         Ok((response.hash, response.compact_revision))
     }
 
     /// Defragments the member, and waits until the defragmentation is complete.
     pub(crate) fn defragment(&mut self, timeout: Duration) -> Result<(), MemberError> {
-        let mut maintenance = self.maintenance.clone();
-        self.call("Maintenance.Defragment", timeout, async move {
-            maintenance.defragment(DefragmentRequest {}).await
-        })?;
+        let mut maintenance = self.maintenance();
+        let call = maintenance.defragment(DefragmentRequest {});
+        self.call("Maintenance.Defragment", timeout, call)?;
         Ok(())
     }
 
@@ -283,9 +280,8 @@ impl MemberClient {
         mut sink: impl FnMut(&Bytes, u64) -> std::io::Result<()>,
     ) -> Result<(), MemberError> {
         const CALL: &str = "Maintenance.Snapshot";
-        let mut maintenance = self.maintenance.clone();
-        let url = self.url.clone();
-        let refused = |status: tonic::Status| status_error(CALL, &url, &status);
+        let mut maintenance = self.maintenance();
+        let refused = |status: tonic::Status| status_error(CALL, &self.url, &status);
         let streaming = async {
             let response = maintenance
                 .snapshot(SnapshotRequest {})
@@ -297,16 +293,7 @@ impl MemberClient {
             }
             Ok(())
         };
-        let result = self
-            .runtime
-            .block_on(async { tokio::time::timeout(timeout, streaming).await });
-        result.unwrap_or_else(|_| {
-            Err(MemberError::TimedOut {
-                call: CALL,
-                url: self.url.clone(),
-                timeout,
-            })
-        })
+        self.block_on(CALL, timeout, streaming)?
     }
 
     /// The connection, for clients of the other gRPC services.
@@ -319,23 +306,32 @@ impl MemberClient {
     }
 
     pub(super) fn call<T>(
-        &mut self,
+        &self,
         call: &'static str,
         timeout: Duration,
         future: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, MemberError> {
-        let result = self
-            .runtime
-            .block_on(async { tokio::time::timeout(timeout, future).await });
-        match result {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(status_error(call, &self.url, &status)),
-            Err(_) => Err(MemberError::TimedOut {
+        let response = self.block_on(call, timeout, future)?;
+        response
+            .map(tonic::Response::into_inner)
+            .map_err(|status| status_error(call, &self.url, &status))
+    }
+
+    /// Runs `future` for at most `timeout`. `call` names it in the error.
+    fn block_on<T>(
+        &self,
+        call: &'static str,
+        timeout: Duration,
+        future: impl Future<Output = T>,
+    ) -> Result<T, MemberError> {
+        let limited = async { tokio::time::timeout(timeout, future).await };
+        self.runtime
+            .block_on(limited)
+            .map_err(|_| MemberError::TimedOut {
                 call,
                 url: self.url.clone(),
                 timeout,
-            }),
-        }
+            })
     }
 }
 

@@ -30,9 +30,8 @@ impl MemberClient {
     pub(crate) fn members_linearizable(&mut self) -> Result<Vec<PeerMember>, MemberError> {
         let mut cluster = ClusterClient::new(self.channel());
         let request = MemberListRequest { linearizable: true };
-        let response = self.call("Cluster.MemberList", CHANGE_TIMEOUT, async move {
-            cluster.member_list(request).await
-        })?;
+        let call = cluster.member_list(request);
+        let response = self.call("Cluster.MemberList", CHANGE_TIMEOUT, call)?;
         self.convert_members(response.members)
     }
 
@@ -56,10 +55,7 @@ impl MemberClient {
     /// The value of a key.
     pub(crate) fn get(&mut self, key: &str) -> Result<Option<Bytes>, MemberError> {
         let mut keys = KvClient::new(self.channel());
-        let request = range(key);
-        let response = self.call("KV.Range", CHANGE_TIMEOUT, async move {
-            keys.range(request).await
-        })?;
+        let response = self.call("KV.Range", CHANGE_TIMEOUT, keys.range(range(key)))?;
         Ok(response.kvs.into_iter().next().map(|found| found.value))
     }
 
@@ -69,12 +65,7 @@ impl MemberClient {
     /// When the call fails, for example because the cluster is out of space.
     pub(crate) fn put(&mut self, key: &str, value: Vec<u8>) -> Result<(), MemberError> {
         let mut keys = KvClient::new(self.channel());
-        let request = put(key, value, 0);
-        self.call(
-            "KV.Put",
-            CHANGE_TIMEOUT,
-            async move { keys.put(request).await },
-        )?;
+        self.call("KV.Put", CHANGE_TIMEOUT, keys.put(put(key, value, 0)))?;
         Ok(())
     }
 
@@ -105,11 +96,7 @@ impl MemberClient {
                 request: Some(request_op::Request::RequestRange(range(key))),
             }],
         };
-        let response = self.call(
-            "KV.Txn",
-            CHANGE_TIMEOUT,
-            async move { keys.txn(request).await },
-        )?;
+        let response = self.call("KV.Txn", CHANGE_TIMEOUT, keys.txn(request))?;
         if response.succeeded {
             return Ok(Ok(()));
         }
@@ -127,9 +114,7 @@ impl MemberClient {
             key: Bytes::copy_from_slice(key.as_bytes()),
             ..Default::default()
         };
-        let response = self.call("KV.DeleteRange", CHANGE_TIMEOUT, async move {
-            keys.delete_range(request).await
-        })?;
+        let response = self.call("KV.DeleteRange", CHANGE_TIMEOUT, keys.delete_range(request))?;
         Ok(response.deleted > 0)
     }
 
@@ -143,9 +128,8 @@ impl MemberClient {
             ttl: i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX),
             id: 0,
         };
-        let response = self.call("Lease.LeaseGrant", CHANGE_TIMEOUT, async move {
-            leases.lease_grant(request).await
-        })?;
+        let call = leases.lease_grant(request);
+        let response = self.call("Lease.LeaseGrant", CHANGE_TIMEOUT, call)?;
         Ok(response.id)
     }
 
@@ -163,9 +147,8 @@ impl MemberClient {
     /// Revokes a lease, which deletes its keys.
     pub(crate) fn revoke_lease(&mut self, id: i64) -> Result<(), MemberError> {
         let mut leases = LeaseClient::new(self.channel());
-        self.call("Lease.LeaseRevoke", CHANGE_TIMEOUT, async move {
-            leases.lease_revoke(LeaseRevokeRequest { id }).await
-        })?;
+        let call = leases.lease_revoke(LeaseRevokeRequest { id });
+        self.call("Lease.LeaseRevoke", CHANGE_TIMEOUT, call)?;
         Ok(())
     }
 
@@ -176,9 +159,8 @@ impl MemberClient {
     pub(crate) fn move_leader(&mut self, to: u64) -> Result<(), MemberError> {
         let mut maintenance = self.maintenance();
         let request = MoveLeaderRequest { target_id: to };
-        self.call("Maintenance.MoveLeader", CHANGE_TIMEOUT, async move {
-            maintenance.move_leader(request).await
-        })?;
+        let call = maintenance.move_leader(request);
+        self.call("Maintenance.MoveLeader", CHANGE_TIMEOUT, call)?;
         Ok(())
     }
 
@@ -189,9 +171,7 @@ impl MemberClient {
             revision,
             physical: true,
         };
-        self.call("KV.Compact", COMPACT_TIMEOUT, async move {
-            keys.compact(request).await
-        })?;
+        self.call("KV.Compact", COMPACT_TIMEOUT, keys.compact(request))?;
         Ok(())
     }
 
@@ -207,9 +187,8 @@ impl MemberClient {
             member_id,
             alarm: alarm.into(),
         };
-        self.call("Maintenance.Alarm", CHANGE_TIMEOUT, async move {
-            maintenance.alarm(request).await
-        })
+        let call = maintenance.alarm(request);
+        self.call("Maintenance.Alarm", CHANGE_TIMEOUT, call)
     }
 }
 

@@ -1,6 +1,5 @@
 //! The gRPC calls that list and change the members.
 
-use std::future::Future;
 use std::time::Duration;
 
 use proto::etcdserverpb::cluster_client::ClusterClient;
@@ -53,9 +52,7 @@ impl MembershipClient {
     pub(crate) fn list(&mut self) -> Result<MemberList, MemberError> {
         let mut cluster = ClusterClient::new(self.client.channel());
         let request = MemberListRequest { linearizable: true };
-        let response = self.call("Cluster.MemberList", async move {
-            cluster.member_list(request).await
-        })?;
+        let response = self.call("Cluster.MemberList", cluster.member_list(request))?;
         let header = response.header.unwrap_or_default();
         Ok(MemberList {
             cluster_id: header.cluster_id,
@@ -82,9 +79,8 @@ impl MembershipClient {
     /// When the call fails, for example because the learner has not caught up with the leader yet.
     pub(crate) fn promote(&mut self, id: u64) -> Result<(), MemberError> {
         let mut cluster = ClusterClient::new(self.client.channel());
-        self.call("Cluster.MemberPromote", async move {
-            cluster.member_promote(MemberPromoteRequest { id }).await
-        })?;
+        let request = MemberPromoteRequest { id };
+        self.call("Cluster.MemberPromote", cluster.member_promote(request))?;
         Ok(())
     }
 
@@ -92,9 +88,7 @@ impl MembershipClient {
     pub(crate) fn update(&mut self, id: u64, peer_urls: Vec<String>) -> Result<(), MemberError> {
         let mut cluster = ClusterClient::new(self.client.channel());
         let request = MemberUpdateRequest { id, peer_urls };
-        self.call("Cluster.MemberUpdate", async move {
-            cluster.member_update(request).await
-        })?;
+        self.call("Cluster.MemberUpdate", cluster.member_update(request))?;
         Ok(())
     }
 

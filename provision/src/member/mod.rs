@@ -6,6 +6,7 @@ mod coordination;
 mod health;
 mod http_get;
 mod membership;
+mod parallel;
 mod peers;
 
 #[cfg(test)]
@@ -19,6 +20,7 @@ pub(crate) use address::{MemberAddress, TlsError, TlsFiles};
 pub(crate) use client::{Alarm, LogPosition, MemberClient, MemberError, MemberStatus};
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};
 pub(crate) use membership::{MemberList, MembershipClient};
+pub(crate) use parallel::parallel_map;
 pub(crate) use peers::{
     BootstrapReady, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date,
 };

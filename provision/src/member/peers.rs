@@ -18,7 +18,7 @@ const VERSION_PATH: &str = "/version";
 const CLUSTER_ID: &str = "X-Etcd-Cluster-Id";
 
 /// A member, as listed by the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct PeerMember {
     pub(crate) id: u64,
     /// The member's name. Empty if the member was added to a running cluster and has not started yet.
@@ -31,6 +31,14 @@ pub(crate) struct PeerMember {
     pub(crate) client_urls: Vec<String>,
     #[serde(rename = "isLearner", default)]
     pub(crate) is_learner: bool,
+}
+
+impl PeerMember {
+    /// The address of the member's first valid client URL.
+    pub(crate) fn client_address(&self, spec: &Spec) -> Option<MemberAddress> {
+        let url = self.client_urls.iter().find_map(|url| url.parse().ok())?;
+        Some(MemberAddress::new(spec, url))
+    }
 }
 
 /// The response of a host that has no data and is running a bootstrap.

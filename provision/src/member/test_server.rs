@@ -27,7 +27,7 @@ impl TestServer {
         dir: &Path,
         environment: &[(N, String)],
     ) -> TestServer {
-        TestServer::start_program(&server_binary(), name, dir, environment)
+        TestServer::start_binary(&server_binary(), name, dir, environment)
     }
 
     /// Like `start`, but runs etcd 3.5.
@@ -36,10 +36,10 @@ impl TestServer {
         dir: &Path,
         environment: &[(N, String)],
     ) -> TestServer {
-        TestServer::start_program(&etcd(), name, dir, environment)
+        TestServer::start_binary(&etcd(), name, dir, environment)
     }
 
-    fn start_program<N: AsRef<OsStr>>(
+    fn start_binary<N: AsRef<OsStr>>(
         program: &Path,
         name: &str,
         dir: &Path,

@@ -2,10 +2,9 @@
 
 use super::test_server::{TestServer, free_ports, path, rendered_env};
 use super::{MemberAddress, MemberClient, TlsFiles, health};
+use crate::clock::unix_seconds;
 use crate::pki::{self, CertDir, FileOwner};
 use crate::spec::{self, HttpUrl, Spec};
-
-const NOW: fn() -> u64 = crate::clock::unix_seconds;
 
 struct Fixture {
     dir: tempfile::TempDir,
@@ -26,10 +25,10 @@ fn fixture(settings: &str) -> Fixture {
         ),
         None,
     )
-    .expect("good");
+    .expect("valid configuration");
     spec.tls.dir = path(&dir.path().join("pki"));
     let pki = CertDir::new(spec.tls.dir.as_path(), FileOwner::current_user());
-    pki::issue_missing(&pki, &spec, "n1", NOW()).expect("certificates");
+    pki::issue_missing(&pki, &spec, "n1", unix_seconds()).expect("certificates");
     spec.data_dir = path(&dir.path().join("data"));
     let environment = rendered_env(&spec);
     let mut server = TestServer::start("n1", dir.path(), &environment);
@@ -41,15 +40,18 @@ fn fixture(settings: &str) -> Fixture {
     }
 }
 
-fn local(fixture: &Fixture) -> MemberAddress {
-    MemberAddress::local(&fixture.spec)
+/// `address` with other TLS files.
+fn with_tls(address: &MemberAddress, change: impl FnOnce(&mut TlsFiles)) -> MemberAddress {
+    let mut address = address.clone();
+    change(address.tls.as_mut().expect("TLS is on"));
+    address
 }
 
 #[test]
 fn health_and_status_work_over_tls() {
     let fixture = fixture("");
-    let address = local(&fixture);
-    assert!(health(&address).expect("an answer").is_healthy());
+    let address = MemberAddress::local(&fixture.spec);
+    assert!(health(&address).expect("a response").is_healthy());
     let mut client = MemberClient::connect(&address).expect("connected");
     assert_ne!(client.status().expect("status").member_id, 0);
     // The certificate is valid for the host name as well as for the IP address.
@@ -59,34 +61,21 @@ fn health_and_status_work_over_tls() {
         .parse()
         .expect("url");
     let by_name = MemberAddress::new(&fixture.spec, by_name);
-    assert!(health(&by_name).expect("an answer").is_healthy());
+    assert!(health(&by_name).expect("a response").is_healthy());
     MemberClient::connect(&by_name).expect("connected");
 }
 
 #[test]
 fn tls_failures_report_their_cause() {
     let fixture = fixture("");
-    let address = local(&fixture);
-    let files = address.tls.clone().expect("files");
-    let no_client_cert = MemberAddress {
-        tls: Some(TlsFiles {
-            pair: None,
-            ..files.clone()
-        }),
-        ..address.clone()
-    };
+    let address = MemberAddress::local(&fixture.spec);
+    let no_client_cert = with_tls(&address, |files| files.pair = None);
     let error = health(&no_client_cert).expect_err("refused").to_string();
     assert!(error.contains("CertificateRequired"), "{error}");
 
     let other = CertDir::new(&fixture.dir.path().join("other"), FileOwner::current_user());
-    pki::issue_missing(&other, &fixture.spec, "n1", NOW()).expect("certificates");
-    let wrong_ca = MemberAddress {
-        tls: Some(TlsFiles {
-            ca_file: other.bundle_path(),
-            ..files.clone()
-        }),
-        ..address.clone()
-    };
+    pki::issue_missing(&other, &fixture.spec, "n1", unix_seconds()).expect("certificates");
+    let wrong_ca = with_tls(&address, |files| files.ca_file = other.bundle_path());
     let error = health(&wrong_ca).expect_err("refused").to_string();
     assert!(
         error.contains("UnknownIssuer") || error.contains("BadSignature"),
@@ -98,13 +87,7 @@ fn tls_failures_report_their_cause() {
     assert!(error.contains("no member responds"), "{error}");
 
     let missing = fixture.dir.path().join("missing.crt");
-    let missing_ca = MemberAddress {
-        tls: Some(TlsFiles {
-            ca_file: missing.clone(),
-            ..files
-        }),
-        ..address.clone()
-    };
+    let missing_ca = with_tls(&address, |files| files.ca_file = missing.clone());
     for error in [
         health(&missing_ca).expect_err("no file").to_string(),
         MemberClient::connect(&missing_ca)
@@ -125,15 +108,8 @@ fn tls_failures_report_their_cause() {
 #[test]
 fn client_certificate_is_optional_without_client_auth() {
     let fixture = fixture("client_auth = false");
-    let address = local(&fixture);
-    let mut files = address.tls.clone().expect("files");
-    files.pair = None;
-    let no_client_cert = MemberAddress {
-        tls: Some(files),
-        ..address
-    };
-    assert!(health(&no_client_cert).expect("an answer").is_healthy());
-    MemberClient::connect(&no_client_cert)
-        .and_then(|mut client| client.status())
-        .expect("status");
+    let address = MemberAddress::local(&fixture.spec);
+    let no_client_cert = with_tls(&address, |files| files.pair = None);
+    assert!(health(&no_client_cert).expect("a response").is_healthy());
+    MemberClient::status_at(&no_client_cert).expect("status");
 }

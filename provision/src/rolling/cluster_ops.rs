@@ -67,6 +67,26 @@ pub(crate) struct LiveCluster<'a> {
     pub(crate) work: &'a mut dyn LocalOperation,
 }
 
+impl<'a> LiveCluster<'a> {
+    /// For an operation that does not change the address of this host's member.
+    pub(crate) fn new(
+        spec: &'a Spec,
+        endpoint: &'a MemberAddress,
+        lock: &'a ClusterLock,
+        output: &'a Output,
+        work: &'a mut dyn LocalOperation,
+    ) -> Self {
+        LiveCluster {
+            spec,
+            endpoint,
+            new_endpoint: None,
+            lock,
+            output,
+            work,
+        }
+    }
+}
+
 impl ClusterOps for LiveCluster<'_> {
     fn inspect(&mut self) -> Result<ClusterView, RollingError> {
         match (inspect_cluster(self.spec, self.endpoint), self.new_endpoint) {
@@ -115,9 +135,7 @@ impl ClusterOps for LiveCluster<'_> {
 
     fn check_lock(&self) -> Result<(), String> {
         if let ClusterLock::Leader = self.lock {
-            let status =
-                MemberClient::connect(self.endpoint).and_then(|mut client| client.status());
-            let status = status.map_err(|error| error.to_string())?;
+            let status = MemberClient::status_at(self.endpoint).map_err(|it| it.to_string())?;
             return if status.leader_id == Some(status.member_id) {
                 Ok(())
             } else {

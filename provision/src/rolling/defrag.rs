@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{ClusterOps, ClusterView, GateStep, RollingError, find_blockers};
+use super::{ClusterOps, ClusterView, GateStep, MemberView, RollingError, find_blockers};
 use crate::maintenance::DefragDecision;
 use crate::spec::ByteSize;
 
@@ -65,7 +65,7 @@ pub(crate) fn next_step(
         .iter()
         .filter(|it| !done.contains(&it.listed.id) && should_run(&it.listed.id))
         .collect();
-    let size = |it: &super::MemberView| it.status.as_ref().map_or(u64::MAX, |s| s.size.bytes());
+    let size = |it: &MemberView| it.status.as_ref().map_or(u64::MAX, |s| s.size.bytes());
     let follower = pending
         .iter()
         .filter(|it| !it.is_leader())
@@ -146,7 +146,7 @@ pub(crate) fn run(
                 }
                 cluster.check_lock().map_err(RollingError::LockLost)?;
                 on_step(&view, &step);
-                let name = view.member(member).map(super::MemberView::name);
+                let name = view.member(member).map(MemberView::name);
                 let name = name.unwrap_or_default();
                 let failed = |why: String| failed(&done, &name, why);
                 let elapsed = cluster
@@ -191,17 +191,12 @@ fn gate_step(run: &DefragRun<'_>, member: u64) -> GateStep {
 
 fn stopped(done: &[DefragResult], moved: bool, why: String) -> RollingError {
     let names: Vec<&str> = done.iter().map(|it| it.name.as_str()).collect();
-    match (names.is_empty(), moved) {
-        (true, false) => RollingError::Deferred(vec![why]),
-        (true, true) => RollingError::Stopped {
-            done: "moving leadership".to_owned(),
-            why,
-        },
-        (false, _) => RollingError::Stopped {
-            done: names.join(", "),
-            why,
-        },
-    }
+    let done = match (names.is_empty(), moved) {
+        (true, false) => return RollingError::Deferred(vec![why]),
+        (true, true) => "moving leadership".to_owned(),
+        (false, _) => names.join(", "),
+    };
+    RollingError::Stopped { done, why }
 }
 
 /// The error for a failure after a step was started. It must not claim that nothing was changed.

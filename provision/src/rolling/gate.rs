@@ -3,6 +3,7 @@
 
 use super::ClusterView;
 use crate::member::Alarm;
+use crate::spec::quorum;
 
 /// How many entries a member may lag behind. Some lag is expected, because the statuses are read one after the other
 /// while writes continue. A leader keeps this many entries for followers that must catch up.
@@ -104,7 +105,7 @@ fn check_quorum(view: &ClusterView, offline: u64, blockers: &mut Vec<String>) {
         .iter()
         .filter(|it| !it.listed.is_learner && it.listed.id != offline && it.status.is_ok())
         .count();
-    let majority = voters / 2 + 1;
+    let majority = quorum(voters);
     if voters > 1 && left < majority {
         blockers.push(format!(
             "without it, {left} of {voters} members would be left, but {majority} are needed"

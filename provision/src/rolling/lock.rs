@@ -3,7 +3,7 @@
 //! The lock of a dead holder expires after a minute, but a command on the dead holder's host can take the lock at once.
 //! A holder that loses the lock stops before it works on the next member.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -105,6 +105,10 @@ impl LockHolder {
         }
     }
 
+    fn is_this_process(&self) -> bool {
+        self.holder == LockHolder::this_process("").holder
+    }
+
     /// Whether the holder was a process on this host that no longer exists. Without this check, the dead holder's lock
     /// would last another minute.
     fn is_dead_local_process(&self) -> bool {
@@ -200,8 +204,8 @@ fn attempt(
             Err(found) => Some(found.unwrap_or_default()).filter(|found| found.lease != lease),
         };
         let Some(found) = found else {
-            let renewed = LeaseKeeper::start(lease, endpoints(view, endpoint));
-            return Ok(AcquireResult::Acquired(ClusterLock::Cluster(renewed)));
+            let keeper = LeaseKeeper::start(lease, endpoints(view, endpoint));
+            return Ok(AcquireResult::Acquired(ClusterLock::Cluster(keeper)));
         };
         let holder = LockHolder::parse(&found.value);
         if !holder.is_dead_local_process() || client.revoke_lease(found.lease).is_err() {
@@ -231,10 +235,7 @@ fn is_no_space_error(error: &MemberError) -> bool {
 }
 
 fn acquire_without_space(view: &ClusterView) -> AcquireResult {
-    if view
-        .leader()
-        .is_some_and(|it| it.listed.id == view.local_id)
-    {
+    if view.is_local_leader() {
         AcquireResult::Acquired(ClusterLock::Leader)
     } else {
         AcquireResult::NotLeader
@@ -254,7 +255,7 @@ impl ClusterLock {
     pub(crate) fn still_held(&self) -> Result<(), String> {
         match self {
             ClusterLock::SingleMember | ClusterLock::Leader => Ok(()),
-            ClusterLock::Cluster(renewed) => renewed.still_held(),
+            ClusterLock::Cluster(keeper) => keeper.still_held(),
         }
     }
 }
@@ -283,11 +284,7 @@ impl LeaseKeeper {
 
     /// Checks that the lease is valid and the key is still ours.
     fn still_held(&self) -> Result<(), String> {
-        let state = self
-            .shared
-            .state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let state = self.shared.lock();
         if let Some(why) = &state.lost {
             return Err(why.clone());
         }
@@ -308,16 +305,14 @@ impl LeaseKeeper {
     }
 }
 
-impl LockHolder {
-    fn is_this_process(&self) -> bool {
-        self.holder == LockHolder::this_process("").holder
-    }
-}
-
 impl KeeperShared {
+    fn lock(&self) -> MutexGuard<'_, RenewalState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn renew(&self, lease: i64, endpoints: &[MemberAddress]) {
         loop {
-            let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let state = self.lock();
             let (state, _) = self
                 .wake
                 .wait_timeout_while(state, RENEW_INTERVAL, |state| !state.stopped)
@@ -331,7 +326,7 @@ impl KeeperShared {
                 let mut client = MemberClient::connect(endpoint).ok()?;
                 client.renew_lease(lease, RENEW_TIMEOUT).ok()
             });
-            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.lock();
             match response {
                 Some(true) => state.renewed = sent_at,
                 Some(false) => state.lost = Some("its lease has expired".to_owned()),
@@ -344,11 +339,7 @@ impl KeeperShared {
 
 impl Drop for LeaseKeeper {
     fn drop(&mut self) {
-        self.shared
-            .state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .stopped = true;
+        self.shared.lock().stopped = true;
         self.shared.wake.notify_all();
         if let Some(thread) = self.thread.take() {
             // The result is ignored: a panic in the thread has already been noticed, because the lease was no longer

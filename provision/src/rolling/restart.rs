@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::defrag::settle;
-use super::{ClusterOps, ClusterView, GateStep, RollingError, find_blockers};
+use super::{ClusterOps, ClusterView, GateStep, MemberView, RollingError, find_blockers};
 
 /// The result of a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,7 +88,7 @@ fn prepare_stop(
     if let Some(to) = successor(&view) {
         cluster.check_lock().map_err(RollingError::LockLost)?;
         cluster.move_leader(&view, to)?;
-        new_leader = view.member(to).map(super::MemberView::name);
+        new_leader = view.member(to).map(MemberView::name);
         let moved = |why| RollingError::Stopped {
             done: "moving leadership".to_owned(),
             why,
@@ -105,13 +105,13 @@ fn prepare_stop(
 
 /// The member that should take over leadership, if this host's member is the leader.
 fn successor(view: &ClusterView) -> Option<u64> {
-    if view.leader()?.listed.id != view.local_id {
+    if !view.is_local_leader() {
         return None;
     }
     let others = view
         .members
         .iter()
         .filter(|it| it.listed.id != view.local_id && !it.listed.is_learner);
-    let applied = |it: &&super::MemberView| it.status.as_ref().map_or(0, |s| s.applied_index);
+    let applied = |it: &&MemberView| it.status.as_ref().map_or(0, |s| s.applied_index);
     others.max_by_key(applied).map(|it| it.listed.id)
 }

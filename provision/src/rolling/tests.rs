@@ -13,11 +13,9 @@ use crate::spec::ByteSize;
 fn member(id: u64, size_mib: u64) -> MemberView {
     MemberView {
         listed: PeerMember {
-            peer_urls: Vec::new(),
             id,
             name: format!("n{id}"),
-            client_urls: Vec::new(),
-            is_learner: false,
+            ..PeerMember::default()
         },
         address: None,
         status: Ok(MemberStatus {
@@ -47,7 +45,7 @@ fn three() -> ClusterView {
 }
 
 fn status(view: &mut ClusterView, index: usize) -> &mut MemberStatus {
-    view.members[index].status.as_mut().expect("it tells")
+    view.members[index].status.as_mut().expect("a status")
 }
 
 #[test]
@@ -65,9 +63,7 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     check(&[], |_| {});
     check(
         &["n3 is unavailable (gone)", "1 of 3 members would be left"],
-        |view| {
-            view.members[2].status = Err("gone".to_owned());
-        },
+        |view| view.members[2].status = Err("gone".to_owned()),
     );
     check(&["n2 is unavailable"], |view| {
         view.members[1].status = Err("gone".to_owned());
@@ -92,9 +88,7 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     check(&[], |view| view.alarms = vec![(3, Alarm::NoSpace)]);
     check(
         &["n3 is a learner", "1 of 2 members would be left"],
-        |view| {
-            view.members[2].listed.is_learner = true;
-        },
+        |view| view.members[2].listed.is_learner = true,
     );
     check(&["different clusters"], |view| {
         status(view, 0).cluster_id = 8;
@@ -103,9 +97,7 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     // its pause is judged separately.
     check(
         &["1 of 2 members would be left, but 2 are needed"],
-        |view| {
-            view.members.truncate(2);
-        },
+        |view| view.members.truncate(2),
     );
     check(&[], |view| {
         view.members.truncate(1);
@@ -213,7 +205,7 @@ impl ClusterOps for FakeCluster {
 
     fn defragment(&mut self, view: &ClusterView, member: u64) -> Result<Duration, RollingError> {
         let healthy = view.members.iter().all(|it| it.status.is_ok());
-        assert!(healthy, "a member is touched while another is away");
+        assert!(healthy, "defragmenting while another member is down");
         self.change(format!("defragment {member}"))?;
         for seen in &mut self.view.members {
             if seen.listed.id == member
@@ -245,7 +237,7 @@ impl ClusterOps for FakeCluster {
     }
 
     fn roll_back_local(&mut self) -> Result<(), RollingError> {
-        self.change("take back".to_owned())?;
+        self.change("roll back".to_owned())?;
         self.view.members[1] = member(2, 300);
         Ok(())
     }
@@ -269,15 +261,16 @@ fn decide(view: &ClusterView, id: u64) -> DefragDecision {
     }
 }
 
+const RUN: DefragRun<'static> = DefragRun {
+    decide: &decide,
+    only: None,
+    leadership_may_move: true,
+    settle: Duration::ZERO,
+    allow_quorum_loss: false,
+};
+
 fn defragment_all(cluster: &mut FakeCluster) -> Result<DefragOutcome, RollingError> {
-    let run = DefragRun {
-        decide: &decide,
-        only: None,
-        leadership_may_move: true,
-        settle: Duration::ZERO,
-        allow_quorum_loss: false,
-    };
-    defragment(cluster, &run, &mut |_, _| {}, &mut |_| {})
+    defragment(cluster, &RUN, &mut |_, _| {}, &mut |_| {})
 }
 
 const ALL: [&str; 4] = ["defragment 3", "defragment 2", "lead 3", "defragment 1"];
@@ -298,11 +291,8 @@ fn defrag_visits_each_member_once_and_is_idempotent() {
 fn defrag_without_cluster_lock_does_not_transfer_leadership() {
     let mut cluster = FakeCluster::new();
     let run = DefragRun {
-        decide: &decide,
-        only: None,
         leadership_may_move: false,
-        settle: Duration::ZERO,
-        allow_quorum_loss: false,
+        ..RUN
     };
     defragment(&mut cluster, &run, &mut |_, _| {}, &mut |_| {}).expect("done");
     assert_eq!(
@@ -317,11 +307,7 @@ fn defrag_stops_at_first_failure_and_resumes() {
         let mut cluster = FakeCluster::new();
         cluster.fails_at = Some(fails_at);
         let error = defragment_all(&mut cluster).expect_err("it fails");
-        assert_eq!(
-            error.exit_code(),
-            crate::exit_code::Exit::PartlyDone,
-            "{error}"
-        );
+        assert_eq!(error.exit_code(), Exit::PartlyDone, "{error}");
         assert_eq!(cluster.calls, ALL[..fails_at]);
         cluster.fails_at = None;
         defragment_all(&mut cluster).expect("the rest");
@@ -352,7 +338,7 @@ fn defrag_stops_when_a_member_goes_down_or_the_cluster_lock_is_lost() {
     let mut cluster = FakeCluster::new();
     cluster.view.members[0].listed.is_learner = true;
     let error = defragment_all(&mut cluster).expect_err("a learner");
-    assert_eq!(error.exit_code(), crate::exit_code::Exit::Deferred);
+    assert_eq!(error.exit_code(), Exit::Deferred);
     assert!(cluster.calls.is_empty());
 }
 
@@ -400,30 +386,21 @@ fn unhealthy_upgrade_is_rolled_back_locally() {
         let code = outcome
             .as_ref()
             .map_or_else(RollingError::exit_code, |_| Exit::Done);
-        assert_eq!(
-            (cluster.calls.as_slice(), code),
-            (
-                &expected
-                    .iter()
-                    .map(|it| (*it).to_owned())
-                    .collect::<Vec<_>>()[..],
-                exit
-            ),
-            "{outcome:?}"
-        );
+        assert_eq!(cluster.calls, expected, "{outcome:?}");
+        assert_eq!(code, exit, "{outcome:?}");
     }
     check(&["restart"], Exit::Done, |_| {});
     // The new version does not start, or exits a moment later.
-    check(&["take back"], Exit::VerificationFailed, |cluster| {
+    check(&["roll back"], Exit::VerificationFailed, |cluster| {
         cluster.broken = &["restart"];
     });
     check(
-        &["restart", "take back"],
+        &["restart", "roll back"],
         Exit::VerificationFailed,
         |cluster| cluster.exits_after_restart = true,
     );
     check(&[], Exit::PartlyDone, |cluster| {
-        cluster.broken = &["restart", "take back"];
+        cluster.broken = &["restart", "roll back"];
     });
     // Another member is lost meanwhile. There is no rollback, because restarting this member again would break the
     // quorum.
@@ -441,7 +418,7 @@ fn unhealthy_upgrade_is_rolled_back_locally() {
 
 mod real {
     use std::ffi::OsString;
-    use std::path::Path;
+    use std::time::Duration;
 
     use super::super::lock::LOCK_KEY;
     use super::super::{
@@ -526,7 +503,7 @@ mod real {
             client.put("kept", b"value".to_vec()).expect("a put");
             let revision = client.status().expect("a status").revision;
             client.compact(revision).expect("a compaction");
-            let seen = clock::wait_for(std::time::Duration::from_secs(30), || {
+            let seen = clock::wait_for(Duration::from_secs(30), || {
                 // etcd updates its free space only when it commits, so write a key to cause a commit.
                 client.put("tick", Vec::new()).expect("a put");
                 let view = self.inspect();
@@ -539,11 +516,15 @@ mod real {
 
         /// Runs `provision ARGUMENTS` as on the host of the first member.
         fn provision(&self, arguments: &[&str]) -> Exit {
+            let settings = "[defrag]\nmin_size = \"8MiB\"\nmin_free = \"4MiB\"\nsettle = \"1s\"\n";
+            self.provision_with(settings, arguments)
+        }
+
+        /// Like `provision`, with `settings` as the configuration apart from `[listen]`.
+        fn provision_with(&self, settings: &str, arguments: &[&str]) -> Exit {
             let config = self.dir.path().join("provision.toml");
-            let text = format!(
-                "[listen]\nclient = [\"http://127.0.0.1:{}\"]\n[defrag]\nmin_size = \"8MiB\"\nmin_free = \"4MiB\"\nsettle = \"1s\"\n",
-                self.clients[0]
-            );
+            let port = self.clients[0];
+            let text = format!("[listen]\nclient = [\"http://127.0.0.1:{port}\"]\n{settings}");
             std::fs::write(&config, text).expect("configuration");
             let state = self.dir.path().join("state");
             let mut line: Vec<OsString> =
@@ -557,11 +538,7 @@ mod real {
     }
 
     fn size(member: &super::MemberView) -> u64 {
-        member.status.as_ref().expect("it tells").size.bytes()
-    }
-
-    fn state_file_exists(dir: &Path, name: &str) -> bool {
-        dir.join("state").join(name).is_file()
+        member.status.as_ref().expect("a status").size.bytes()
     }
 
     #[test]
@@ -575,11 +552,11 @@ mod real {
         // While another host holds the lock, a timer's run leaves the work to that host, and an operator's run exits
         // with code 5.
         let before = cluster.inspect();
-        let outcome = acquire_lock(&before, &cluster.endpoint(1), "defrag").expect("asked");
+        let outcome = acquire_lock(&before, &cluster.endpoint(1), "defrag").expect("a response");
         let AcquireResult::Acquired(lock) = outcome else {
             panic!("{outcome:?}")
         };
-        let another = acquire_lock(&before, &cluster.endpoint(2), "restart").expect("asked");
+        let another = acquire_lock(&before, &cluster.endpoint(2), "restart").expect("a response");
         assert!(
             matches!(&another, AcquireResult::HeldBy(it) if it.op == "defrag"),
             "{another:?}"
@@ -612,13 +589,13 @@ mod real {
             serde_json::to_value(LockHolder::this_process("restart")).expect("JSON");
         stale_holder["process"] = dead_process.id().into();
         let mut client = cluster.client();
-        let minute = std::time::Duration::from_secs(60);
+        let minute = Duration::from_secs(60);
         let lease = client.grant_lease(minute).expect("a lease");
         let made = client.create(LOCK_KEY, stale_holder.to_string().into(), lease);
-        assert_eq!(made.expect("asked"), Ok(()));
+        assert_eq!(made.expect("a response"), Ok(()));
         assert_eq!(cluster.provision(&["lock", "show"]), Exit::Deferred);
         assert_eq!(cluster.provision(&["defrag"]), Exit::Done);
-        let small = clock::wait_for(std::time::Duration::from_secs(60), || {
+        let small = clock::wait_for(Duration::from_secs(60), || {
             let view = cluster.inspect();
             let is_small = view.members.iter().all(|it| size(it) < 8 << 20);
             is_small.then_some(view)
@@ -629,18 +606,18 @@ mod real {
             client.get("kept").expect("a get").as_deref(),
             Some(&b"value"[..])
         );
-        assert_eq!(holder(&mut client).expect("asked"), None);
+        assert_eq!(holder(&mut client).expect("a response"), None);
         for member in after.members.iter().filter(|it| it.name() != "n2") {
             let key = format!("/provision/history/defrag/{:x}", member.listed.id);
             assert!(client.get(&key).expect("a get").is_some(), "{key}");
         }
-        assert!(state_file_exists(cluster.dir.path(), "defrag.json"));
-        assert!(state_file_exists(cluster.dir.path(), "defrag-runs.json"));
+        assert!(cluster.dir.path().join("state/defrag.json").is_file());
+        assert!(cluster.dir.path().join("state/defrag-runs.json").is_file());
         // The second run finds nothing to do and takes no lock.
         let revision = client.status().expect("a status").revision;
         assert_eq!(cluster.provision(&["defrag"]), Exit::Done);
         assert_eq!(client.status().expect("a status").revision, revision);
-        assert!(!break_lock(&mut client).expect("asked"), "{LOCK_KEY}");
+        assert!(!break_lock(&mut client).expect("a response"), "{LOCK_KEY}");
     }
 
     #[test]
@@ -656,7 +633,7 @@ mod real {
         cluster.members[index].freeze();
         // Requests forwarded to the frozen leader are now lost.
         let outcome =
-            acquire_lock(&view, &cluster.endpoint((index + 1) % 3), "restart").expect("asked");
+            acquire_lock(&view, &cluster.endpoint((index + 1) % 3), "restart").expect("a response");
         let AcquireResult::Acquired(lock) = outcome else {
             panic!("{outcome:?}")
         };
@@ -670,7 +647,7 @@ mod real {
         let refused = (0..64).find_map(|_| client.put("large", vec![7; 1 << 20]).err());
         assert!(refused.is_some(), "the quota is not enforced");
         // The members respond and count towards the quorum; the message names the recovery command.
-        let health = health(&cluster.endpoint(0)).expect("an answer");
+        let health = health(&cluster.endpoint(0)).expect("a response");
         assert!(!health.is_healthy() && health.is_serving(), "{health:?}");
         assert!(
             health
@@ -700,33 +677,14 @@ mod real {
             let mut leader = MemberClient::connect(&endpoint).expect("the leader");
             leader.move_leader(first).expect("moved");
         }
-        let healthy = clock::wait_for(std::time::Duration::from_secs(20), || {
+        let healthy = clock::wait_for(Duration::from_secs(20), || {
             super::find_blockers(&cluster.inspect(), super::GateStep::HealthCheck)
                 .is_empty()
                 .then_some(())
         });
         assert!(healthy.is_some());
-        let config = cluster.dir.path().join("small.toml");
-        let text = format!(
-            "[listen]\nclient = [\"http://127.0.0.1:{}\"]\n[defrag]\nsettle = \"1s\"\n[storage]\nquota = \"16MiB\"\ncompaction = {{ mode = \"revision\", revisions = 1 }}\n",
-            cluster.clients[0]
-        );
-        std::fs::write(&config, text).expect("configuration");
-        let state = cluster.dir.path().join("state");
-        let recover = || {
-            let words = [
-                "provision",
-                "--config",
-                config.to_str().expect("UTF-8"),
-                "defrag",
-            ];
-            let more = [
-                "--recover-space",
-                "--state-dir",
-                state.to_str().expect("UTF-8"),
-            ];
-            cli::run(words.into_iter().chain(more).map(OsString::from))
-        };
+        let settings = "[defrag]\nsettle = \"1s\"\n[storage]\nquota = \"16MiB\"\ncompaction = { mode = \"revision\", revisions = 1 }\n";
+        let recover = || cluster.provision_with(settings, &["defrag", "--recover-space"]);
         assert_eq!(recover(), Exit::Done);
         assert!(!cluster.inspect().has_alarm(Alarm::NoSpace));
         client.put("again", b"written".to_vec()).expect("a put");

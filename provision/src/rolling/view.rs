@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::member::{Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember};
-use crate::spec::{HttpUrl, Spec};
+use crate::member::{
+    Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, parallel_map,
+};
+use crate::spec::Spec;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterView {
@@ -46,6 +48,11 @@ impl ClusterView {
 
     pub(crate) fn leader(&self) -> Option<&MemberView> {
         self.members.iter().find(|member| member.is_leader())
+    }
+
+    pub(crate) fn is_local_leader(&self) -> bool {
+        self.leader()
+            .is_some_and(|it| it.listed.id == self.local_id)
     }
 
     pub(crate) fn voters(&self) -> usize {
@@ -128,7 +135,7 @@ pub(crate) fn inspect_cluster(
         let address = if listed.id == own.member_id {
             Some(endpoint.clone())
         } else {
-            address(spec, &listed)
+            listed.client_address(spec)
         };
         let status = status(address.as_ref(), &listed);
         MemberView {
@@ -137,26 +144,11 @@ pub(crate) fn inspect_cluster(
             status,
         }
     };
-    // Query the members in parallel, so that an unresponsive member does not delay the others.
-    let members = std::thread::scope(|scope| {
-        let handles = listed.into_iter().map(|it| scope.spawn(|| query(it)));
-        let handles: Vec<_> = handles.collect();
-        let results = handles.into_iter().map(std::thread::ScopedJoinHandle::join);
-        results
-            .map(|member| member.expect("querying a member does not panic"))
-            .collect()
-    });
     Ok(ClusterView {
         local_id: own.member_id,
-        members,
+        members: parallel_map(listed, query),
         alarms,
     })
-}
-
-fn address(spec: &Spec, member: &PeerMember) -> Option<MemberAddress> {
-    let mut urls = member.client_urls.iter();
-    let url = urls.find_map(|url| url.parse::<HttpUrl>().ok())?;
-    Some(MemberAddress::new(spec, url))
 }
 
 fn status(address: Option<&MemberAddress>, listed: &PeerMember) -> Result<MemberStatus, String> {
@@ -166,8 +158,7 @@ fn status(address: Option<&MemberAddress>, listed: &PeerMember) -> Result<Member
             Some(url) => format!("its client URL {url} is invalid"),
         });
     };
-    let status = MemberClient::connect(address).and_then(|mut client| client.status());
-    let status = status.map_err(|error| error.to_string())?;
+    let status = MemberClient::status_at(address).map_err(|error| error.to_string())?;
     if status.member_id == listed.id {
         Ok(status)
     } else {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::common::{server_tool, to_rolling_error, tool_message};
+use super::common::{AdoptArguments, server_tool, to_rolling_error, tool_message};
 use super::kubeadm::{self, ConfigUpdate};
 use super::rollback::AdoptionRecord;
 use crate::commands::shared::arguments::GlobalArguments;
@@ -32,18 +32,9 @@ const LEVEL_TIMEOUT: Duration = Duration::from_secs(90);
 /// The oldest etcd release to downgrade to. Older releases exit on a log entry that lowers the cluster's level.
 const OLDEST_DOWNGRADE_TARGET: (u64, u64) = (3, 5);
 
-pub(crate) struct Options {
-    /// Only print the steps.
-    pub(crate) plan: bool,
-    /// Do not ask for confirmation.
-    pub(crate) yes: bool,
-    /// How long to wait for this host's turn.
-    pub(crate) wait: Duration,
-}
-
 pub(crate) fn run(
     global: &GlobalArguments,
-    options: &Options,
+    arguments: &AdoptArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let unfinished = AdoptionRecord::unfinished()?;
@@ -65,11 +56,11 @@ pub(crate) fn run(
     };
     let steps = steps(&rollback, lower.as_deref());
     show_steps(&steps, output);
-    if options.plan {
+    if arguments.plan {
         return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
     let prompt = format!("This replaces holdfast with {}.", rollback.keeper);
-    if !options.yes && !prompt_yes_no(&prompt)? {
+    if !arguments.yes && !prompt_yes_no(&prompt)? {
         output.line("Nothing was changed.");
         return Ok(Exit::Done);
     }
@@ -78,7 +69,8 @@ pub(crate) fn run(
         rollback.roll_back(global)?;
         return finish(&rollback, &spec, output);
     }
-    let lock = turn::wait_for_turn(&spec, &endpoint, options.wait, PHASE, output)?;
+    let limit = arguments.wait.as_duration();
+    let lock = turn::wait_for_turn(&spec, &endpoint, limit, PHASE, output)?;
     backup::before_change(global, &endpoint, paths::SERVER_BINARY.as_ref(), output)?;
     let _host = lock_host(global)?;
     if let Some(level) = lower {
@@ -89,15 +81,8 @@ pub(crate) fn run(
         rollback: &rollback,
         output,
     };
-    let mut fleet = LiveCluster {
-        spec: &spec,
-        endpoint: &endpoint,
-        new_endpoint: None,
-        lock: &lock,
-        output,
-        work: &mut work,
-    };
-    rolling::restart_or_roll_back(&mut fleet, spec.defrag.settle.as_duration())?;
+    let mut cluster = LiveCluster::new(&spec, &endpoint, &lock, output, &mut work);
+    rolling::restart_or_roll_back(&mut cluster, spec.defrag.settle.as_duration())?;
     finish(&rollback, &spec, output)
 }
 

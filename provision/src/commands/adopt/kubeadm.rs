@@ -35,12 +35,7 @@ pub(crate) fn set_external_etcd(endpoints: &[String]) -> ConfigUpdate {
         let Some(changed) = with_external(&current, endpoints) else {
             return Ok(ConfigUpdate::Unchanged);
         };
-        kubectl(&[
-            "delete",
-            "configmap",
-            SAVED_CONFIG_MAP,
-            "--ignore-not-found",
-        ])?;
+        delete(SAVED_CONFIG_MAP)?;
         let content = format!("--from-literal=ClusterConfiguration={current}");
         kubectl(&["create", "configmap", SAVED_CONFIG_MAP, &content])?;
         patch(&changed)?;
@@ -63,12 +58,7 @@ pub(crate) fn restore() -> ConfigUpdate {
         }
         patch(&(rest + &saved_section(&saved, &current)?))?;
         // A failure to delete the saved `ConfigMap` is ignored, because the next adoption replaces it.
-        let _ = kubectl(&[
-            "delete",
-            "configmap",
-            SAVED_CONFIG_MAP,
-            "--ignore-not-found",
-        ]);
+        let _ = delete(SAVED_CONFIG_MAP);
         Ok(ConfigUpdate::Changed)
     };
     change().unwrap_or_else(ConfigUpdate::Failed)
@@ -99,6 +89,10 @@ fn get(name: &str) -> Result<String, String> {
         ));
     }
     Ok(found)
+}
+
+fn delete(name: &str) -> Result<(), String> {
+    kubectl(&["delete", "configmap", name, "--ignore-not-found"]).map(drop)
 }
 
 fn patch(configuration: &str) -> Result<(), String> {

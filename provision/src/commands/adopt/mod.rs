@@ -25,12 +25,8 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     reject_root_flag(global, "adopt")?;
     if arguments.back {
-        let options = back::Options {
-            plan: arguments.plan,
-            yes: arguments.yes,
-            wait: arguments.wait.as_duration(),
-        };
-        return back::run(global, &options, output);
+        back::run(global, arguments, output)
+    } else {
+        takeover::run(global, arguments, output)
     }
-    takeover::run(global, arguments, output)
 }

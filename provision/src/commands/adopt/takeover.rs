@@ -97,22 +97,15 @@ pub(super) fn run(
         overwrite_drift: arguments.overwrite_drift,
         output,
     };
-    let mut fleet = LiveCluster {
-        spec,
-        endpoint,
-        new_endpoint: None,
-        lock: &lock,
-        output,
-        work: &mut takeover,
-    };
-    rolling::restart_or_roll_back(&mut fleet, spec.defrag.settle.as_duration())?;
+    let mut cluster = LiveCluster::new(spec, endpoint, &lock, output, &mut takeover);
+    rolling::restart_or_roll_back(&mut cluster, spec.defrag.settle.as_duration())?;
     finish(global, output)
 }
 
 /// Refuses the takeover if a configuration management tool controls etcd. The tool would chown the data back to etcd's
 /// user at its next run, and the member would stop.
-fn refuse_managed(arguments: &AdoptArguments, keeper: &Supervisor) -> Result<(), CommandError> {
-    let managers = detect_config_managers(keeper);
+fn refuse_managed(arguments: &AdoptArguments, supervisor: &Supervisor) -> Result<(), CommandError> {
+    let managers = detect_config_managers(supervisor);
     if arguments.unmanaged || managers.is_empty() {
         return Ok(());
     }
@@ -134,8 +127,7 @@ fn manager_warning(manager: &ConfigManager) -> String {
 /// The status of the holdfast member on this host, if there is one.
 fn own_member(global: &GlobalArguments) -> Option<MemberStatus> {
     let spec = configuration(global, WhenMissing::Refuse).ok()?.spec;
-    let mut client = MemberClient::connect(&MemberAddress::local(&spec)).ok()?;
-    client.status().ok()
+    MemberClient::status_at(&MemberAddress::local(&spec)).ok()
 }
 
 /// Records that this host's member now runs holdfast.
@@ -231,7 +223,9 @@ fn start_remaining_units(global: &GlobalArguments, output: &Output) -> Result<()
 fn show(discovered: &DiscoveredEtcd, output: &Output) {
     let DiscoveredEtcd { etcd, spec, .. } = discovered;
     output.line(&discovered.text);
-    let mut steps = vec![format!("write this to {}", paths::CONFIG_FILE)];
+    let managers = detect_config_managers(&etcd.supervisor);
+    let mut steps: Vec<String> = managers.iter().map(manager_warning).collect();
+    steps.push(format!("write this to {}", paths::CONFIG_FILE));
     if let Some(dir) = &spec.tls.kubeadm_dir {
         steps.push(format!(
             "copy its certificates to {}; holdfast-cert-renew.timer renews them and that of the API server in {dir}, because kubeadm no longer will",
@@ -249,12 +243,7 @@ fn show(discovered: &DiscoveredEtcd, output: &Output) {
             discovered.ignored.join(", ")
         ));
     }
-    steps.splice(
-        0..0,
-        detect_config_managers(&etcd.supervisor)
-            .iter()
-            .map(manager_warning),
-    );
+
     steps.extend([
         "wait for this host's turn, and make a backup".to_owned(),
         format!("stop and disable {}", etcd.supervisor),
@@ -321,12 +310,8 @@ impl Takeover<'_> {
             dir.chown((ids.user, ids.group))?;
         }
         let dir = self.discovered.spec.tls.dir.as_path();
-        for path in self
-            .discovered
-            .certificates
-            .iter()
-            .map(|it| dir.join(&it.name))
-        {
+        for certificate in &self.discovered.certificates {
+            let path = dir.join(&certificate.name);
             let content = std::fs::read(&path).map_err(file_error("read", path.display()))?;
             let ownership = Ownership {
                 ids: Some((0, ids.group)),

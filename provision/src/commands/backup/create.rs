@@ -107,26 +107,17 @@ pub(super) fn base_for_archive(
     output: &Output,
 ) -> Result<(), CommandError> {
     let arguments = CreateArguments {
-        backup_dir: BackupDirArguments {
-            dir: backup_dir.dir.clone(),
-        },
+        backup_dir: backup_dir.clone(),
         // Back up the local member: a follower may not yet have the entry after which the archive begins.
         endpoint: Some(configuration.spec.local_client()),
         local: false,
-        test_paths: TestPaths {
-            state_dir: test_paths.state_dir.clone(),
-            server: test_paths.server.clone(),
-        },
+        test_paths: test_paths.clone(),
     };
     let spec = &configuration.spec;
     let timeout = spec.backup.timeout.as_duration();
     let _lock = wait_for_maintenance_lock(&test_paths.state_dir, timeout, output)?;
-    save(
-        configuration,
-        &arguments,
-        &MemberAddress::local(spec),
-        output,
-    )?;
+    let endpoint = MemberAddress::local(spec);
+    save(configuration, &arguments, &endpoint, output)?;
     Ok(())
 }
 
@@ -198,7 +189,7 @@ fn save(
     let CreatedBackup {
         path,
         meta,
-        elapsed: took,
+        elapsed,
     } = created;
     bar.clear();
     let text = format!(
@@ -206,14 +197,10 @@ fn save(
         path.display(),
         ByteSize::from_bytes(meta.size).rounded(),
         meta.revision,
-        took.as_secs_f64()
+        elapsed.as_secs_f64()
     );
-    output.log(
-        StepStatus::Changed,
-        PHASE,
-        &text,
-        json!({ "path": path, "size": meta.size, "from": address.to_string() }),
-    );
+    let facts = json!({ "path": path, "size": meta.size, "from": address.to_string() });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
     let uploaded = remote.map(|remote| upload(remote, &path, &meta, backup_job.deadline, output));
     if let Some(Err(_)) = &uploaded {
@@ -247,11 +234,7 @@ fn upload(
         if stored.encrypted { ", encrypted" } else { "" },
         start_time.elapsed().as_secs_f64()
     );
-    output.log(
-        StepStatus::Changed,
-        PHASE,
-        &text,
-        json!({ "stored": stored }),
-    );
+    let facts = json!({ "stored": stored });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
     Ok(location)
 }

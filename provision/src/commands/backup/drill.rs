@@ -68,12 +68,7 @@ pub(crate) fn run(
     maintenance::record_drill(&verdict, &drill)?;
     result?;
     output.result(json!({ "drill": drill }));
-    let LastDrill {
-        backup,
-        origin,
-        why,
-        ..
-    } = &drill;
+    let (backup, origin, why) = (&drill.backup, &drill.origin, &drill.why);
     if drill.passed {
         let text = format!(
             "{backup} from {origin} was restored and started: {} keys, revision {}, hash {}, as recorded when it was made (took {:.1} s)",
@@ -124,17 +119,17 @@ fn test_newest_backup(
             let member = maintenance::connect(&MemberAddress::local(spec));
             let running = member.and_then(|mut member| member.position()).ok();
             let running = running.map(|it| it.storage_key());
-            let mut there = remote.list(
+            let mut backups = remote.list(
                 running
                     .as_deref()
                     .or(newest.map(BackupMeta::storage_key).as_deref()),
             )?;
             // Just after a restore, the present incarnation has no backup yet, so fall back to the incarnation of the
             // newest local backup.
-            if let Some(newest) = newest.filter(|_| !there.iter().any(|backup| backup.verified)) {
-                there = remote.list(Some(&newest.storage_key()))?;
+            if let Some(newest) = newest.filter(|_| !backups.iter().any(|backup| backup.verified)) {
+                backups = remote.list(Some(&newest.storage_key()))?;
             }
-            let Some(backup) = there.iter().rev().find(|backup| backup.verified) else {
+            let Some(backup) = backups.iter().rev().find(|backup| backup.verified) else {
                 return Err(MaintenanceError::NoBackup(remote.display_url()));
             };
             drill.backup.clone_from(&backup.name);
@@ -214,11 +209,11 @@ fn test_point_in_time_restore(
     let count: u64 = spans.iter().map(|span| span.end() - span.start() + 1).sum();
     let random = getrandom::u64().unwrap_or_default() % count.max(1);
     let second = spans.into_iter().flatten().nth(random as usize);
-    let Some((second, route)) = second.and_then(|it| Some((it, incarnation.restore_plan(it)?)))
+    let Some((second, plan)) = second.and_then(|it| Some((it, incarnation.restore_plan(it)?)))
     else {
         return Ok(Ok(None));
     };
-    let restored = match recovery.replay(&route, RestoreTarget::Second(second), deadline) {
+    let restored = match recovery.replay(&plan, RestoreTarget::Second(second), deadline) {
         Err(error @ (MaintenanceError::Tool(_) | MaintenanceError::Refused(_))) => {
             return Ok(Err(error.to_string()));
         }
@@ -227,11 +222,8 @@ fn test_point_in_time_restore(
     if recovery.host.running != Some(id) {
         return Ok(Ok(Some(second)));
     }
-    let found =
-        arguments
-            .test_paths
-            .tool()
-            .key_hash(&restored.snapshot, None, deadline.remaining())?;
+    let tool = arguments.test_paths.tool();
+    let found = tool.key_hash(&restored.snapshot, None, deadline.remaining())?;
     let revision = i64::try_from(restored.replayed.revision).unwrap_or(i64::MAX);
     let mut client = maintenance::connect(&MemberAddress::local(spec))?;
     Ok(match client.hash_kv(revision, deadline.remaining()) {

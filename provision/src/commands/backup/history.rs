@@ -52,22 +52,22 @@ pub(crate) fn run(
     let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
     let times = (since, until.unwrap_or(u64::MAX));
     let lineage = recovery.lineage(BackupSelection::default(), |own| {
-        route(own, times).is_some()
+        restore_plan(own, times).is_some()
     })?;
-    let Some(route) = route(&lineage, times) else {
+    let Some(plan) = restore_plan(&lineage, times) else {
         let text = "the log archive has nothing from that time; see: provision backup list";
         return Err(MaintenanceError::Refused(text.to_owned()).into());
     };
-    let first = route.base.meta.usable_from();
+    let first = plan.base.meta.usable_from();
     if first > since {
         output.progress(&format!(
             "This part of the archive, of cluster {}, begins at {}; --until shows an earlier part, if there is one",
-            route.id,
+            plan.id,
             timespec::format_utc(first)
         ));
     }
     let deadline = Deadline::within(spec.backup.timeout.as_duration());
-    let fetched = recovery.fetch(&route, deadline)?;
+    let fetched = recovery.fetch(&plan, deadline)?;
     let tool = arguments.test_paths.tool();
     let query = HistoryQuery {
         key: &arguments.key,
@@ -85,7 +85,7 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
-fn route(lineage: &Lineage, (since, until): (u64, u64)) -> Option<RestorePlan<'_>> {
+fn restore_plan(lineage: &Lineage, (since, until): (u64, u64)) -> Option<RestorePlan<'_>> {
     let mut newest_first = lineage.incarnations.iter().rev();
     newest_first.find_map(|it| it.plan_between(since, until.min(it.replaced_at.unwrap_or(until))))
 }

@@ -206,7 +206,7 @@ impl<'a> Recovery<'a> {
             RestoreTarget::Second(second) => own.restore_plan(second).is_some(),
             RestoreTarget::Latest => false,
         })?;
-        let route = match target {
+        let plan = match target {
             RestoreTarget::Second(second) => lineage
                 .restore_plan(second)
                 .ok_or_else(|| unrestorable_reason(&lineage, second)),
@@ -215,21 +215,21 @@ impl<'a> Recovery<'a> {
                 format!("the newest data cannot be restored: {why}; {nearest}")
             }),
         };
-        let route = route.map_err(|why| self.no_backup_error(why, &lineage))?;
-        if route.segments.iter().any(|it| it.legacy_term.is_some()) {
+        let plan = plan.map_err(|why| self.no_backup_error(why, &lineage))?;
+        if plan.segments.iter().any(|it| it.legacy_term.is_some()) {
             let text = "an earlier release wrote this part of the archive: its times are those at which one member applied the changes, which is too late if that member was down";
             self.output.log(StepStatus::Warning, PHASE, text, json!({}));
         }
-        Ok(self.replay(&route, target, deadline)?)
+        Ok(self.replay(&plan, target, deadline)?)
     }
 
     pub(crate) fn replay(
         &self,
-        route: &RestorePlan<'_>,
+        plan: &RestorePlan<'_>,
         target: RestoreTarget,
         deadline: Deadline,
     ) -> Result<RestoredSnapshot, MaintenanceError> {
-        let FetchedBackup { scratch, sources } = self.fetch(route, deadline)?;
+        let FetchedBackup { scratch, sources } = self.fetch(plan, deadline)?;
         let bar = self.output.bar(PHASE);
         bar.message("applying the log");
         let snapshot = scratch.path().join("snapshot.db");
@@ -244,7 +244,7 @@ impl<'a> Recovery<'a> {
         Ok(RestoredSnapshot {
             scratch,
             snapshot,
-            base: route.base.meta.clone(),
+            base: plan.base.meta.clone(),
             replayed,
         })
     }
@@ -276,19 +276,19 @@ impl<'a> Recovery<'a> {
 
     pub(crate) fn fetch(
         &self,
-        route: &RestorePlan<'_>,
+        plan: &RestorePlan<'_>,
         deadline: Deadline,
     ) -> Result<FetchedBackup, MaintenanceError> {
-        let (scratch, backup) = self.fetch_backup(route.base, 2, deadline)?;
+        let (scratch, backup) = self.fetch_backup(plan.base, 2, deadline)?;
         let log = scratch.path().join("log");
         std::fs::create_dir(&log).map_err(file_error("create", log.display()))?;
-        let storage = self.repository.storage(route.id)?;
+        let storage = self.repository.storage(plan.id)?;
         let bar = self.output.bar(PHASE);
-        // Skip empty segments, except at the end of the route: only there does an empty segment extend the covered
+        // Skip empty segments, except at the end of the plan: only there does an empty segment extend the covered
         // time.
-        let mut segments = route.segments.clone();
-        segments.retain(|it| it.first <= it.last || Some(it) == route.segments.last());
-        segments.extend(&route.duplicates);
+        let mut segments = plan.segments.clone();
+        segments.retain(|it| it.first <= it.last || Some(it) == plan.segments.last());
+        segments.extend(&plan.duplicates);
         segments.sort_by_key(|it| (it.first, it.last));
         for (number, segment) in segments.iter().enumerate() {
             bar.message(&format!(
@@ -302,7 +302,7 @@ impl<'a> Recovery<'a> {
         bar.clear();
         let sources = LogSources {
             backup,
-            backup_time: route.base.meta.usable_from() - 1,
+            backup_time: plan.base.meta.usable_from() - 1,
             log,
         };
         Ok(FetchedBackup { scratch, sources })

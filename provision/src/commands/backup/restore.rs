@@ -89,20 +89,16 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
-    if let Some(at) = arguments
-        .at
-        .as_ref()
-        .filter(|_| arguments.initial_cluster.is_some())
-    {
+    if let (Some(at), Some(_)) = (&arguments.at, &arguments.initial_cluster) {
         refuse_relative(at)?;
     }
-    let local_member = LocalMember::new(&spec, &arguments.service)?;
+    let member = LocalMember::new(&spec, &arguments.service)?;
     let _host = if arguments.plan {
         None
     } else {
-        local_member.lock(global)?
+        member.lock(global)?
     };
-    let running = local_member.describe_if_has_leader().map(|description| {
+    let running = member.describe_if_has_leader().map(|description| {
         MaintenanceError::Refused(format!(
             "the server answers at {} ({description}), and a restore would replace its data. To restore anyway, first run on all hosts of the cluster: systemctl disable --now holdfast.service",
             spec.local_client()
@@ -114,19 +110,19 @@ pub(crate) fn run(
     };
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
     let deadline = Deadline::within(RESTORE_TIMEOUT);
-    let selected = select_snapshot(&spec, arguments, &local_member, deadline, output)?;
+    let selected = select_snapshot(&spec, arguments, &member, deadline, output)?;
     let own = OwnUrls::from_spec(&spec)?;
     let initial_cluster = arguments
         .initial_cluster
         .clone()
         .unwrap_or_else(|| own.initial_cluster());
     let token = format!("{}-{}", spec.token.as_str(), selected.token_suffix);
-    let alone = initial_cluster.split(',').all(|member| {
-        member
+    let alone = initial_cluster.split(',').all(|entry| {
+        entry
             .split_once('=')
             .is_some_and(|(name, _)| name == own.name)
     });
-    let mut peers = local_member
+    let mut peers = member
         .known_peers(&arguments.test_paths.tool())
         // Unreadable data may be the reason for the restore, so on an error fall back to the peers in the
         // configuration.
@@ -139,7 +135,7 @@ pub(crate) fn run(
         });
     let listed = initial_cluster
         .split(',')
-        .filter_map(|member| member.split_once('='));
+        .filter_map(|entry| entry.split_once('='));
     peers.extend(listed.map(|(_, peer)| peer.to_owned()));
     let is_other = |peer: &String| !own.advertised.split(',').any(|own| own == peer);
     let had_others = peers.iter().any(is_other);
@@ -151,16 +147,19 @@ pub(crate) fn run(
         Some(refusal) => Err(refusal.into()),
         None => split_brain_check::refuse_if_cluster_is_running(&spec, peers, Some(&new), output),
     };
+    let obstacle = match allowed {
+        Err(refusal) if !arguments.plan => return Err(refusal),
+        allowed => allowed.err().map(|refusal| refusal.to_string()),
+    };
+    show_plan(
+        &spec,
+        arguments,
+        &member,
+        &selected,
+        &initial_cluster,
+        output,
+    );
     if arguments.plan {
-        show_plan(
-            &spec,
-            arguments,
-            &local_member,
-            &selected,
-            &initial_cluster,
-            output,
-        );
-        let obstacle = allowed.err().map(|refusal| refusal.to_string());
         if let Some(obstacle) = &obstacle {
             let text = format!("this would be refused now: {obstacle}");
             output.log(StepStatus::Warning, PHASE, &text, json!({}));
@@ -170,23 +169,15 @@ pub(crate) fn run(
         );
         return Ok(Exit::ChangesPending);
     }
-    allowed?;
-    show_plan(
-        &spec,
-        arguments,
-        &local_member,
-        &selected,
-        &initial_cluster,
-        output,
-    );
+
     let given = arguments.confirm.as_deref();
     confirm(spec.token.as_str(), given, "the restore", output)?;
 
-    local_member.stop()?;
-    record_lineage(&spec, arguments, &local_member, &selected, output);
+    member.stop()?;
+    record_lineage(&spec, arguments, &member, &selected, output);
     let dirs = MemberDirs {
-        data: local_member.data_dir(),
-        wal: local_member.wal_dir(),
+        data: member.data_dir(),
+        wal: member.wal_dir(),
     };
     let new = NewMember {
         name: &own.name,
@@ -205,18 +196,14 @@ pub(crate) fn run(
         "{} is restored: {} keys, revision {}",
         selected.description, replaced.keys, replaced.revision
     );
-    output.log(
-        StepStatus::Changed,
-        PHASE,
-        &text,
-        json!({ "revision": replaced.revision }),
-    );
+    let facts = json!({ "revision": replaced.revision });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
     for kept in &replaced.kept {
         let text = format!("the previous data is kept in {}", kept.display());
         output.log(StepStatus::Ok, PHASE, &text, json!({ "kept": kept }));
     }
-    local_member.start(alone)?;
-    let next = match (alone, local_member.has_service()) {
+    member.start(alone)?;
+    let next = match (alone, member.has_service()) {
         (true, true) => {
             "The member is running. Restart the clients that watch; then: provision backup create"
         }
@@ -257,17 +244,17 @@ fn refuse_relative(at: &str) -> Result<(), CommandError> {
 fn show_plan(
     spec: &Spec,
     arguments: &RestoreArguments,
-    local_member: &LocalMember<'_>,
+    member: &LocalMember<'_>,
     selected: &SelectedSnapshot,
     initial_cluster: &str,
     output: &Output,
 ) {
-    let data = local_member.data_dir().display();
+    let data = member.data_dir().display();
     let mut steps = vec![format!(
         "restore {} (revision {}, opened and hashed)",
         selected.description, selected.revision
     )];
-    if local_member.is_active() {
+    if member.is_active() {
         steps.push("stop holdfast.service".to_owned());
     }
     steps.push(format!(
@@ -282,7 +269,7 @@ fn show_plan(
     steps.push(format!(
         "switch to the new data in one step; the present content of {data} is kept there under another name"
     ));
-    if local_member.has_service() {
+    if member.has_service() {
         steps.push(format!(
             "start holdfast.service, serving {}",
             spec.local_client()
@@ -296,7 +283,7 @@ fn show_plan(
 fn select_snapshot(
     spec: &Spec,
     arguments: &RestoreArguments,
-    local_member: &LocalMember<'_>,
+    member: &LocalMember<'_>,
     deadline: Deadline,
     output: &Output,
 ) -> Result<SelectedSnapshot, CommandError> {
@@ -323,12 +310,8 @@ fn select_snapshot(
             .as_ref()
             .map(|at| RestoreTarget::parse("--at", at));
         let target = target.transpose()?;
-        let recovery = Recovery::open(
-            spec,
-            (dir, local_member.data_dir()),
-            &arguments.test_paths,
-            output,
-        )?;
+        let directories = (dir, member.data_dir());
+        let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
         let selection = BackupSelection {
             backup: arguments.name.as_deref(),
             cluster: arguments.cluster.as_deref(),
@@ -364,11 +347,7 @@ fn select_snapshot(
         ByteSize::from_bytes(backup.size).rounded()
     ));
     let meta = maintenance::verify(dir, &backup.name, &tool, deadline)?;
-    let host = catalog::HostIdentity::new(
-        None,
-        local_member.data_dir(),
-        &arguments.test_paths.state_dir,
-    );
+    let host = catalog::HostIdentity::new(None, member.data_dir(), &arguments.test_paths.state_dir);
     if host
         .incarnation
         .is_some_and(|own| meta.incarnation != Some(format!("{own:016x}")))
@@ -464,7 +443,7 @@ fn newest(
 fn record_lineage(
     spec: &Spec,
     arguments: &RestoreArguments,
-    local_member: &LocalMember<'_>,
+    member: &LocalMember<'_>,
     selected: &SelectedSnapshot,
     output: &Output,
 ) {
@@ -473,7 +452,7 @@ fn record_lineage(
         return;
     }
     let record = || {
-        let directories = (arguments.backup_dir.dir(spec), local_member.data_dir());
+        let directories = (arguments.backup_dir.dir(spec), member.data_dir());
         let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
         let own = recovery.repository.lineage(&recovery.host)?;
         let ids = if own.has_data()

@@ -48,12 +48,8 @@ pub(super) fn run(
     let results = if arguments.remote {
         let remote = RemoteBackups::open(remote_of(spec)?, output.bar(PHASE))?;
         let available = remote.list(None)?;
-        let chosen = select_backups(
-            arguments,
-            &available,
-            |backup| &backup.name,
-            &remote.display_url(),
-        )?;
+        let location = remote.display_url();
+        let chosen = select_backups(arguments, &available, |it| &it.name, &location)?;
         let verify_one = |backup: &RemoteBackupInfo| {
             // The encrypted and the decrypted copy exist at the same time, so twice the backup's size is needed.
             let space_needed = ByteSize::from_bytes(backup.size.saturating_mul(2));
@@ -65,14 +61,9 @@ pub(super) fn run(
             .map(|one| (one.name.clone(), verify_one(one)));
         results.collect::<Vec<_>>()
     } else {
-        let available = maintenance::list(dir)?;
-        let shown = dir.display().to_string();
-        let chosen = select_backups(
-            arguments,
-            &available,
-            |backup: &BackupInfo| &backup.name,
-            &shown,
-        )?;
+        let available: Vec<BackupInfo> = maintenance::list(dir)?;
+        let location = dir.display().to_string();
+        let chosen = select_backups(arguments, &available, |it| &it.name, &location)?;
         let verify_one = |name: &str| maintenance::verify(dir, name, &tool, deadline);
         let results = chosen
             .into_iter()

@@ -143,30 +143,13 @@ fn remove_other(
     let refresh = || contact_any(spec, prepared.record(), membership.peer.as_ref());
     let contact = refresh()?;
     let next = format!("On the rebuilt host: provision replace {name}");
-    let Some(old) = contact
-        .list
-        .members
-        .iter()
-        .find(|member| member.name == *name)
-    else {
+    let Some(old) = contact.list.members.iter().find(|it| it.name == *name) else {
         output.result(json!({ "changed": 0 }));
         output.line(&format!("There is no member {name}. {next}"));
         return Ok(Exit::Done);
     };
-    let check = |contact: &ClusterContact| {
-        let state = JoinState {
-            name: name.clone(),
-            peer: String::new(),
-            data: DataDirContent::Empty,
-            record: None,
-            pending: false,
-            serving: None,
-            cluster_id: contact.list.cluster_id,
-            members: contact.list.members.clone(),
-            healthy: contact.serving(),
-        };
-        check_removal(&state, old)
-    };
+    let check =
+        |contact: &ClusterContact| check_removal(&contact.list.members, &contact.serving(), old);
     check(&contact)?;
     let remove = JoinStep::Remove { id: old.id };
     let mut steps = preparations(membership);
@@ -283,25 +266,21 @@ impl<'a> HostJoinEnvironment<'a> {
         Ok(Exit::ChangesPending)
     }
 
+    fn via(&self) -> &MemberAddress {
+        self.via.as_ref().expect("observe runs before each step")
+    }
+
     fn cluster(&self) -> Result<MembershipClient, MemberError> {
-        let via = self
-            .via
-            .as_ref()
-            .expect("the state is known before each step");
-        MembershipClient::connect(via)
+        MembershipClient::connect(self.via())
     }
 
     /// Holds the cluster's lock: two hosts that join or replace members at the same time could cause a loss of quorum.
     fn hold_cluster_lock(&mut self) -> Result<(), ClusterError> {
-        let via = self
-            .via
-            .as_ref()
-            .expect("the state is known before each step");
         let spec = &self.prepared.configuration.spec;
         let held = match &self.lock {
             Some(Some(lock)) => lock.still_held(),
             Some(None) => Ok(()),
-            None => cluster_lock::acquire(spec, via, "a new member")
+            None => cluster_lock::acquire(spec, self.via(), "a new member")
                 .map(|lock| self.lock = Some(lock))
                 .map_err(|error| error.to_string()),
         };
@@ -309,12 +288,8 @@ impl<'a> HostJoinEnvironment<'a> {
     }
 
     fn back_up(&mut self) -> Result<(), ClusterError> {
-        let via = self
-            .via
-            .as_ref()
-            .expect("the state is known before each step");
         let server = paths::SERVER_BINARY.as_ref();
-        backup::before_change(self.global, via, server, self.output).map_err(|error| {
+        backup::before_change(self.global, self.via(), server, self.output).map_err(|error| {
             ClusterError::Unsafe(format!(
                 "the backup before the change failed: {error}. To continue without a backup: --no-backup"
             ))
@@ -360,12 +335,7 @@ impl<'a> HostJoinEnvironment<'a> {
     }
 
     fn start(&mut self) -> Result<(), ClusterError> {
-        let plan = plan::make(&self.prepared, Goal::Serving, false);
-        if !plan.conflicts.is_empty() {
-            plan::show_conflicts(&plan, self.output);
-            return Err(ClusterError::Conflicts);
-        }
-        plan::execute_plan(&mut self.prepared, &plan, self.output)?;
+        plan::apply(&mut self.prepared, Goal::Serving, self.output)?;
         self.prepared.refresh()
     }
 
@@ -412,9 +382,9 @@ impl<'a> HostJoinEnvironment<'a> {
                 self.output.progress(&format!("Not yet: {last_error}"));
             }
             if bar.is_shown()
-                && let Some((own, whole)) = self.applied()
+                && let Some((own, total)) = self.applied()
             {
-                bar.count("reading the cluster's log", own, whole);
+                bar.count("reading the cluster's log", own, total);
             }
             std::thread::sleep(PROMOTE_RETRY_INTERVAL);
         }
@@ -423,15 +393,7 @@ impl<'a> HostJoinEnvironment<'a> {
     /// The applied indexes of this host's member and of the contacted member.
     fn applied(&self) -> Option<(u64, u64)> {
         let own = MemberAddress::local(&self.prepared.configuration.spec);
-        let applied = |address: &MemberAddress| {
-            Some(
-                MemberClient::connect(address)
-                    .ok()?
-                    .status()
-                    .ok()?
-                    .applied_index,
-            )
-        };
+        let applied = |address| Some(MemberClient::status_at(address).ok()?.applied_index);
         Some((applied(&own)?, applied(self.via.as_ref()?)?))
     }
 
@@ -474,28 +436,19 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         let record = self.prepared.record();
         let contact = contact(spec, record, self.membership.peer.as_ref())?;
         let wal = spec.wal_dir.as_ref().map(|dir| dir.as_path());
+        let other = |what: &str| DataDirContent::Other(format!("{} {what}", spec.data_dir));
         let data = match data_state(spec.data_dir.as_path(), wal) {
             DataState::Empty => DataDirContent::Empty,
             DataState::Member => DataDirContent::Member,
-            DataState::Incomplete(what) => DataDirContent::Other(format!(
-                "{} has incomplete member data, without {what}",
-                spec.data_dir
-            )),
-            DataState::NotADatabase => DataDirContent::Other(format!(
-                "{} has another file in place of the database",
-                spec.data_dir
-            )),
-            DataState::Foreign(name) => {
-                DataDirContent::Other(format!("{} has {name}", spec.data_dir))
+            DataState::Incomplete(what) => {
+                other(&format!("has incomplete member data, without {what}"))
             }
-            DataState::Unreadable => {
-                DataDirContent::Other(format!("{} cannot be read", spec.data_dir))
-            }
+            DataState::NotADatabase => other("has another file in place of the database"),
+            DataState::Foreign(name) => other(&format!("has {name}")),
+            DataState::Unreadable => other("cannot be read"),
         };
         let url = MemberAddress::local(spec);
-        let own = MemberClient::connect(&url)
-            .and_then(|mut own| own.status())
-            .ok();
+        let own = MemberClient::status_at(&url).ok();
         let cluster_id = contact.list.cluster_id;
         if let Some(own) = own.as_ref().filter(|own| own.cluster_id != cluster_id)
             && own.leader_id.is_some()

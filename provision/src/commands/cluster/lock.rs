@@ -30,7 +30,7 @@ pub(crate) struct EndpointArguments {
 #[derive(Debug, Args)]
 pub(crate) struct BreakArguments {
     #[command(flatten)]
-    door: EndpointArguments,
+    target: EndpointArguments,
     /// Confirm; the lock of a dead holder expires automatically within a minute
     #[arg(long)]
     yes: bool,
@@ -44,7 +44,7 @@ pub(crate) fn run(
     let spec = configuration(global, WhenMissing::Defaults)?.spec;
     let target = match command {
         LockCommand::Show(target) => target,
-        LockCommand::Break(arguments) => &arguments.door,
+        LockCommand::Break(arguments) => &arguments.target,
     };
     let address = match &target.endpoint {
         Some(url) => MemberAddress::new(&spec, url.clone()),

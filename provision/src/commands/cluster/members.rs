@@ -18,17 +18,13 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let (spec, record) = spec_and_record(global)?;
-    let contact = contact_any(&spec, record.as_ref(), arguments.peer.as_ref())?;
-    let ClusterContact {
-        via,
-        list,
-        health: answers,
-    } = contact;
+    let ClusterContact { via, list, health } =
+        contact_any(&spec, record.as_ref(), arguments.peer.as_ref())?;
     for member in &list.members {
-        show(member, &answers[&member.id], output);
+        show(member, &health[&member.id], output);
     }
     let voters = list.members.iter().filter(|member| !member.is_learner);
-    let voters: Vec<&MemberHealth> = voters.map(|member| &answers[&member.id]).collect();
+    let voters: Vec<&MemberHealth> = voters.map(|member| &health[&member.id]).collect();
     let healthy = voters
         .iter()
         .filter(|it| ***it == MemberHealth::Healthy)

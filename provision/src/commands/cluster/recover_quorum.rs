@@ -77,12 +77,8 @@ pub(crate) fn run(
     }
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
     let given = arguments.confirm.as_deref();
-    confirm(
-        spec.token.as_str(),
-        given,
-        "continuing without the other members",
-        output,
-    )?;
+    let what = "continuing without the other members";
+    confirm(spec.token.as_str(), given, what, output)?;
 
     member.stop()?;
     let dirs = MemberDirs {
@@ -119,12 +115,8 @@ pub(crate) fn run(
         "member {:x} of cluster {:x} is now the only member, at revision {}",
         status.member_id, status.cluster_id, status.revision
     );
-    output.log(
-        StepStatus::Changed,
-        PHASE,
-        &text,
-        json!({ "revision": status.revision }),
-    );
+    let facts = json!({ "revision": status.revision });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
     member.start(true)?;
     let next = "Make a backup (provision backup create). On each other host, move the old data away before anything is started there, and let the host join as a new member; an old member that starts again would disturb this one.";
     output.progress(next);

@@ -58,7 +58,7 @@ pub(crate) fn run(
     let endpoint = members
         .iter()
         .filter(stays)
-        .find_map(|member| address(spec, member));
+        .find_map(|member| member.client_address(spec));
     let endpoint = endpoint
         .ok_or_else(|| ClusterError::NoQuorum("no other member serves clients".to_owned()))?;
     let mut steps = preparations(&arguments.membership);
@@ -86,12 +86,8 @@ pub(crate) fn run(
     transfer_leadership(spec, &endpoint, leaving.id, output)?;
     MembershipClient::connect(&endpoint)?.remove(leaving.id)?;
     let text = format!("{name} was removed from the cluster; its server will exit");
-    output.log(
-        StepStatus::Changed,
-        PHASE,
-        &text,
-        json!({ "member": format!("{:x}", leaving.id) }),
-    );
+    let facts = json!({ "member": format!("{:x}", leaving.id) });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
     output.result(json!({ "changed": 1, "removed": format!("{:x}", leaving.id) }));
     let voters = members
         .iter()
@@ -103,12 +99,6 @@ pub(crate) fn run(
         "Its data stays on its host. Next, on that host: systemctl disable holdfast.service; or to add it again: provision replace {name}"
     ));
     Ok(Exit::Done)
-}
-
-fn address(spec: &Spec, member: &PeerMember) -> Option<MemberAddress> {
-    let mut urls = member.client_urls.iter();
-    urls.find_map(|url| url.parse().ok())
-        .map(|url| MemberAddress::new(spec, url))
 }
 
 /// The address of member `id`, if it is the leader.
@@ -130,11 +120,7 @@ fn transfer_leadership(
         return Ok(());
     };
     MemberClient::connect(address)?.move_leader(view.local_id)?;
-    output.log(
-        StepStatus::Changed,
-        PHASE,
-        "leadership moved to another member",
-        json!({}),
-    );
+    let text = "leadership moved to another member";
+    output.log(StepStatus::Changed, PHASE, text, json!({}));
     Ok(())
 }

@@ -10,6 +10,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::commands::shared::arguments::GlobalArguments;
+use crate::commands::shared::confirm::reject_root_flag;
 use crate::commands::shared::maintenance_lock::wait_for_maintenance_lock;
 use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host};
 use crate::commands::shared::turn::{show_plan, wait_for_turn};
@@ -49,10 +50,7 @@ pub(crate) fn run(
     arguments: &RestartArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    if global.root.is_some() {
-        let message = "restart works on this host only and does not accept --root".to_owned();
-        return Err(CommandError::Usage(message));
-    }
+    reject_root_flag(global, "restart")?;
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let endpoint = MemberAddress::local(&spec);
     if arguments.plan {
@@ -74,18 +72,12 @@ pub(crate) fn run(
     let _host = lock_host(global)?;
     let timeout = spec.backup.timeout.as_duration();
     let _maintenance = wait_for_maintenance_lock(&arguments.state_dir, timeout, output)?;
-    let mut fleet = LiveCluster {
-        spec: &spec,
+    let mut work = rolling::ServiceRestart {
         endpoint: &endpoint,
-        new_endpoint: None,
-        lock: &lock,
-        output,
-        work: &mut rolling::ServiceRestart {
-            endpoint: &endpoint,
-            timeout: SERVE_TIMEOUT,
-        },
+        timeout: SERVE_TIMEOUT,
     };
-    let restarted = rolling::restart(&mut fleet, spec.defrag.settle.as_duration())?;
+    let mut cluster = LiveCluster::new(&spec, &endpoint, &lock, output, &mut work);
+    let restarted = rolling::restart(&mut cluster, spec.defrag.settle.as_duration())?;
     let text = match &restarted.new_leader {
         Some(name) => format!("leadership moved to {name}; restarted, and all members are healthy"),
         None => "restarted, and all members are healthy".to_owned(),

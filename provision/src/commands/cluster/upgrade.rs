@@ -10,7 +10,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::commands::shared::arguments::GlobalArguments;
-use crate::commands::shared::confirm::finish_plan_only;
+use crate::commands::shared::confirm::{finish_plan_only, reject_root_flag};
 use crate::commands::shared::maintenance_lock::wait_for_maintenance_lock;
 use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host};
 use crate::commands::shared::{turn, wait_for_members};
@@ -60,10 +60,7 @@ pub(crate) fn run(
     arguments: &UpgradeArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    if global.root.is_some() {
-        let message = "upgrade works on this host only and does not accept --root".to_owned();
-        return Err(CommandError::Usage(message));
-    }
+    reject_root_flag(global, "upgrade")?;
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let environment = std::fs::read_to_string(paths::ENVIRONMENT_FILE).unwrap_or_default();
     if would_require_client_certs(&spec, &environment) {
@@ -130,15 +127,8 @@ pub(crate) fn run(
         endpoint: &endpoint,
         trial: arguments.trial.as_duration(),
     };
-    let mut fleet = LiveCluster {
-        spec: &spec,
-        endpoint: &endpoint,
-        new_endpoint: None,
-        lock: &lock,
-        output,
-        work: &mut swap,
-    };
-    let outcome = rolling::restart_or_roll_back(&mut fleet, spec.defrag.settle.as_duration());
+    let mut cluster = LiveCluster::new(&spec, &endpoint, &lock, output, &mut swap);
+    let outcome = rolling::restart_or_roll_back(&mut cluster, spec.defrag.settle.as_duration());
     if let Err(RollingError::RolledBack(_)) = &outcome {
         let value =
             serde_json::to_vec(&LockHolder::this_process(PHASE)).expect("strings serialize");
@@ -158,12 +148,8 @@ pub(crate) fn run(
     MemberClient::connect(&endpoint)?.delete(&failed)?;
     remove_binaries_except(&[&old.path, &new.path])?;
     let text = format!("version {} runs, and all members are healthy", new.version);
-    output.log(
-        StepStatus::Changed,
-        PHASE,
-        &text,
-        json!({ "from": old.version, "to": new.version }),
-    );
+    let facts = json!({ "from": old.version, "to": new.version });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
     output.result(json!({
         "changed": true,
         "version": new.version,
@@ -203,10 +189,8 @@ fn end_trial(
     }
     // Take the host's lock first, because a run that is still testing the version holds that lock.
     let _host = lock_host(global)?;
-    let mut blockers = find_blockers(
-        &rolling::inspect_cluster(spec, &MemberAddress::local(spec))?,
-        GateStep::HealthCheck,
-    );
+    let view = rolling::inspect_cluster(spec, &MemberAddress::local(spec))?;
+    let mut blockers = find_blockers(&view, GateStep::HealthCheck);
     if !blockers.is_empty() {
         blockers.push(format!("version {} stays on trial until the next boot; to roll back now: provision upgrade FILE, with the one in {}", new.version, paths::PROGRAMS_DIR));
         return Err(RollingError::Deferred(blockers).into());
@@ -216,12 +200,8 @@ fn end_trial(
         "version {} was on trial and stays: all members are healthy",
         new.version
     );
-    output.log(
-        StepStatus::Changed,
-        PHASE,
-        &text,
-        json!({ "to": new.version }),
-    );
+    let facts = json!({ "to": new.version });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
     output.result(json!({ "changed": true, "version": new.version }));
     Ok(Exit::Done)
 }
@@ -261,12 +241,8 @@ fn start_stopped_server(
         arguments.trial.as_duration(),
     )?;
     let text = format!("version {} runs", program.version);
-    output.log(
-        StepStatus::Changed,
-        PHASE,
-        &text,
-        json!({ "to": program.version }),
-    );
+    let facts = json!({ "to": program.version });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
     output.result(json!({ "changed": true, "version": program.version }));
     Ok(Exit::Done)
 }
@@ -314,11 +290,8 @@ impl LocalOperation for BinarySwap<'_> {
         // Keep the old binary selected permanently, so that a reboot starts the old version until the new version is
         // proven.
         self.old.select()?;
-        Ok(start(
-            || self.new.select_for_trial(),
-            self.endpoint,
-            self.trial,
-        )?)
+        let select = || self.new.select_for_trial();
+        Ok(start(select, self.endpoint, self.trial)?)
     }
 
     fn roll_back(&mut self) -> Result<(), RollingError> {

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::common::{DefragArguments, PHASE, free_disk_space, history_path, report_decision};
+use super::common::{
+    DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_skip,
+};
 use crate::clock;
 use crate::commands::CommandError;
 use crate::commands::shared::turn::no_space_message;
@@ -19,7 +21,7 @@ use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::rolling::{
     self, AcquireResult, ClusterLock, ClusterView, DefragResult, DefragRun, DefragStep, GateStep,
-    LiveCluster, RollingError, find_blockers,
+    LiveCluster, MemberView, RollingError, find_blockers,
 };
 use crate::spec::{ByteSize, Spec};
 
@@ -45,19 +47,14 @@ pub(super) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, C
         job.disarm()?;
         let (why, is_deferred) = skip_reasons(view, &decisions);
         return Ok(if is_deferred {
-            report_decision(output, "defer", &why, Exit::Deferred)
+            report_defer(output, &why)
         } else {
-            report_decision(output, "skip", &why, Exit::Done)
+            report_skip(output, &why)
         });
     }
     let blockers = find_blockers(view, GateStep::HealthCheck);
     if !blockers.is_empty() {
-        return Ok(report_decision(
-            output,
-            "defer",
-            &blockers.join("; "),
-            Exit::Deferred,
-        ));
+        return Ok(report_defer(output, &blockers.join("; ")));
     }
     let lock = match job.lock(view)? {
         Ok(lock) => lock,
@@ -65,12 +62,7 @@ pub(super) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, C
     };
     match job.defragment(&lock) {
         // Nothing has been changed yet, so the run is reported as deferred.
-        Err(RollingError::Deferred(blockers)) => Ok(report_decision(
-            output,
-            "defer",
-            &blockers.join("; "),
-            Exit::Deferred,
-        )),
+        Err(RollingError::Deferred(blockers)) => Ok(report_defer(output, &blockers.join("; "))),
         Err(error) => Err(error.into()),
         Ok(outcome) => {
             job.disarm()?;
@@ -105,6 +97,11 @@ impl<'a> ClusterDefrag<'a> {
         })
     }
 
+    /// Logs a line that has no JSON facts.
+    pub(super) fn log(&self, status: StepStatus, text: &str) {
+        self.output.log(status, PHASE, text, json!({}));
+    }
+
     fn selected_member(&self, view: &ClusterView) -> Option<u64> {
         self.arguments.endpoint.as_ref().map(|_| view.local_id)
     }
@@ -124,7 +121,7 @@ impl<'a> ClusterDefrag<'a> {
             Err(why) => return DefragDecision::Unhealthy { why: why.clone() },
         };
         // The free space on the disk is known only for this host's own member.
-        let room = if member == view.local_id {
+        let free_space = if member == view.local_id {
             free_disk_space(self.spec, self.arguments)
         } else {
             None
@@ -133,9 +130,9 @@ impl<'a> ClusterDefrag<'a> {
             settings: &self.spec.defrag,
             status,
             alarms: &view.alarm_kinds(),
-            quota: status.quota.unwrap_or(self.spec.quota),
+            quota: self.quota(status),
             in_place: observed.address.as_ref().is_some_and(member::is_holdfast),
-            free_space: room,
+            free_space,
             last: self.history.get(&member).copied(),
             unix_seconds: clock::unix_seconds(),
             disabled: Path::new(paths::DEFRAG_DISABLED).exists(),
@@ -176,16 +173,9 @@ impl<'a> ClusterDefrag<'a> {
         };
         let blockers = find_blockers(view, GateStep::HealthCheck);
         for why in &blockers {
-            let text = format!("not now: {why}");
-            self.output
-                .log(StepStatus::Warning, PHASE, &text, json!({}));
+            self.log(StepStatus::Warning, &format!("not now: {why}"));
         }
-        self.output.log(
-            StepStatus::Pending,
-            PHASE,
-            &format!("first: {first}"),
-            json!({}),
-        );
+        self.log(StepStatus::Pending, &format!("first: {first}"));
         self.output
             .result(json!({ "first": first, "against": blockers }));
         Exit::Done
@@ -196,55 +186,33 @@ impl<'a> ClusterDefrag<'a> {
         &self,
         view: &ClusterView,
     ) -> Result<Result<ClusterLock, Exit>, CommandError> {
-        Ok(
-            match rolling::acquire_lock(view, self.endpoint, OPERATION)? {
-                AcquireResult::Acquired(lock) => {
-                    if matches!(lock, ClusterLock::Leader) {
-                        let text = "the cluster is out of space and cannot grant a lock; this host's member is the leader, so this host may work";
-                        self.output.log(StepStatus::Warning, PHASE, text, json!({}));
-                    }
-                    Ok(lock)
+        let result = rolling::acquire_lock(view, self.endpoint, OPERATION)?;
+        Ok(match result {
+            AcquireResult::Acquired(lock) => {
+                if matches!(lock, ClusterLock::Leader) {
+                    let text = "the cluster is out of space and cannot grant a lock; this host's member is the leader, so this host may work";
+                    self.log(StepStatus::Warning, text);
                 }
-                // The lock's holder is already defragmenting the cluster, so this run has nothing to do.
-                AcquireResult::HeldBy(holder) if holder.op == OPERATION && !self.is_forced() => {
-                    Err(report_decision(
-                        self.output,
-                        "skip",
-                        &holder.to_string(),
-                        Exit::Done,
-                    ))
-                }
-                AcquireResult::HeldBy(holder) => Err(report_decision(
-                    self.output,
-                    "defer",
-                    &holder.to_string(),
-                    Exit::Deferred,
-                )),
-                AcquireResult::NotLeader => Err(report_decision(
-                    self.output,
-                    "defer",
-                    &no_space_message(view),
-                    Exit::Deferred,
-                )),
-            },
-        )
+                Ok(lock)
+            }
+            // The lock's holder is already defragmenting the cluster, so this run has nothing to do.
+            AcquireResult::HeldBy(holder) if holder.op == OPERATION && !self.is_forced() => {
+                Err(report_skip(self.output, &holder.to_string()))
+            }
+            AcquireResult::HeldBy(holder) => Err(report_defer(self.output, &holder.to_string())),
+            AcquireResult::NotLeader => Err(report_defer(self.output, &no_space_message(view))),
+        })
     }
 
     pub(crate) fn defragment(
         &self,
         lock: &ClusterLock,
     ) -> Result<rolling::DefragOutcome, RollingError> {
-        let mut fleet = LiveCluster {
-            spec: self.spec,
+        let mut work = rolling::ServiceRestart {
             endpoint: self.endpoint,
-            new_endpoint: None,
-            lock,
-            output: self.output,
-            work: &mut rolling::ServiceRestart {
-                endpoint: self.endpoint,
-                timeout: self.spec.defrag.timeout.as_duration(),
-            },
+            timeout: self.spec.defrag.timeout.as_duration(),
         };
+        let mut cluster = LiveCluster::new(self.spec, self.endpoint, lock, self.output, &mut work);
         let own = rolling::inspect_cluster(self.spec, self.endpoint)?.local_id;
         let run = DefragRun {
             decide: &|view, member| self.decide(view, member),
@@ -261,8 +229,7 @@ impl<'a> ClusterDefrag<'a> {
             allow_quorum_loss: self.is_forced(),
         };
         let mut report_step = |view: &ClusterView, step: &DefragStep| {
-            self.output
-                .log(StepStatus::Ok, PHASE, &describe(view, step), json!({}));
+            self.log(StepStatus::Ok, &describe(view, step));
         };
         let mut report_result = |done: &DefragResult| {
             let text = format!(
@@ -278,7 +245,7 @@ impl<'a> ClusterDefrag<'a> {
             self.output.log(StepStatus::Changed, PHASE, &text, facts);
             self.record_history(done, own);
         };
-        rolling::defragment(&mut fleet, &run, &mut report_step, &mut report_result)
+        rolling::defragment(&mut cluster, &run, &mut report_step, &mut report_result)
     }
 
     /// Records the run, so that the next run can forecast its duration and observe the minimum interval. A failure to
@@ -326,12 +293,7 @@ impl<'a> ClusterDefrag<'a> {
             })
             .collect();
         for why in &outcome.deferred {
-            self.output.log(
-                StepStatus::Skipped,
-                PHASE,
-                &format!("defer: {why}"),
-                json!({}),
-            );
+            self.log(StepStatus::Skipped, &format!("defer: {why}"));
         }
         self.output
             .result(json!({ "decision": "run", "members": members, "put_off": outcome.deferred }));
@@ -354,7 +316,7 @@ impl<'a> ClusterDefrag<'a> {
             }
         }
         let text = "the NOSPACE alarm is cleared; the cluster accepts writes again";
-        self.output.log(StepStatus::Changed, PHASE, text, json!({}));
+        self.log(StepStatus::Changed, text);
         Ok(true)
     }
 
@@ -417,14 +379,7 @@ fn describe_decision(decision: &DefragDecision) -> (StepStatus, &'static str, &s
 fn skip_reasons(view: &ClusterView, decisions: &[(u64, DefragDecision)]) -> (String, bool) {
     let why: Vec<String> = decisions
         .iter()
-        .map(|(id, decision)| {
-            let name = view.member(*id).map(rolling::MemberView::name);
-            format!(
-                "{}: {}",
-                name.unwrap_or_default(),
-                describe_decision(decision).2
-            )
-        })
+        .map(|(id, it)| format!("{}: {}", member_name(view, *id), describe_decision(it).2))
         .collect();
     let is_deferred = decisions.iter().any(|(_, it)| {
         matches!(
@@ -435,11 +390,12 @@ fn skip_reasons(view: &ClusterView, decisions: &[(u64, DefragDecision)]) -> (Str
     (why.join("; "), is_deferred)
 }
 
+fn member_name(view: &ClusterView, id: u64) -> String {
+    view.member(id).map(MemberView::name).unwrap_or_default()
+}
+
 fn describe(view: &ClusterView, step: &DefragStep) -> String {
-    let name = |id: &u64| {
-        let member = view.member(*id).map(rolling::MemberView::name);
-        member.unwrap_or_default()
-    };
+    let name = |id: &u64| member_name(view, *id);
     match step {
         DefragStep::Defragment { member } => format!("reclaim space on {}", name(member)),
         DefragStep::MoveLeader { to } => format!("move leadership to {}", name(to)),

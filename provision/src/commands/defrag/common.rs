@@ -9,7 +9,7 @@ use crate::check;
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
 use crate::paths;
-use crate::spec::{HttpUrl, Spec};
+use crate::spec::{ByteSize, HttpUrl, Spec};
 
 /// The phase label of this command's log lines.
 pub(super) const PHASE: &str = "defrag";
@@ -34,18 +34,12 @@ pub(crate) struct DefragArguments {
 }
 
 pub(super) fn history_path(dir: &Path) -> PathBuf {
-    dir.join(
-        Path::new(paths::DEFRAG_HISTORY)
-            .file_name()
-            .unwrap_or_default(),
-    )
+    let name = Path::new(paths::DEFRAG_HISTORY).file_name();
+    dir.join(name.unwrap_or_default())
 }
 
 /// The free space on the disk, known only for this host's own member.
-pub(super) fn free_disk_space(
-    spec: &Spec,
-    arguments: &DefragArguments,
-) -> Option<crate::spec::ByteSize> {
+pub(super) fn free_disk_space(spec: &Spec, arguments: &DefragArguments) -> Option<ByteSize> {
     if arguments.endpoint.is_some() {
         return None;
     }
@@ -54,22 +48,28 @@ pub(super) fn free_disk_space(
         let bytes = found
             .blocks_available()
             .saturating_mul(found.fragment_size());
-        crate::spec::ByteSize::from_bytes(bytes)
+        ByteSize::from_bytes(bytes)
     })
 }
 
-pub(super) fn report_decision(output: &Output, decision: &str, why: &str, exit: Exit) -> Exit {
-    let status = if decision == "run" {
-        StepStatus::Pending
-    } else {
-        StepStatus::Skipped
-    };
-    output.log(
-        status,
-        PHASE,
-        &format!("{decision}: {why}"),
-        json!({ "decision": decision }),
-    );
+/// Reports the decision of `--plan` to defragment.
+pub(super) fn report_would_run(output: &Output, why: &str) -> Exit {
+    report_decision(output, StepStatus::Pending, "run", why);
+    Exit::Done
+}
+
+pub(super) fn report_skip(output: &Output, why: &str) -> Exit {
+    report_decision(output, StepStatus::Skipped, "skip", why);
+    Exit::Done
+}
+
+pub(super) fn report_defer(output: &Output, why: &str) -> Exit {
+    report_decision(output, StepStatus::Skipped, "defer", why);
+    Exit::Deferred
+}
+
+fn report_decision(output: &Output, status: StepStatus, decision: &str, why: &str) {
+    let text = format!("{decision}: {why}");
+    output.log(status, PHASE, &text, json!({ "decision": decision }));
     output.result(json!({ "decision": decision, "why": why }));
-    exit
 }

@@ -50,12 +50,8 @@ fn decide_and_run(
         LockAttempt::Acquired(lock) => Some(lock),
         LockAttempt::NotNeeded => None,
         LockAttempt::Busy => {
-            output.log(
-                StepStatus::Skipped,
-                PHASE,
-                MAINTENANCE_BUSY,
-                json!({ "decision": "defer" }),
-            );
+            let facts = json!({ "decision": "defer" });
+            output.log(StepStatus::Skipped, PHASE, MAINTENANCE_BUSY, facts);
             output.result(json!({ "decision": "defer", "why": MAINTENANCE_BUSY }));
             return Ok(Exit::Deferred);
         }

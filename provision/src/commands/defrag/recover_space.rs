@@ -6,9 +6,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::cluster::{ClusterDefrag, HEADROOM_THRESHOLD_PERCENT, has_headroom};
-use super::common::{PHASE, report_decision};
+use super::common::{PHASE, report_defer, report_skip};
 use crate::clock;
 use crate::commands::CommandError;
+use crate::commands::shared::turn::show_steps_and_blockers;
 use crate::exit_code::Exit;
 use crate::member::{Alarm, MemberClient, MemberError, MemberStatus};
 use crate::output::StepStatus;
@@ -28,7 +29,7 @@ const REVISIONS_KEPT: i64 = 1000;
 pub(crate) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, CommandError> {
     if !view.has_alarm(Alarm::NoSpace) {
         let text = "the NOSPACE alarm is not raised";
-        return Ok(report_decision(job.output, "skip", text, Exit::Done));
+        return Ok(report_skip(job.output, text));
     }
     let compactions = compactions(&job.spec.compaction, revision(view));
     if job.arguments.plan {
@@ -37,7 +38,7 @@ pub(crate) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, C
     let blockers = find_blockers(view, GateStep::HealthCheck);
     if !blockers.is_empty() {
         let why = blockers.join("; ");
-        return Ok(report_decision(job.output, "defer", &why, Exit::Deferred));
+        return Ok(report_defer(job.output, &why));
     }
     let lock = match job.lock(view)? {
         Ok(lock) => lock,
@@ -46,7 +47,7 @@ pub(crate) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, C
     report_full_members(job, view);
     if compactions.is_empty() {
         let text = "storage.compaction is off, or there is no history: nothing is compacted";
-        job.output.log(StepStatus::Skipped, PHASE, text, json!({}));
+        job.log(StepStatus::Skipped, text);
     }
     let mut outcome = None;
     for to in compactions {
@@ -81,7 +82,7 @@ fn finish(
     }
     let view = rolling::inspect_cluster(job.spec, job.endpoint)?;
     let text = still_full_advice(&view, &|status| job.quota(status));
-    job.output.log(StepStatus::Failed, PHASE, &text, json!({}));
+    job.log(StepStatus::Failed, &text);
     Ok(Exit::Unhealthy)
 }
 
@@ -197,9 +198,7 @@ fn show_plan(job: &ClusterDefrag<'_>, view: &ClusterView, compaction: Option<i64
         names.join(", ")
     ));
     steps.push("clear the NOSPACE alarm if every member is below its quota again".to_owned());
-    for step in &steps {
-        job.output.log(StepStatus::Pending, PHASE, step, json!({}));
-    }
+
     let mut blockers = find_blockers(view, GateStep::HealthCheck);
     if view
         .leader()
@@ -208,17 +207,8 @@ fn show_plan(job: &ClusterDefrag<'_>, view: &ClusterView, compaction: Option<i64
         let text = format!("not on this host: {}", no_space_advice(view));
         blockers.push(text);
     }
-    for why in &blockers {
-        let text = format!("not now: {why}");
-        job.output.log(StepStatus::Warning, PHASE, &text, json!({}));
-    }
-    job.output
-        .result(json!({ "steps": steps, "against": blockers }));
-    if blockers.is_empty() {
-        Exit::Done
-    } else {
-        Exit::Deferred
-    }
+    let steps: Vec<&str> = steps.iter().map(String::as_str).collect();
+    show_steps_and_blockers(PHASE, &steps, &blockers, job.output)
 }
 
 #[cfg(test)]

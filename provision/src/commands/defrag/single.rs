@@ -4,7 +4,10 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::common::{DefragArguments, PHASE, free_disk_space, history_path, report_decision};
+use super::common::{
+    DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_skip,
+    report_would_run,
+};
 use crate::clock;
 use crate::commands::CommandError;
 use crate::exit_code::Exit;
@@ -14,7 +17,7 @@ use crate::maintenance::{
 use crate::member::{self, Alarm, MemberAddress, MemberClient, MemberError, MemberStatus};
 use crate::output::{Output, StepStatus};
 use crate::paths;
-use crate::spec::Spec;
+use crate::spec::{ByteSize, Spec};
 
 pub(super) fn run(
     spec: &Spec,
@@ -41,8 +44,8 @@ pub(super) fn run(
     log_before(url, &inputs, output);
     let decision = decide_defrag(&inputs);
     match decision {
-        DefragDecision::Skip { why } => Ok(report_decision(output, "skip", &why, Exit::Done)),
-        DefragDecision::Defer { why } => Ok(report_decision(output, "defer", &why, Exit::Deferred)),
+        DefragDecision::Skip { why } => Ok(report_skip(output, &why)),
+        DefragDecision::Defer { why } => Ok(report_defer(output, &why)),
         DefragDecision::Unhealthy { why } => {
             output.result(json!({ "decision": "refuse", "why": why }));
             Err(MaintenanceError::Unhealthy {
@@ -57,7 +60,7 @@ pub(super) fn run(
                 forecast.as_secs_f64()
             );
             if arguments.plan {
-                return Ok(report_decision(output, "run", &text, Exit::Done));
+                return Ok(report_would_run(output, &text));
             }
             let facts = json!({ "decision": "run", "forecast_s": forecast.as_secs_f64() });
             output.log(StepStatus::Ok, PHASE, &text, facts);
@@ -106,7 +109,7 @@ fn defragment(
     let took = began.elapsed();
     let after = client.status()?;
     let returned = before.size.bytes().saturating_sub(after.size.bytes());
-    let returned = crate::spec::ByteSize::from_bytes(returned);
+    let returned = ByteSize::from_bytes(returned);
     let text = format!(
         "after: size {}, in use {}, {} returned to the disk, took {:.3} s",
         after.size.rounded(),

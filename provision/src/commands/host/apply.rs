@@ -114,6 +114,6 @@ fn record_bootstrapped_member(
 
 /// The member's status, if it has a leader.
 fn status_with_leader(endpoint: &MemberAddress) -> Option<MemberStatus> {
-    let status = MemberClient::connect(endpoint).and_then(|mut client| client.status());
+    let status = MemberClient::status_at(endpoint);
     status.ok().filter(|status| status.leader_id.is_some())
 }

@@ -10,7 +10,7 @@ use crate::commands::shared::arguments::{BootstrapArguments, GlobalArguments};
 use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
 use crate::commands::shared::{check, plan, wait_for_members};
 use crate::exit_code::Exit;
-use crate::host::{Host, HostError, UnitAction, attach_data_disk};
+use crate::host::{Entry, Host, HostError, UnitAction, attach_data_disk};
 use crate::member::{self, MemberAddress, MemberClient};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
@@ -42,12 +42,8 @@ pub(crate) fn run(
         let plan = plan::make(&prepared, Goal::Serving, arguments.overwrite_drift);
         Ok((prepared, plan))
     };
-    let mut ready = rolling_apply::prepare_plan(
-        global,
-        RestartPolicy::InTurn(arguments.wait.as_duration()),
-        &make,
-        output,
-    )?;
+    let policy = RestartPolicy::InTurn(arguments.wait.as_duration());
+    let mut ready = rolling_apply::prepare_plan(global, policy, &make, output)?;
     require_binary(&ready.prepared)?;
     show_notes(&ready.prepared, output);
     let must_bootstrap = wait_for_members::must_bootstrap(&ready.prepared)?;
@@ -56,10 +52,8 @@ pub(crate) fn run(
     }
     if !ready.plan.is_empty() {
         output.progress("Checking this host (the disk probe takes up to ten seconds)");
-        if check::has_failed(&check::findings(
-            &ready.prepared.configuration.spec,
-            output,
-        )?) {
+        let findings = check::findings(&ready.prepared.configuration.spec, output)?;
+        if check::has_failed(&findings) {
             output.error(
                 "a check failed, so nothing was changed; fix what is named above, or override the check in [preflight] skip, or use --profile dev on a test machine",
             );
@@ -137,7 +131,6 @@ fn show_notes(prepared: &PreparedTarget, output: &Output) {
 }
 
 fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {
-    use crate::host::Entry;
     match prepared.host.entry(paths::SERVER_BINARY)? {
         Entry::Missing => Err(CommandError::Usage(format!(
             "{} is missing; install the package or copy the binary there first",

@@ -11,6 +11,7 @@ use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::check::{
     CheckOptions, FixMode, findings_and_fixes, has_failed, other_members, show_fix,
 };
+use crate::commands::shared::confirm::reject_root_flag;
 use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
@@ -58,10 +59,7 @@ pub(crate) fn run(
     arguments: &CheckArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    if global.root.is_some() {
-        let message = "check works on this host only and does not accept --root".to_owned();
-        return Err(CommandError::Usage(message));
-    }
+    reject_root_flag(global, "check")?;
     if arguments.fix == Some(FixAction::Undo) {
         return undo(global, arguments.plan, output);
     }

@@ -36,13 +36,9 @@ impl UserData {
             .iter()
             .find_map(|key| document[key].as_str());
         let host = name.and_then(|name| name.split('.').next());
-        let users = [Some(&document)]
-            .into_iter()
-            .chain(document["users"].as_array().into_iter().flatten().map(Some));
+        let users = std::iter::once(&document).chain(items(&document["users"]));
         let names = ["ssh_authorized_keys", "ssh-authorized-keys"];
-        let keys = users
-            .flatten()
-            .flat_map(|user| names.map(|name| &user[name]));
+        let keys = users.flat_map(|user| names.map(|name| &user[name]));
         let mut ssh_keys: Vec<String> = keys
             .flat_map(strings)
             .filter(|key| is_single_line(key))
@@ -85,7 +81,7 @@ pub(crate) fn networks(text: &str) -> Result<Vec<String>, String> {
 }
 
 fn parse_v1(document: &Value) -> Vec<Interface> {
-    let parts = || document["config"].as_array().into_iter().flatten();
+    let parts = || items(&document["config"]);
     let is = |part: &&Value, kind: &str| part["type"] == kind;
     let common = |key: &str| {
         let servers = parts().filter(|part| is(part, "nameserver"));
@@ -100,7 +96,7 @@ fn parse_v1(document: &Value) -> Vec<Interface> {
             domains: common("search"),
             ..Interface::default()
         };
-        for subnet in part["subnets"].as_array().into_iter().flatten() {
+        for subnet in items(&part["subnets"]) {
             let kind = subnet["type"].as_str().unwrap_or_default();
             interface.dhcp |= kind.starts_with("dhcp") || kind.starts_with("ipv6_slaac");
             if let Some(address) = subnet["address"].as_str() {
@@ -127,7 +123,7 @@ fn parse_v2(document: &Value) -> Vec<Interface> {
             Value::Null => Value::from(id.as_str()),
             name => name.clone(),
         };
-        let routes = part["routes"].as_array().into_iter().flatten();
+        let routes = items(&part["routes"]);
         let is_default = |route: &&Value| {
             let to = route["to"].as_str().unwrap_or_default();
             matches!(to, "default" | "0.0.0.0/0" | "::/0")
@@ -205,12 +201,18 @@ fn yaml(text: &str) -> Result<Value, String> {
     serde_saphyr::from_str(text).map_err(|error| error.to_string())
 }
 
+/// The items of a list; none if the value is not a list.
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
 /// The strings in a value that is either a single string or a list of strings.
 fn strings(value: &Value) -> Vec<String> {
-    let one = value.as_str().map(str::to_owned).into_iter();
-    let many = value.as_array().into_iter().flatten();
-    let many = many.filter_map(|text| text.as_str().map(str::to_owned));
-    one.chain(many).collect()
+    let values = std::iter::once(value).chain(items(value));
+    values
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Whether the text is safe to write unquoted into a systemd unit file.
@@ -238,7 +240,7 @@ mod tests {
         }
         assert_eq!(UserData::parse("#provision\n[node]\n"), Ok(None));
         assert_eq!(UserData::parse(""), Ok(None));
-        let empty = UserData::parse("#cloud-config\n").expect("nothing said");
+        let empty = UserData::parse("#cloud-config\n").expect("an empty document");
         assert_eq!(empty, Some(UserData::default()));
         assert!(UserData::parse("#cloud-config\n[").is_err());
     }

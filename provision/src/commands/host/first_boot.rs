@@ -332,32 +332,21 @@ fn identify(inputs: &BootInputs) -> Result<Identity, String> {
         source = "the kernel's command line";
     }
     if let Some(name) = inputs.seed.meta_data.as_deref().and_then(local_host_name) {
-        layers.push((
-            "45-meta-data.toml",
-            name_layer(name, "local-hostname of the seed's meta-data")?,
-        ));
+        let text = name_layer(name, "local-hostname of the seed's meta-data")?;
+        layers.push(("45-meta-data.toml", text));
         source = "the seed's meta-data";
     }
     // Parse errors are ignored here, because they were reported earlier.
-    let user_data = inputs.seed.user_data.as_deref().map(UserData::parse);
-    if let Some(Ok(Some(UserData {
-        host_name: Some(name),
-        ..
-    }))) = user_data
+    let user_data = inputs.seed.user_data.as_deref();
+    if let Some(Ok(Some(parsed))) = user_data.map(UserData::parse)
+        && let Some(name) = parsed.host_name
         && !layers.iter().any(|(file, _)| *file == "45-meta-data.toml")
     {
-        layers.push((
-            "45-meta-data.toml",
-            name_layer(&name, "hostname of the seed's user-data")?,
-        ));
+        let text = name_layer(&name, "hostname of the seed's user-data")?;
+        layers.push(("45-meta-data.toml", text));
         source = "the seed's user-data";
     }
-    if let Some(text) = inputs
-        .seed
-        .user_data
-        .as_deref()
-        .and_then(provision_user_data)
-    {
+    if let Some(text) = user_data.and_then(provision_user_data) {
         layers.push(("50-user-data.toml", text.to_owned()));
         source = "the seed's user-data";
     }
@@ -369,10 +358,8 @@ fn identify(inputs: &BootInputs) -> Result<Identity, String> {
         source = "the credential provision.config";
     }
     if let Some(name) = &inputs.credential_name {
-        layers.push((
-            "61-credential-name.toml",
-            name_layer(name, "the credential provision.name")?,
-        ));
+        let text = name_layer(name, "the credential provision.name")?;
+        layers.push(("61-credential-name.toml", text));
         if inputs.credential_config.is_none() {
             source = "the credential provision.name";
         }
@@ -505,10 +492,13 @@ mod tests {
         (spec.fixed_name().map(str::to_owned), identity.source)
     }
 
+    fn named(name: &str, source: &'static str) -> (Option<String>, &'static str) {
+        (Some(name.to_owned()), source)
+    }
+
     #[test]
     fn node_name_prefers_credential_then_user_data_then_kernel_command_line() {
         let mut inputs = kernel_inputs();
-        let named = |name: &str, source| (Some(name.to_owned()), source);
         assert_eq!(
             name_of(&inputs, None),
             named("from-kernel", "the kernel's command line")
@@ -545,7 +535,6 @@ mod tests {
             name_of(&inputs, None)
         };
         let meta_data = "instance-id: i-1\nlocal-hostname: \"from-meta\"\n";
-        let named = |name: &str, source| (Some(name.to_owned()), source);
         assert_eq!(
             seeded("#provision\n[node]\nname = \"from-seed\"\n", meta_data),
             named("from-seed", "the seed's user-data")

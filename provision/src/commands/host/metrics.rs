@@ -9,6 +9,7 @@ use crate::check;
 use crate::clock;
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
+use crate::commands::shared::confirm::reject_root_flag;
 use crate::commands::shared::plan;
 use crate::commands::shared::prepare::{WhenMissing, configuration, prepare};
 use crate::exit_code::Exit;
@@ -32,10 +33,7 @@ pub(crate) fn run(
     arguments: &MetricsArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    if global.root.is_some() {
-        let message = "metrics works on this host only and does not accept --root".to_owned();
-        return Err(CommandError::Usage(message));
-    }
+    reject_root_flag(global, "metrics")?;
     let spec = configuration(global, WhenMissing::Defaults)?.spec;
     let sources = MetricSources {
         spec: &spec,

@@ -13,6 +13,7 @@ use serde_json::json;
 use crate::clock;
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
+use crate::commands::shared::confirm::reject_root_flag;
 use crate::exit_code::Exit;
 use crate::host::{ChildCommand, file_error};
 use crate::output::{Output, sanitize};
@@ -51,10 +52,7 @@ pub(crate) fn run(
     arguments: &ReportArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    if global.root.is_some() {
-        let message = "report works on this host only and does not accept --root".to_owned();
-        return Err(CommandError::Usage(message));
-    }
+    reject_root_flag(global, "report")?;
     let host = nix::unistd::gethostname()
         .map(|name| name.to_string_lossy().into_owned())
         .map_err(|error| file_error("read", "the host name")(error.into()))?;
@@ -137,6 +135,9 @@ fn sections(arguments: &ReportArguments) -> Vec<ReportSection> {
     let log = |title, lines: &str, of: &[&str]| {
         program(title, "journalctl", &[&journal[..], &[lines], of].concat())
     };
+    let systemctl = |title, arguments: &[&str]| {
+        program(title, "systemctl", &[&["--no-pager"], arguments].concat())
+    };
     let mut sections = vec![
         own("status", &["status"]),
         own("members", &["members"]),
@@ -152,27 +153,9 @@ fn sections(arguments: &ReportArguments) -> Vec<ReportSection> {
             paths::SERVER_BINARY,
             &["--version"],
         ),
-        program(
-            "units",
-            "systemctl",
-            &[
-                "--no-pager",
-                "--all",
-                "list-units",
-                "holdfast*",
-                "provision*",
-            ],
-        ),
-        program(
-            "timers",
-            "systemctl",
-            &["--no-pager", "--all", "list-timers", "holdfast*"],
-        ),
-        program(
-            "unit of the server",
-            "systemctl",
-            &["--no-pager", "cat", "holdfast.service"],
-        ),
+        systemctl("units", &["--all", "list-units", "holdfast*", "provision*"]),
+        systemctl("timers", &["--all", "list-timers", "holdfast*"]),
+        systemctl("unit of the server", &["cat", "holdfast.service"]),
         log("log of the server", &lines, &["--unit=holdfast.service"]),
         log(
             "logs of maintenance",
@@ -292,17 +275,15 @@ mod tests {
                 "http_proxy=http://u:p@proxy:3128/ and https://a.b/c",
                 "http_proxy=http://[hidden]@proxy:3128/ and https://a.b/c",
             ),
-            (
-                "reads the secret from its credential",
-                "reads the secret from its credential",
-            ),
-            (
-                "listens on http://10.0.0.1:2379",
-                "listens on http://10.0.0.1:2379",
-            ),
         ];
         for (line, expected) in cases {
             assert_eq!(redact_secrets(line), expected);
+        }
+        for harmless in [
+            "reads the secret from its credential",
+            "listens on http://10.0.0.1:2379",
+        ] {
+            assert_eq!(redact_secrets(harmless), harmless);
         }
     }
 }

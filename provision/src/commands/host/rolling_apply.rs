@@ -160,7 +160,7 @@ impl ReadyPlan {
             output,
             failed: None,
         };
-        let mut fleet = LiveCluster {
+        let mut cluster = LiveCluster {
             spec: &spec,
             endpoint,
             new_endpoint: Some(&MemberAddress::local(&spec)),
@@ -168,15 +168,13 @@ impl ReadyPlan {
             output,
             work: &mut work,
         };
-        let result = rolling::restart(&mut fleet, spec.defrag.settle.as_duration());
-        match (work.failed, result) {
-            (Some(error), _) => Err(error.into()),
-            (None, result) => {
-                if let Some(name) = result?.new_leader {
-                    output.progress(&format!("Leadership moved to {name} before the restart"));
-                }
-                Ok(())
-            }
+        let result = rolling::restart(&mut cluster, spec.defrag.settle.as_duration());
+        if let Some(error) = work.failed {
+            return Err(error.into());
         }
+        if let Some(name) = result?.new_leader {
+            output.progress(&format!("Leadership moved to {name} before the restart"));
+        }
+        Ok(())
     }
 }

@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::clock;
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
+use crate::commands::shared::confirm::reject_root_flag;
 use crate::commands::shared::contact::other_peer_urls;
 use crate::commands::shared::plan;
 use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
@@ -26,6 +27,7 @@ use crate::render::{
     METRICS_TIMER,
 };
 use crate::spec::{ByteSize, HttpUrl, Spec, TimeSpan};
+use crate::state::ClusterRecord;
 
 /// How long each member may take to respond.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,10 +50,7 @@ pub(crate) fn run(
     arguments: &StatusArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    if global.root.is_some() {
-        let message = "status works on this host only and does not accept --root".to_owned();
-        return Err(CommandError::Usage(message));
-    }
+    reject_root_flag(global, "status")?;
     let prepared = match prepare(global, WhenMissing::Refuse) {
         Err(CommandError::Host(HostError::NoSystemd)) => {
             return without_systemd(global, arguments, output);
@@ -64,8 +63,26 @@ pub(crate) fn run(
     let spec = &prepared.configuration.spec;
     let in_sync = show_sync(&prepared, output);
     let units = show_units(&prepared, output)?;
+    Ok(show_services(
+        spec,
+        prepared.record(),
+        Some(in_sync),
+        Some(units),
+        output,
+    ))
+}
+
+/// Prints the rows that need no systemd, and the result. `in_sync` and `units` are the verdicts of the earlier rows, or
+/// `None` on a host without systemd.
+fn show_services(
+    spec: &Spec,
+    record: Option<&ClusterRecord>,
+    in_sync: Option<bool>,
+    units: Option<bool>,
+    output: &Output,
+) -> Exit {
     let healthy = show_member(spec, output);
-    let cluster_healthy = show_cluster(spec, &other_peer_urls(spec, prepared.record()), output);
+    let cluster_healthy = show_cluster(spec, &other_peer_urls(spec, record), output);
     show_backups(spec, output);
     let restorable = show_archive(spec, output);
     show_defrag(output);
@@ -76,13 +93,13 @@ pub(crate) fn run(
         "cluster_healthy": cluster_healthy,
         "archive_healthy": restorable,
     }));
-    Ok(
-        match (healthy && cluster_healthy && restorable && units, in_sync) {
-            (false, _) => Exit::Unhealthy,
-            (true, false) => Exit::ChangesPending,
-            (true, true) => Exit::Done,
-        },
-    )
+    if !(healthy && cluster_healthy && restorable) || units == Some(false) {
+        Exit::Unhealthy
+    } else if in_sync == Some(false) {
+        Exit::ChangesPending
+    } else {
+        Exit::Done
+    }
 }
 
 /// The status on a host without systemd, such as a container, where a server may still run.
@@ -98,23 +115,7 @@ fn without_systemd(
     let (spec, record) = spec_and_record(global)?;
     let text = "systemd is not running on this host, so there are no units";
     show(output, false, "units", text, json!({ "systemd": false }));
-    let healthy = show_member(&spec, output);
-    let cluster_healthy = show_cluster(&spec, &other_peer_urls(&spec, record.as_ref()), output);
-    show_backups(&spec, output);
-    let restorable = show_archive(&spec, output);
-    show_defrag(output);
-    output.result(json!({
-        "in_sync": null,
-        "units": null,
-        "healthy": healthy,
-        "cluster_healthy": cluster_healthy,
-        "archive_healthy": restorable,
-    }));
-    Ok(if healthy && cluster_healthy && restorable {
-        Exit::Done
-    } else {
-        Exit::Unhealthy
-    })
+    Ok(show_services(&spec, record.as_ref(), None, None, output))
 }
 
 /// Refreshes the status, `--times` times if that is given. The last state determines the exit code.
@@ -264,49 +265,28 @@ fn next_elapse(name: &str) -> Option<String> {
 
 fn show_member(spec: &Spec, output: &Output) -> bool {
     let url = MemberAddress::local(spec);
+    let report = |healthy: bool, text: &str| {
+        let facts = json!({ "healthy": healthy });
+        show(output, healthy, "member", text, facts);
+        healthy
+    };
     let health = match member::health(&url) {
         Ok(health) => health,
-        Err(error) => {
-            show(
-                output,
-                false,
-                "member",
-                &error.to_string(),
-                json!({ "healthy": false }),
-            );
-            return false;
-        }
+        Err(error) => return report(false, &error.to_string()),
     };
-    let status = MemberClient::connect(&url).and_then(|mut client| client.status());
+    let status = match MemberClient::status_at(&url) {
+        Ok(status) => status,
+        Err(error) => return report(false, &error.to_string()),
+    };
     let healthy = health.is_healthy();
-    match status {
-        Ok(status) => {
-            let text = if healthy {
-                format!("{url} healthy, {}", describe(&status))
-            } else {
-                format!("{url} {}; {}", describe(&status), health.problem())
-            };
-            show(
-                output,
-                healthy,
-                "member",
-                &text,
-                json!({ "healthy": healthy }),
-            );
-            show_database(spec, &status, output);
-            healthy
-        }
-        Err(error) => {
-            show(
-                output,
-                false,
-                "member",
-                &error.to_string(),
-                json!({ "healthy": false }),
-            );
-            false
-        }
-    }
+    let text = if healthy {
+        format!("{url} healthy, {}", describe(&status))
+    } else {
+        format!("{url} {}; {}", describe(&status), health.problem())
+    };
+    report(healthy, &text);
+    show_database(spec, &status, output);
+    healthy
 }
 
 /// Prints the state of the cluster, and returns whether all members respond and one is the leader. Prints nothing for a
@@ -385,15 +365,9 @@ fn show_database(spec: &Spec, status: &MemberStatus, output: &Output) {
 }
 
 fn show_backups(spec: &Spec, output: &Output) {
+    let report = |good: bool, text: &str, facts| show(output, good, "backup", text, facts);
     if !spec.backup.enabled {
-        show(
-            output,
-            true,
-            "backup",
-            "disabled in the configuration",
-            json!({}),
-        );
-        return;
+        return report(true, "disabled in the configuration", json!({}));
     }
     let runs = maintenance::last_runs(Path::new(paths::BACKUP_RUNS))
         .ok()
@@ -406,42 +380,27 @@ fn show_backups(spec: &Spec, output: &Output) {
     } else {
         ""
     };
-    match maintenance::list(spec.backup.dir.as_path()) {
-        Ok(backups) => match backups.last() {
-            Some(newest) => {
-                let age = clock::unix_seconds().saturating_sub(newest.unix_seconds());
-                let is_old = age > spec.alerts.backup_warning.as_duration().as_secs();
-                let size = ByteSize::from_bytes(newest.size).rounded();
-                let text = format!(
-                    "{}, the newest from {} ({size}, revision {}){}{failed}",
-                    pluralize(backups.len(), "backup"),
-                    newest.time,
-                    newest.revision,
-                    if is_old { ", which is too old" } else { "" }
-                );
-                show(
-                    output,
-                    !is_old && failed.is_empty(),
-                    "backup",
-                    &text,
-                    json!({ "count": backups.len() }),
-                );
-            }
-            None => {
-                let text = format!(
-                    "none yet; create one with: systemctl start holdfast-backup.service{failed}"
-                );
-                show(
-                    output,
-                    failed.is_empty(),
-                    "backup",
-                    &text,
-                    json!({ "count": 0 }),
-                );
-            }
-        },
-        Err(error) => show(output, false, "backup", &error.to_string(), json!({})),
-    }
+    let backups = match maintenance::list(spec.backup.dir.as_path()) {
+        Ok(backups) => backups,
+        Err(error) => return report(false, &error.to_string(), json!({})),
+    };
+    let facts = json!({ "count": backups.len() });
+    let Some(newest) = backups.last() else {
+        let text =
+            format!("none yet; create one with: systemctl start holdfast-backup.service{failed}");
+        return report(!has_failed, &text, facts);
+    };
+    let age = clock::unix_seconds().saturating_sub(newest.unix_seconds());
+    let is_old = age > spec.alerts.backup_warning.as_duration().as_secs();
+    let size = ByteSize::from_bytes(newest.size).rounded();
+    let text = format!(
+        "{}, the newest from {} ({size}, revision {}){}{failed}",
+        pluralize(backups.len(), "backup"),
+        newest.time,
+        newest.revision,
+        if is_old { ", which is too old" } else { "" }
+    );
+    report(!is_old && !has_failed, &text, facts);
 }
 
 fn show_defrag(output: &Output) {
@@ -452,7 +411,7 @@ fn show_defrag(output: &Output) {
                 timespec::format_utc(last.unix_seconds),
                 ByteSize::from_bytes(last.size_before).rounded(),
                 ByteSize::from_bytes(last.size_after).rounded(),
-                std::time::Duration::from_millis(last.took_ms).as_secs_f64()
+                Duration::from_millis(last.took_ms).as_secs_f64()
             );
             show(output, true, "defrag", &text, json!({ "last": last }));
         }

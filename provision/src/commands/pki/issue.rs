@@ -87,11 +87,7 @@ fn requests(
     roles: &[LeafRole],
 ) -> Result<Vec<CertificateSpec>, CommandError> {
     let usage = |message: String| Err(CommandError::Usage(message));
-    if let Some(bad) = arguments
-        .names
-        .iter()
-        .find(|name| !is_certificate_name(name))
-    {
+    if let Some(bad) = arguments.names.iter().find(|it| !is_certificate_name(it)) {
         return usage(format!("{bad:?} is neither an IP address nor a host name"));
     }
     let listens = |role: &LeafRole| matches!(role, LeafRole::Server | LeafRole::Peer);

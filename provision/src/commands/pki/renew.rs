@@ -94,12 +94,8 @@ pub(super) fn finish_renewal(spec: &Spec, output: &Output) -> Result<Exit, Comma
     for role in spec.tls.roles() {
         if cert_dir.recover_pair(*role)? {
             let text = format!("the interrupted renewal of {role}.crt is complete now");
-            output.log(
-                StepStatus::Changed,
-                PHASE,
-                &text,
-                json!({ "role": role.to_string() }),
-            );
+            let facts = json!({ "role": role.to_string() });
+            output.log(StepStatus::Changed, PHASE, &text, facts);
         }
     }
     Ok(Exit::Done)

@@ -59,26 +59,20 @@ pub(super) fn run(
                 output.line("Clients that have a copy of ca.crt need the new one from this host.");
                 return Ok(Exit::Done);
             }
-            RotationProgress::Waiting {
-                phase,
-                pending: who,
-            } if clock::now() >= deadline => {
+            RotationProgress::Waiting { phase, pending } if clock::now() >= deadline => {
                 bar.clear();
-                for one in &who {
-                    let facts = json!({ "waiting_for": one });
-                    output.log(
-                        StepStatus::Pending,
-                        PHASE,
-                        &format!("waiting for {one}"),
-                        facts,
-                    );
+                for member in &pending {
+                    let facts = json!({ "waiting_for": member });
+                    let text = format!("waiting for {member}");
+                    output.log(StepStatus::Pending, PHASE, &text, facts);
                 }
-                output.result(json!({ "rotated": false, "phase": phase, "waiting": who.len() }));
+                output
+                    .result(json!({ "rotated": false, "phase": phase, "waiting": pending.len() }));
                 output.line("They take this step at their next renewal. Next: provision pki renew on each of them (or wait for the timers), then here again: provision pki rotate-ca");
                 return Ok(Exit::PartlyDone);
             }
-            RotationProgress::Waiting { pending: who, .. } => {
-                bar.message(&format!("waiting for {}", who.join(", ")));
+            RotationProgress::Waiting { pending, .. } => {
+                bar.message(&format!("waiting for {}", pending.join(", ")));
                 std::thread::sleep(ROTATION_POLL);
             }
         }

@@ -37,20 +37,13 @@ pub(super) fn run(
     }
     let listener = TcpListener::bind(listen).map_err(file_error("listen on", listen))?;
     output.progress(&format!("Signing certificates for other hosts on {listen}"));
-    let report = |ConnectionOutcome {
-                      from,
-                      result: ended,
-                  }: &ConnectionOutcome| {
+    let report = |ConnectionOutcome { from, result }: &ConnectionOutcome| {
         let facts = json!({ "from": from });
-        match ended {
-            Ok(what) => output.log(
-                StepStatus::Changed,
-                PHASE,
-                &format!("{what} ({from})"),
-                facts,
-            ),
-            Err(why) => output.log(StepStatus::Warning, PHASE, &format!("{from}: {why}"), facts),
-        }
+        let (status, text) = match result {
+            Ok(what) => (StepStatus::Changed, format!("{what} ({from})")),
+            Err(why) => (StepStatus::Warning, format!("{from}: {why}")),
+        };
+        output.log(status, PHASE, &text, facts);
     };
     pki::serve(&cert_dir, spec, &listener, || false, report)?;
     output.line("No token is valid any more.");

@@ -18,24 +18,22 @@ pub(super) fn run(spec: &Spec, output: &Output) -> Exit {
     }
     let urgent = rows.iter().filter(|row| row.is_urgent()).count();
     output.result(json!({ "certificates": rows.len(), "urgent": urgent }));
-    match urgent {
-        0 => Exit::Done,
-        _ => {
-            let next = match spec.tls.mode {
-                TlsMode::ClusterCa if pki::can_renew(&cert_dir) => "provision pki renew",
-                TlsMode::ClusterCa => {
-                    "provision pki init; or if another host signs: provision pki join TOKEN@HOST:2382, with the token that provision token create printed there"
-                }
-                _ if spec.tls.is_renewed() => "provision pki renew",
-                _ => "install new files; the server reloads them by itself",
-            };
-            output.line(&format!(
-                "{urgent} of {} need attention. Next: {next}",
-                rows.len()
-            ));
-            Exit::Failed
-        }
+    if urgent == 0 {
+        return Exit::Done;
     }
+    let next = match spec.tls.mode {
+        TlsMode::ClusterCa if pki::can_renew(&cert_dir) => "provision pki renew",
+        TlsMode::ClusterCa => {
+            "provision pki init; or if another host signs: provision pki join TOKEN@HOST:2382, with the token that provision token create printed there"
+        }
+        _ if spec.tls.is_renewed() => "provision pki renew",
+        _ => "install new files; the server reloads them by itself",
+    };
+    output.line(&format!(
+        "{urgent} of {} need attention. Next: {next}",
+        rows.len()
+    ));
+    Exit::Failed
 }
 
 fn show_row(row: &CertificateStatus, output: &Output) {

@@ -86,12 +86,12 @@ fn create(
     }
     let now = clock::unix_seconds();
     let expires_at = now.saturating_add(arguments.ttl.as_duration().as_secs());
-    let allowance = TokenPolicy {
+    let policy = TokenPolicy {
         allowed: arguments.allow.clone(),
         hosts_max: arguments.hosts,
         expires_at,
     };
-    let token = TokenStore::update(dir, |tokens| tokens.create(pin, allowance, now))??;
+    let token = TokenStore::update(dir, |tokens| tokens.create(pin, policy, now))??;
     let serving = start_serving();
     let host = pki::names(spec, crate::spec::LeafRole::Server, &pki::host_name());
     let host = host.first().map_or("HOST", String::as_str);

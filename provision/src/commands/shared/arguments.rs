@@ -113,7 +113,7 @@ pub(crate) struct MembersArguments {
     pub(crate) peer: Option<HttpUrl>,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct BackupDirArguments {
     /// The backup directory; defaults to backup.dir
     #[arg(long, value_name = "DIR")]
@@ -121,7 +121,7 @@ pub(crate) struct BackupDirArguments {
 }
 
 /// Paths that tests replace.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct TestPaths {
     /// Directory of the lock and of the recorded state
     #[arg(long, value_name = "DIR", default_value = paths::MAINTENANCE_DIR, hide = true)]

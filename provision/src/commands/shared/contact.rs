@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::cluster::{ClusterError, listed_by_dns};
 use crate::member::{
     MemberAddress, MemberClient, MemberList, MembershipClient, PeerMember, ProbeResult, health,
-    peer_address, probe_peer,
+    parallel_map, peer_address, probe_peer,
 };
 use crate::spec::{AdvertisedUrl, Cluster, HttpUrl, Spec};
 use crate::state::ClusterRecord;
@@ -44,7 +44,8 @@ impl MemberHealth {
 
 impl ClusterContact {
     fn new(spec: &Spec, via: MemberAddress, list: MemberList) -> ClusterContact {
-        let health = probe_all(spec, list.cluster_id, &list.members);
+        let probe = |member: &PeerMember| (member.id, probe_member(spec, list.cluster_id, member));
+        let health = BTreeMap::from_iter(parallel_map(&list.members, probe));
         ClusterContact { via, list, health }
     }
 
@@ -136,25 +137,6 @@ pub(crate) fn other_peer_urls(spec: &Spec, record: Option<&ClusterRecord>) -> Ve
     peers
 }
 
-/// Queries all members in parallel.
-fn probe_all(spec: &Spec, cluster_id: u64, members: &[PeerMember]) -> BTreeMap<u64, MemberHealth> {
-    std::thread::scope(|scope| {
-        let handles: Vec<_> = members
-            .iter()
-            .map(|member| {
-                (
-                    member.id,
-                    scope.spawn(|| probe_member(spec, cluster_id, member)),
-                )
-            })
-            .collect();
-        let threads = handles.into_iter();
-        threads
-            .map(|(id, thread)| (id, thread.join().expect("queries do not panic")))
-            .collect()
-    })
-}
-
 /// Queries the health of a member. The member may have several client URLs, some of which this host cannot reach, so
 /// the first URL that responds is used.
 fn probe_member(spec: &Spec, cluster_id: u64, member: &PeerMember) -> MemberHealth {
@@ -175,7 +157,7 @@ fn probe_member(spec: &Spec, cluster_id: u64, member: &PeerMember) -> MemberHeal
 
 /// Queries the health of the member at `address`. `member` holds the expected cluster id and member id.
 fn probe_endpoint(address: &MemberAddress, member: (u64, u64)) -> MemberHealth {
-    match MemberClient::connect(address).and_then(|mut client| client.status()) {
+    match MemberClient::status_at(address) {
         // A healthy member of another cluster may have taken over the address, so the ids must match.
         Ok(it) if (it.cluster_id, it.member_id) != member => {
             return MemberHealth::Unreachable(format!("another member responds at {address}"));

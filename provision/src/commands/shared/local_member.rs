@@ -111,12 +111,8 @@ impl<'a> LocalMember<'a> {
         let mut peers: Vec<String> = listed.map(|member| member.peer.to_string()).collect();
         if let Some(host) = &self.host {
             let record = recorded_state(host)?.cluster;
-            peers.extend(
-                record
-                    .into_iter()
-                    .flat_map(|it| it.members)
-                    .map(|it| it.peer),
-            );
+            let recorded = record.into_iter().flat_map(|it| it.members);
+            peers.extend(recorded.map(|it| it.peer));
         }
         let listed_members = MemberClient::connect(&MemberAddress::local(self.spec))
             .and_then(|mut own| own.members());

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use crate::clock;
+use crate::cluster::ClusterError;
 use crate::commands::shared::prepare::PreparedTarget;
 use crate::execute::{ApplyError, ExecutedStep, execute};
 use crate::exit_code::Exit;
@@ -136,6 +137,20 @@ pub(crate) fn show_conflicts(plan: &Plan, output: &Output) {
         });
         show_changes(changes, output);
     }
+}
+
+/// Makes a plan and executes it. If the plan has conflicts, prints them and fails.
+pub(crate) fn apply(
+    prepared: &mut PreparedTarget,
+    goal: Goal,
+    output: &Output,
+) -> Result<(), ClusterError> {
+    let plan = make(prepared, goal, false);
+    if !plan.conflicts.is_empty() {
+        show_conflicts(&plan, output);
+        return Err(ClusterError::Conflicts);
+    }
+    Ok(execute_plan(prepared, &plan, output)?)
 }
 
 /// Executes a plan that has no conflicts, and prints each step.

@@ -241,11 +241,8 @@ mod tests {
         let root = tempfile::tempdir().expect("temporary directory");
         let (root, global) = (root.path(), global(root.path()));
         let drop_in = format!("{}/50-image.toml", paths::IMAGE_LAYERS);
-        put(
-            root,
-            &drop_in,
-            "profile = \"dev\"\n[storage]\nquota = \"3GiB\"\n",
-        );
+        let text = "profile = \"dev\"\n[storage]\nquota = \"3GiB\"\n";
+        put(root, &drop_in, text);
         let first = configuration(&global, WhenMissing::Defaults).expect("good");
         assert_eq!(first.spec.quota.to_string(), "3GiB");
         // Write the configuration file as the first run would.
@@ -260,17 +257,11 @@ mod tests {
         let root = tempfile::tempdir().expect("temporary directory");
         let (root, global) = (root.path(), global(root.path()));
         let text = "[node]\nname = \"n7\"\n";
-        put(
-            root,
-            &format!("{}/50-image.toml", paths::IMAGE_LAYERS),
-            text,
-        );
+        let in_image = format!("{}/50-image.toml", paths::IMAGE_LAYERS);
+        put(root, &in_image, text);
         assert!(configuration(&global, WhenMissing::Refuse).is_err());
-        put(
-            root,
-            &format!("{}/60-credential.toml", paths::CONFIG_LAYERS),
-            text,
-        );
+        let on_host = format!("{}/60-credential.toml", paths::CONFIG_LAYERS);
+        put(root, &on_host, text);
         let known = configuration(&global, WhenMissing::Refuse).expect("good");
         assert_eq!(known.spec.fixed_name(), Some("n7"));
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::commands::CommandError;
 use crate::maintenance::MaintenanceError;
 use crate::member::{
-    MemberAddress, MemberClient, PeerMember, ProbeResult, peer_address, probe_peer,
+    MemberAddress, MemberClient, PeerMember, ProbeResult, parallel_map, peer_address, probe_peer,
 };
 use crate::output::Output;
 use crate::spec::{HttpUrl, MEMBERS_MAX, Spec};
@@ -56,18 +56,18 @@ pub(crate) fn refuse_if_cluster_is_running(
 ) -> Result<(), CommandError> {
     output.progress("Checking whether the cluster is running without this host");
     let mut queried = BTreeSet::new();
-    let mut open: BTreeSet<String> = peers.into_iter().collect();
-    while !open.is_empty() {
-        let results = probe_all(spec, &open);
-        queried.append(&mut open);
-        for (peer, state, members) in results {
+    let mut pending: BTreeSet<String> = peers.into_iter().collect();
+    while !pending.is_empty() {
+        let results = parallel_map(&pending, |peer| (peer.clone(), probe(spec, peer)));
+        queried.append(&mut pending);
+        for (peer, (state, members)) in results {
             if let Some(why) = blocking_reason(&peer, &state, &members, allowed) {
                 return Err(MaintenanceError::Refused(why).into());
             }
             let known = members.into_iter().flat_map(|member| member.peer_urls);
-            open.extend(known.filter(|peer| !queried.contains(peer)));
+            pending.extend(known.filter(|peer| !queried.contains(peer)));
         }
-        if queried.len() + open.len() > ADDRESSES_MAX {
+        if queried.len() + pending.len() > ADDRESSES_MAX {
             let why = format!(
                 "the members report more than {ADDRESSES_MAX} peer URLs, which no cluster has; list the right members in cluster.members, and check which servers respond there"
             );
@@ -115,22 +115,8 @@ fn blocking_reason(
     })
 }
 
-/// Queries all peers in parallel; each result includes the members that the peer knows.
-fn probe_all(spec: &Spec, peers: &BTreeSet<String>) -> Vec<(String, PeerState, Vec<PeerMember>)> {
-    std::thread::scope(|scope| {
-        let handles: Vec<_> = peers
-            .iter()
-            .map(|peer| (peer, scope.spawn(move || ask(spec, peer))))
-            .collect();
-        let results = handles.into_iter().map(|(peer, thread)| {
-            let (state, members) = thread.join().expect("queries do not panic");
-            (peer.clone(), state, members)
-        });
-        results.collect()
-    })
-}
-
-fn ask(spec: &Spec, peer: &str) -> (PeerState, Vec<PeerMember>) {
+/// The state of the member at `peer`, and the members that it knows.
+fn probe(spec: &Spec, peer: &str) -> (PeerState, Vec<PeerMember>) {
     // No server can listen on an invalid URL, so the peer counts as unreachable.
     let Ok(url) = peer.parse::<HttpUrl>() else {
         return (PeerState::Unreachable, Vec::new());
@@ -157,9 +143,7 @@ fn leader(spec: &Spec, peer: &str, members: &[PeerMember]) -> PeerState {
         let Ok(client) = url.parse::<HttpUrl>() else {
             continue;
         };
-        match MemberClient::connect(&MemberAddress::new(spec, client))
-            .and_then(|mut client| client.status())
-        {
+        match MemberClient::status_at(&MemberAddress::new(spec, client)) {
             Ok(status) => {
                 return match status.leader_id {
                     None => PeerState::NoLeader,
@@ -183,10 +167,9 @@ mod tests {
     fn repeated_restore_is_refused_once_member_has_served() {
         let member = |peer: &str, clients: &[&str]| PeerMember {
             id: 1,
-            name: String::new(),
             peer_urls: vec![peer.to_owned()],
             client_urls: clients.iter().map(|&url| url.to_owned()).collect(),
-            is_learner: false,
+            ..PeerMember::default()
         };
         let new = NewCluster {
             id: 5,
@@ -202,6 +185,6 @@ mod tests {
             5,
             &[other.clone(), member("http://a:3380", &["http://a:2379"])]
         ));
-        assert!(refused(6, &[other]), "another cluster goes on");
+        assert!(refused(6, &[other]), "another cluster has a leader");
     }
 }

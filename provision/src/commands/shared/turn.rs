@@ -88,26 +88,31 @@ pub(crate) fn show_plan(
 ) -> Exit {
     let member = view.local_id;
     let blockers = find_blockers(view, GateStep::TakeOffline { member });
-    let leads = view.leader().is_some_and(|it| it.listed.id == member);
     let mut steps = vec!["take the cluster's lock"];
     if !no_backup {
         steps.push("make a backup");
     }
-    if leads && view.members.len() > 1 {
+    if view.is_local_leader() && view.members.len() > 1 {
         steps.push("hand leadership over to the most up-to-date member");
     }
     steps.extend(work);
     steps.push("wait until all members are healthy");
-    for step in &steps {
+    show_steps_and_blockers(phase, &steps, &blockers, output)
+}
+
+/// Prints a plan and what prevents it now; returns the exit code of `--plan`.
+pub(crate) fn show_steps_and_blockers(
+    phase: &str,
+    steps: &[&str],
+    blockers: &[String],
+    output: &Output,
+) -> Exit {
+    for step in steps {
         output.log(StepStatus::Pending, phase, step, json!({}));
     }
-    for why in &blockers {
-        output.log(
-            StepStatus::Warning,
-            phase,
-            &format!("not now: {why}"),
-            json!({}),
-        );
+    for why in blockers {
+        let text = format!("not now: {why}");
+        output.log(StepStatus::Warning, phase, &text, json!({}));
     }
     output.result(json!({ "steps": steps, "against": blockers }));
     if blockers.is_empty() {

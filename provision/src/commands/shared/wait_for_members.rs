@@ -19,7 +19,7 @@ use crate::execute::record_cluster;
 use crate::facts::{Facts, recorded_state};
 use crate::member::{
     BootstrapReady, MemberAddress, MemberClient, MemberError, MemberStatus, MembershipClient,
-    ProbeResult, peer_address, probe_peer,
+    ProbeResult, parallel_map, peer_address, probe_peer,
 };
 use crate::output::{Output, StepLine, StepStatus};
 use crate::plan::Goal;
@@ -222,27 +222,13 @@ fn poll_until_ready(
     }
 }
 
-/// Queries all members in parallel, so that one that is down does not delay the others.
 fn probe_all<'a>(
     spec: &Spec,
     members: &[&'a ListedMember],
 ) -> Vec<(&'a ListedMember, ProbeResult)> {
-    std::thread::scope(|scope| {
-        let handles: Vec<_> = members
-            .iter()
-            .map(|member| {
-                (
-                    *member,
-                    scope.spawn(|| {
-                        probe_peer(&peer_address(spec, member.peer.clone()), PROBE_TIMEOUT)
-                    }),
-                )
-            })
-            .collect();
-        handles
-            .into_iter()
-            .map(|(member, thread)| (member, thread.join().expect("queries do not panic")))
-            .collect()
+    parallel_map(members, |&member| {
+        let address = peer_address(spec, member.peer.clone());
+        (member, probe_peer(&address, PROBE_TIMEOUT))
     })
 }
 
@@ -310,13 +296,7 @@ pub(crate) fn record_member(
         record_cluster(&mut prepared.host, Some(record))?;
     }
     prepared.refresh()?;
-    let plan = plan::make(prepared, Goal::Configured, false);
-    if !plan.conflicts.is_empty() {
-        plan::show_conflicts(&plan, output);
-        return Err(ClusterError::Conflicts);
-    }
-    plan::execute_plan(prepared, &plan, output)?;
-    Ok(())
+    plan::apply(prepared, Goal::Configured, output)
 }
 
 /// Updates this member's peer URLs in the cluster if they differ from the configuration, because the other members

@@ -42,7 +42,7 @@ impl MemberClient {
     /// Requests the position of the member's log.
     pub(crate) fn position(&mut self) -> Result<LogPosition, MemberError> {
         let mut past = PastClient::new(self.channel.clone());
-        let request = async move { past.position(PastPositionRequest {}).await };
+        let request = past.position(PastPositionRequest {});
         match self.call("Past.Position", self.read_timeout, request) {
             Ok(position) => {
                 let header = position.header.unwrap_or_default();
@@ -83,8 +83,7 @@ impl MemberClient {
             after_term: 0,
             after_checksum: checksum,
         };
-        let timeout = self.read_timeout;
-        let messages = self.call(CALL, timeout, async move { past.log(request).await })?;
+        let messages = self.call(CALL, self.read_timeout, past.log(request))?;
         Ok(LogStream {
             client: self,
             messages,
@@ -99,22 +98,14 @@ impl LogStream<'_> {
     /// When no message arrives within `timeout`, or the member ends the stream.
     pub(crate) fn next(&mut self, timeout: Duration) -> Result<PastLogResponse, MemberError> {
         let url = &self.client.url;
-        let next = self
-            .client
-            .runtime
-            .block_on(async { tokio::time::timeout(timeout, self.messages.message()).await });
-        match next {
-            Ok(Ok(Some(message))) => Ok(message),
-            Ok(Ok(None)) => Err(MemberError::Implausible {
+        let next = self.messages.message();
+        match self.client.block_on(CALL, timeout, next)? {
+            Ok(Some(message)) => Ok(message),
+            Ok(None) => Err(MemberError::Implausible {
                 url: url.clone(),
                 what: "the end of its log stream".to_owned(),
             }),
-            Ok(Err(status)) => Err(status_error(CALL, url, &status)),
-            Err(_) => Err(MemberError::TimedOut {
-                call: CALL,
-                url: url.clone(),
-                timeout,
-            }),
+            Err(status) => Err(status_error(CALL, url, &status)),
         }
     }
 }

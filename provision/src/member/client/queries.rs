@@ -15,9 +15,8 @@ impl MemberClient {
         let request = MemberListRequest {
             linearizable: false,
         };
-        let response = self.call("Cluster.MemberList", self.read_timeout, async move {
-            cluster.member_list(request).await
-        })?;
+        let call = cluster.member_list(request);
+        let response = self.call("Cluster.MemberList", self.read_timeout, call)?;
         self.convert_members(response.members)
     }
 
@@ -53,12 +52,7 @@ impl MemberClient {
             count_only: true,
             ..Default::default()
         };
-        let response = self.call(
-            "KV.Range",
-            READ_TIMEOUT,
-            async move { kv.range(request).await },
-        );
-        match response {
+        match self.call("KV.Range", READ_TIMEOUT, kv.range(request)) {
             Ok(response) => Ok(Some(u64::try_from(response.count).unwrap_or(0))),
             Err(MemberError::Refused { message, .. }) if message.contains("user name") => Ok(None),
             Err(error) => Err(error),

@@ -216,14 +216,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         address: &MemberAddress,
         writer: &mut SegmentWriter<'_>,
     ) -> Result<(), CommandError> {
-        let interval = self
-            .archiver
-            .configuration
-            .spec
-            .backup
-            .archive
-            .interval
-            .as_duration();
+        let spec = &self.archiver.configuration.spec;
+        let interval = spec.backup.archive.interval.as_duration();
         let mut source = maintenance::connect(address).map_err(MaintenanceError::from)?;
         let mut checked_head = writer.head();
         let log = source.log(checked_head.last, checked_head.entry_checksum);
@@ -406,12 +400,10 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             ) {
                 Ok(()) => None,
                 // A member error may be transient, so do not delay the next attempt.
-                Err(error @ CommandError::Member(MemberError::Unreachable { .. })) => {
-                    return Err(error);
-                }
-                Err(error @ CommandError::Maintenance(MaintenanceError::Member(_))) => {
-                    return Err(error);
-                }
+                Err(
+                    error @ (CommandError::Member(MemberError::Unreachable { .. })
+                    | CommandError::Maintenance(MaintenanceError::Member(_))),
+                ) => return Err(error),
                 Err(error) if arguments.once => return Err(error),
                 Err(error) => Some((
                     clock::now(),
