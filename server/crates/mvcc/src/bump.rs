@@ -30,15 +30,8 @@ pub fn last_record_revision(committed: &Committed) -> Result<Revision, MvccError
 /// revision in the file.
 pub fn bump_revision(revision: Revision, batch: &mut Batch) {
     let (key, length) = RecordKey::live(ChangePosition::first(revision)).encode();
-    batch.put(
-        KEY_BUCKET,
-        Bytes::copy_from_slice(&key[..length]),
-        Bytes::new(),
-    );
+    let key = Bytes::copy_from_slice(&key[..length]);
+    batch.put(KEY_BUCKET, key, Bytes::new());
     let mark = Bytes::copy_from_slice(&encode_mark(revision));
-    batch.put(
-        META_BUCKET,
-        Bytes::from_static(SCHEDULED_MARK.as_bytes()),
-        mark,
-    );
+    batch.put(META_BUCKET, SCHEDULED_MARK.into(), mark);
 }

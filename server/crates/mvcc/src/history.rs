@@ -291,13 +291,8 @@ mod tests {
         let list: Vec<KeyChange> = changes
             .iter()
             .map(|&(revision, sub, tombstone)| {
-                KeyChange::new(
-                    ChangePosition {
-                        revision: Revision(revision),
-                        sub,
-                    },
-                    tombstone,
-                )
+                let revision = Revision(revision);
+                KeyChange::new(ChangePosition { revision, sub }, tombstone)
             })
             .collect();
         let (first, rest) = list.split_first()?;
@@ -318,11 +313,8 @@ mod tests {
         let position = |revision| ChangePosition::first(Revision(revision));
         let mut history = KeyHistory::new(KeyChange::new(position(1), false), Revision(1), 1);
         for revision in 2..1_000_000 {
-            history.push(
-                KeyChange::new(position(revision), false),
-                Revision(1),
-                revision,
-            );
+            let change = KeyChange::new(position(revision), false);
+            history.push(change, Revision(1), revision);
         }
         assert_eq!(history.at(Revision(4_711)), Some(position(4_711)));
         let snapshot = history.clone();

@@ -256,7 +256,8 @@ pub(crate) fn separator<'a>(left: &[u8], right: &'a [u8]) -> &'a [u8] {
     &right[..shared_length(left, right) + 1]
 }
 
-fn shared_length(left: &[u8], right: &[u8]) -> usize {
+/// Length of the common prefix.
+pub(crate) fn shared_length(left: &[u8], right: &[u8]) -> usize {
     left.iter()
         .zip(right)
         .take_while(|(left, right)| left == right)

@@ -301,6 +301,15 @@ impl KeyIndex {
     }
 }
 
+impl Child {
+    fn new(node: Node) -> Child {
+        Child {
+            summary: node.summary(),
+            node: Arc::new(node),
+        }
+    }
+}
+
 impl Default for Node {
     fn default() -> Node {
         Node::Leaf(Leaf::default())
@@ -322,24 +331,14 @@ enum UpperBound<'a> {
 
 impl<'a> Bounds<'a> {
     fn from_range(range: &'a KeyRange) -> Bounds<'a> {
-        match range {
-            KeyRange::Single(key) => Bounds {
-                from: Some(key),
-                to: Some(UpperBound::Included(key)),
-            },
-            KeyRange::Range { from, to } => Bounds {
-                from: Some(from),
-                to: Some(UpperBound::Excluded(to)),
-            },
-            KeyRange::From(from) => Bounds {
-                from: Some(from),
-                to: None,
-            },
-            KeyRange::All => Bounds {
-                from: Some(b"\0"),
-                to: None,
-            },
-        }
+        let (from, to): (&[u8], _) = match range {
+            KeyRange::Single(key) => (key, Some(UpperBound::Included(key))),
+            KeyRange::Range { from, to } => (from, Some(UpperBound::Excluded(to))),
+            KeyRange::From(from) => (from, None),
+            KeyRange::All => (b"\0", None),
+        };
+        let from = Some(from);
+        Bounds { from, to }
     }
 
     fn is_empty(self) -> bool {
@@ -401,9 +400,8 @@ impl Node {
                 (first..=last)
                     .map(|at| {
                         let child = &inner.children[at];
-                        child
-                            .node
-                            .count(bounds.for_child(at, first, last), revision, child.summary)
+                        let bounds = bounds.for_child(at, first, last);
+                        child.node.count(bounds, revision, child.summary)
                     })
                     .sum()
             }
@@ -433,12 +431,8 @@ impl Node {
                     if child.summary.live == 0 && child.summary.newest <= revision {
                         return ControlFlow::Continue(());
                     }
-                    child.node.walk(
-                        bounds.for_child(at, first, last),
-                        revision,
-                        direction,
-                        visit,
-                    )
+                    let bounds = bounds.for_child(at, first, last);
+                    child.node.walk(bounds, revision, direction, visit)
                 };
                 match direction {
                     Direction::Ascending => (first..=last).try_for_each(&mut enter),
@@ -530,10 +524,9 @@ impl Node {
     fn drain(node: Arc<Node>, key: &mut Vec<u8>, take: &mut impl FnMut(&[u8], KeyHistory)) {
         match Arc::unwrap_or_clone(node) {
             Node::Inner(inner) => {
-                inner
-                    .children
-                    .into_iter()
-                    .for_each(|child| Node::drain(child.node, key, take));
+                for child in inner.children {
+                    Node::drain(child.node, key, take);
+                }
             }
             Node::Leaf(leaf) => {
                 for (slot, history) in leaf.histories.into_iter().enumerate() {
@@ -548,20 +541,12 @@ impl Node {
         let own = size_of::<Node>() + 2 * size_of::<usize>() + self.keys().heap_bytes();
         own + match self {
             Node::Inner(inner) => {
-                inner.children.capacity() * size_of::<Child>()
-                    + inner
-                        .children
-                        .iter()
-                        .map(|child| child.node.heap_bytes())
-                        .sum::<usize>()
+                let below = inner.children.iter().map(|child| child.node.heap_bytes());
+                inner.children.capacity() * size_of::<Child>() + below.sum::<usize>()
             }
             Node::Leaf(leaf) => {
-                leaf.histories.capacity() * size_of::<KeyHistory>()
-                    + leaf
-                        .histories
-                        .iter()
-                        .map(KeyHistory::heap_bytes)
-                        .sum::<usize>()
+                let older = leaf.histories.iter().map(KeyHistory::heap_bytes);
+                leaf.histories.capacity() * size_of::<KeyHistory>() + older.sum::<usize>()
             }
         }
     }
@@ -684,18 +669,8 @@ fn update_node(
         at
     };
     let (bound, right) = node.split(at);
-    let right = Child {
-        summary: right.summary(),
-        node: Arc::new(right),
-    };
-    (
-        summary,
-        Some(Split {
-            left: node.summary(),
-            bound,
-            right,
-        }),
-    )
+    let (left, right) = (node.summary(), Child::new(right));
+    (summary, Some(Split { left, bound, right }))
 }
 
 impl Leaf {
@@ -709,21 +684,13 @@ impl Leaf {
             Ok(slot) => {
                 let history = &mut self.histories[slot];
                 let before = Summary::from_history(history);
-                let IndexRecord {
-                    change,
-                    created,
-                    version,
-                } = change(Some(history));
-                history.push(change, created, version);
+                let record = change(Some(history));
+                history.push(record.change, record.created, record.version);
                 summary.replace(before, Summary::from_history(history))
             }
             Err(slot) => {
-                let IndexRecord {
-                    change,
-                    created,
-                    version,
-                } = change(None);
-                let history = KeyHistory::new(change, created, version);
+                let record = change(None);
+                let history = KeyHistory::new(record.change, record.created, record.version);
                 let after = Summary::from_history(&history);
                 self.keys.insert(slot, key);
                 self.histories.insert(slot, history);
@@ -786,16 +753,12 @@ fn compact_leaf_if_needed(
     }
     if survives.contains(&false) {
         leaf.keys.retain(|slot| survives[slot]);
-        let mut slot = 0;
-        leaf.histories.retain(|_| {
-            slot += 1;
-            survives[slot - 1]
-        });
+        let mut survives = survives.into_iter();
+        leaf.histories.retain(|_| survives.next() == Some(true));
         leaf.histories.shrink_to_fit();
     }
-    let newest = summary.newest;
     *summary = Summary {
-        newest,
+        newest: summary.newest,
         ..node.summary()
     };
 }
@@ -845,9 +808,8 @@ fn compact_children(
         unreachable!("an inner node")
     };
     inner.rebalance();
-    let newest = summary.newest;
     *summary = Summary {
-        newest,
+        newest: summary.newest,
         ..node.summary()
     };
 }
@@ -970,14 +932,7 @@ impl BulkLoader {
             separator(&self.last_key, &leaf.keys.key(0).to_vec()).to_vec()
         };
         leaf.keys.key(last).copy_to(&mut self.last_key);
-        let node = Node::Leaf(leaf);
-        self.leaves.push((
-            bound,
-            Child {
-                summary: node.summary(),
-                node: Arc::new(node),
-            },
-        ));
+        self.leaves.push((bound, Child::new(Node::Leaf(leaf))));
     }
 
     fn finish(mut self) -> KeyIndex {
@@ -1017,13 +972,7 @@ impl BulkLoader {
             }
             bounds.shrink();
             let node = Node::Inner(Inner { bounds, children });
-            above.push((
-                own_bound,
-                Child {
-                    summary: node.summary(),
-                    node: Arc::new(node),
-                },
-            ));
+            above.push((own_bound, Child::new(node)));
         }
         above
     }
@@ -1166,15 +1115,10 @@ mod tests {
                     .map(|(key, position)| (key.clone(), *position))
                     .collect();
                 assert_eq!(index.count(range, revision), expected.len() as u64);
-                assert_eq!(
-                    collect_keys(index, range, revision, Direction::Ascending),
-                    expected
-                );
+                let walk = |direction| collect_keys(index, range, revision, direction);
+                assert_eq!(walk(Direction::Ascending), expected);
                 expected.reverse();
-                assert_eq!(
-                    collect_keys(index, range, revision, Direction::Descending),
-                    expected
-                );
+                assert_eq!(walk(Direction::Descending), expected);
             }
         }
     }

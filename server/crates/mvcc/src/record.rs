@@ -146,6 +146,23 @@ impl NewRecord {
     /// The record of a put.
     pub(crate) fn live(at: RecordKey, fields: &RecordFields<'_>) -> NewRecord {
         debug_assert!(!at.tombstone);
+        NewRecord::encode(at, fields)
+    }
+
+    /// The record of a deletion, which has only the key.
+    pub(crate) fn tombstone(at: RecordKey, key: &[u8]) -> NewRecord {
+        debug_assert!(at.tombstone);
+        let fields = RecordFields {
+            key,
+            ..RecordFields::default()
+        };
+        let mut record = NewRecord::encode(at, &fields);
+        // The stored record lacks the revision, but the event for watchers needs it.
+        record.pair.mod_revision = at.position.revision;
+        record
+    }
+
+    fn encode(at: RecordKey, fields: &RecordFields<'_>) -> NewRecord {
         let (stored_key, length) = at.encode();
         let mut buffer = BytesMut::with_capacity(length + fields.encoded_bytes());
         buffer.put_slice(&stored_key[..length]);
@@ -162,37 +179,10 @@ impl NewRecord {
         };
         NewRecord { stored_key, pair }
     }
-
-    /// The record of a deletion, which has only the key.
-    pub(crate) fn tombstone(at: RecordKey, key: &[u8]) -> NewRecord {
-        debug_assert!(at.tombstone);
-        let (stored_key, length) = at.encode();
-        let fields = RecordFields {
-            key,
-            value: b"",
-            create_revision: Revision(0),
-            mod_revision: Revision(0),
-            version: 0,
-            lease: None,
-        };
-        let mut buffer = BytesMut::with_capacity(length + fields.encoded_bytes());
-        buffer.put_slice(&stored_key[..length]);
-        let stored_key = buffer.split().freeze();
-        let (key, value) = fields.encode(&mut buffer);
-        let pair = KeyValue {
-            record: buffer.freeze(),
-            key,
-            value,
-            create_revision: Revision(0),
-            mod_revision: at.position.revision,
-            version: 0,
-            lease: None,
-        };
-        NewRecord { stored_key, pair }
-    }
 }
 
 /// The fields of a record.
+#[derive(Default)]
 pub(crate) struct RecordFields<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) value: &'a [u8],
@@ -205,14 +195,7 @@ pub(crate) struct RecordFields<'a> {
 impl<'a> RecordFields<'a> {
     /// Decodes a record in place; see [`KeyValue::decode`].
     pub(crate) fn decode(record: &'a [u8]) -> Result<RecordFields<'a>, MalformedRecord> {
-        let mut fields = RecordFields {
-            key: b"",
-            value: b"",
-            create_revision: Revision(0),
-            mod_revision: Revision(0),
-            version: 0,
-            lease: None,
-        };
+        let mut fields = RecordFields::default();
         if u32::try_from(record.len()).is_err() {
             return Err(MalformedRecord("the record is longer than 4 GiB"));
         }
@@ -261,21 +244,12 @@ impl<'a> RecordFields<'a> {
             0 => 0,
             length => 1 + varint_bytes(length as u64) + length,
         };
-        let number = |value: i64| {
-            if value == 0 {
-                0
-            } else {
-                1 + varint_bytes(value as u64)
-            }
+        let number = |value: i64| match value {
+            0 => 0,
+            _ => 1 + varint_bytes(value as u64),
         };
-        block(self.key)
-            + block(self.value)
-            + self
-                .numbers()
-                .iter()
-                .map(|(_, value)| number(*value))
-                .sum::<usize>()
-            + number(self.lease())
+        let numbers: usize = self.numbers().iter().map(|(_, value)| number(*value)).sum();
+        block(self.key) + block(self.value) + numbers + number(self.lease())
     }
 
     /// Appends the encoded record to an empty buffer. Returns the positions of key and value.

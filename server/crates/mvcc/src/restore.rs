@@ -12,12 +12,12 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
 use bytes::Bytes;
-use storage::Bucket;
+use storage::{Bucket, key_prefix};
 
 use crate::compaction::META_BUCKET;
 use crate::error::MvccError;
 use crate::history::KeyChange;
-use crate::key_block::KEY_BYTES_MAX;
+use crate::key_block::{KEY_BYTES_MAX, shared_length};
 use crate::key_index::{IndexRecord, KeyIndex};
 use crate::record::{LeaseId, MalformedRecord, RecordFields};
 use crate::revision::{ChangePosition, RecordKey, Revision};
@@ -33,6 +33,7 @@ const CHUNK_RECORDS_MAX: u64 = 1 << 20;
 const CHUNK_KEY_BYTES: usize = 256 << 20;
 
 /// The state restored from the records of a file.
+#[derive(Default)]
 pub(crate) struct RestoredHistory {
     pub(crate) index: KeyIndex,
     /// Revision of the last record; 0 if there is none.
@@ -45,11 +46,7 @@ pub(crate) struct RestoredHistory {
 /// tasks take about the same time.
 pub(crate) fn restore(records: Option<&Bucket>) -> Result<RestoredHistory, MvccError> {
     let Some(records) = records else {
-        return Ok(RestoredHistory {
-            index: KeyIndex::default(),
-            last: Revision(0),
-            attached: HashMap::new(),
-        });
+        return Ok(RestoredHistory::default());
     };
     thread::scope(|scope| {
         // The channel has no buffer, so a full chunk waits until the previous chunk is merged, and at most two chunks
@@ -64,10 +61,7 @@ pub(crate) fn restore(records: Option<&Bucket>) -> Result<RestoredHistory, MvccE
         });
         let read = read_chunks(records, &sender);
         drop(sender);
-        let index = match merging.join() {
-            Ok(index) => index,
-            Err(panic) => resume_unwind(panic),
-        };
+        let index = merging.join().unwrap_or_else(|panic| resume_unwind(panic));
         let (last, attached) = read?;
         Ok(RestoredHistory {
             index,
@@ -224,10 +218,7 @@ impl Chunk {
             if key.starts_with(&first[..shared]) {
                 shared
             } else {
-                key.iter()
-                    .zip(first)
-                    .take_while(|(left, right)| left == right)
-                    .count()
+                shared_length(key, first)
             }
         })
     }
@@ -249,14 +240,6 @@ impl SortedChunk {
             (self.chunk.key(entry), entry.record)
         }));
     }
-}
-
-/// The first eight bytes as a number with the same sort order.
-fn key_prefix(bytes: &[u8]) -> u64 {
-    let mut leading = [0; 8];
-    let length = bytes.len().min(8);
-    leading[..length].copy_from_slice(&bytes[..length]);
-    u64::from_be_bytes(leading)
 }
 
 /// Reads a compaction mark.

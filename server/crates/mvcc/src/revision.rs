@@ -98,14 +98,11 @@ impl RecordKey {
         bytes[8] = SEPARATOR;
         bytes[9..17].copy_from_slice(&i64::from(self.position.sub).to_be_bytes());
         bytes[17] = TOMBSTONE_MARK;
-        (
-            bytes,
-            if self.tombstone {
-                TOMBSTONE_KEY_BYTES
-            } else {
-                RECORD_KEY_BYTES
-            },
-        )
+        if self.tombstone {
+            (bytes, TOMBSTONE_KEY_BYTES)
+        } else {
+            (bytes, RECORD_KEY_BYTES)
+        }
     }
 
     /// Decodes a stored key; `None` if the bytes are invalid or the sub-revision exceeds [`SUB_MAX`].
@@ -151,10 +148,7 @@ mod tests {
 
     #[test]
     fn record_key_matches_etcd_encoding() {
-        let position = ChangePosition {
-            revision: Revision(2),
-            sub: 0,
-        };
+        let position = ChangePosition::first(Revision(2));
         let (bytes, length) = RecordKey::live(position).encode();
         assert_eq!(&bytes[..length], b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0");
         let (bytes, length) = RecordKey::tombstone(position).encode();

@@ -136,10 +136,9 @@ impl StoreState {
             QueryPlan::SortAll => self.sort_all(query, at, count)?,
         };
         if query.content == RangeContent::KeysOnly {
-            result
-                .pairs
-                .iter_mut()
-                .for_each(|pair| *pair = pair.without_value());
+            for pair in &mut result.pairs {
+                *pair = pair.without_value();
+            }
         }
         Ok(result)
     }
@@ -297,7 +296,7 @@ impl StoreState {
             all[*at] = Some(read(position, RecordRef::Recent(&found.record))?);
         }
         let all = all.into_iter();
-        Ok(all.map(|one| one.expect("each has its turn")).collect())
+        Ok(all.map(|one| one.expect("every slot is filled")).collect())
     }
 
     /// All existing records from `from` on, in order: first the committed ones, then the recent ones.

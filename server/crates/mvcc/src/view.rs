@@ -113,12 +113,8 @@ impl View {
     /// When the record cannot be read.
     pub fn previous(&self, event: &Event) -> Result<Option<KeyValue>, MvccError> {
         let before = Revision(event.position.revision.0 - 1);
-        if event.is_creation()
-            || self
-                .state
-                .resolve_revision(Some(before), self.state.revision)
-                .is_err()
-        {
+        let resolved = self.state.resolve_revision(Some(before), self.revision());
+        if event.is_creation() || resolved.is_err() {
             return Ok(None);
         }
         self.state.get(event.pair.key(), before)

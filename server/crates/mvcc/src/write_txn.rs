@@ -128,15 +128,10 @@ impl<'a> WriteTxn<'a> {
             self.store.batch.reserve(KEY_BUCKET, count);
         }
         while removed.len() < count {
-            let (first, keys_max) = (
-                self.next_position(),
-                DELETE_BATCH_KEYS.min(count - removed.len()),
-            );
-            let keys = self
-                .store
-                .state
-                .index
-                .tombstone_range(range, first, keys_max);
+            let first = self.next_position();
+            let keys_max = DELETE_BATCH_KEYS.min(count - removed.len());
+            let index = &mut self.store.state.index;
+            let keys = index.tombstone_range(range, first, keys_max);
             assert_eq!(keys.len(), keys_max, "the counted keys exist");
             for (key, previous) in keys {
                 let at = RecordKey::tombstone(self.next_position());

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::StorageError;
 use crate::page::{Meta, PageHeader, PageNumber};
 use crate::reader::{Committed, Extent, Gaps};
-use crate::recover::{ReachablePages, mark_reachable};
+use crate::recover::find_reachable;
 
 /// Streams a copy of one committed state. Both meta pages of the copy point to that state. Pages in use are copied
 /// unchanged to the same offsets. Free pages are copied as zeros, because the writer may reuse them at any time.
@@ -26,11 +26,7 @@ impl BackupReader {
     pub fn new(committed: &Committed) -> Result<BackupReader, StorageError> {
         let gaps = match committed.state.gaps.get() {
             Some(gaps) => gaps.clone(),
-            None => {
-                let mut reachable = ReachablePages::new(committed.meta().high_water);
-                mark_reachable(committed, &mut reachable)?;
-                reachable.gaps().into()
-            }
+            None => find_reachable(committed)?.gaps().into(),
         };
         Ok(BackupReader {
             committed: committed.clone(),

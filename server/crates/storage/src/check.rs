@@ -9,7 +9,7 @@ use crate::page::{
     PageNumber, u64_at,
 };
 use crate::reader::{Committed, DEPTH_MAX, Extent, FileState};
-use crate::recover::{ReachablePages, mark_reachable};
+use crate::recover::find_reachable;
 
 /// The counts from a whole-file check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,8 +26,7 @@ pub struct CheckSummary {
 /// element.
 pub fn check(committed: &Committed) -> Result<CheckSummary, StorageError> {
     let state = &committed.state;
-    let mut reachable = ReachablePages::new(state.meta.high_water);
-    mark_reachable(committed, &mut reachable)?;
+    let reachable = find_reachable(committed)?;
     let free_pages = reachable.gaps().iter().map(|gap| gap.1).sum();
     let mut summary = CheckSummary {
         free_pages,
@@ -43,8 +42,7 @@ pub fn check(committed: &Committed) -> Result<CheckSummary, StorageError> {
 /// commits overwrite both.
 pub fn check_meta_and_free_list(committed: &Committed) -> Result<(), StorageError> {
     check_meta_pages(committed)?;
-    let mut reachable = ReachablePages::new(committed.state.meta.high_water);
-    mark_reachable(committed, &mut reachable)?;
+    let reachable = find_reachable(committed)?;
     check_free_list(&committed.state, &reachable.gaps())
 }
 
@@ -58,7 +56,7 @@ fn check_meta_pages(committed: &Committed) -> Result<(), StorageError> {
             offset,
             length: META_SIZE,
         })?;
-        let header = PageHeader::decode(bytes).expect("a header and more");
+        let header = PageHeader::decode(bytes).expect("META_SIZE includes the header");
         let kind = PageKind::from_flags(header.flags);
         if Meta::decode(bytes).is_none()
             || (header.number, kind) != (PageNumber(number), Some(PageKind::Meta))
@@ -105,22 +103,20 @@ fn check_free_list(state: &FileState, gaps: &[(PageNumber, u64)]) -> Result<(), 
         .iter()
         .flat_map(|(first, count)| first.0..first.0 + count)
         .filter(|page| !list_pages.contains(page));
+    let wrongly_listed = |page: u64| {
+        let reason = format!("page {page} is listed as free but is in use, or is listed twice");
+        damaged(reason)
+    };
     for page in free {
         match listed.next() {
             Some(found) if found == page => {}
-            Some(found) if found < page => {
-                return Err(damaged(format!(
-                    "page {found} is listed as free but is in use, or is listed twice"
-                )));
-            }
+            Some(found) if found < page => return Err(wrongly_listed(found)),
             _ => return Err(damaged(format!("page {page} is neither in use nor listed"))),
         }
     }
     match listed.next() {
         None => Ok(()),
-        Some(found) => Err(damaged(format!(
-            "page {found} is listed as free but is in use, or is listed twice"
-        ))),
+        Some(found) => Err(wrongly_listed(found)),
     }
 }
 
@@ -176,7 +172,7 @@ fn check_node(
             check_node(state, root.extent, KeyBounds::default(), depth + 1, summary)?;
             continue;
         }
-        let next = if index + 1 < node.count() {
+        let below = if index + 1 < node.count() {
             Some(node.key(index + 1).map_err(damaged)?)
         } else {
             bounds.below
@@ -188,16 +184,8 @@ fn check_node(
             Some(key)
         };
         let child = state.page_extent(node.child(index))?;
-        check_node(
-            state,
-            child,
-            KeyBounds {
-                at_least,
-                below: next,
-            },
-            depth + 1,
-            summary,
-        )?;
+        let child_bounds = KeyBounds { at_least, below };
+        check_node(state, child, child_bounds, depth + 1, summary)?;
     }
     Ok(())
 }
@@ -208,8 +196,7 @@ pub fn describe_page(committed: &Committed, number: PageNumber) -> Result<String
     if number.0 < 2 {
         return Ok(format!("{number}: meta\nnewest {:?}\n", state.meta));
     }
-    let mut reachable = ReachablePages::new(state.meta.high_water);
-    mark_reachable(committed, &mut reachable)?;
+    let reachable = find_reachable(committed)?;
     let free = reachable
         .gaps()
         .iter()
@@ -220,10 +207,9 @@ pub fn describe_page(committed: &Committed, number: PageNumber) -> Result<String
     let extent = state.page_extent(number)?;
     let node = state.node(extent)?;
     let damaged = |reason: String| state.damaged_at(extent, &reason);
-    let kind = if node.kind() == NodeKind::Leaf {
-        "leaf"
-    } else {
-        "branch"
+    let kind = match node.kind() {
+        NodeKind::Leaf => "leaf",
+        NodeKind::Branch => "branch",
     };
     let mut text = format!(
         "{number}: {kind}, {} elements, {} bytes\n",
@@ -233,12 +219,8 @@ pub fn describe_page(committed: &Committed, number: PageNumber) -> Result<String
     for index in 0..node.count() {
         let line = match node.kind() {
             NodeKind::Branch => {
-                let key = node.key(index).map_err(damaged)?;
-                format!(
-                    "{index:>5} {} -> {}\n",
-                    key.escape_ascii(),
-                    node.child(index)
-                )
+                let key = node.key(index).map_err(damaged)?.escape_ascii();
+                format!("{index:>5} {key} -> {}\n", node.child(index))
             }
             NodeKind::Leaf => {
                 let (flags, key, value) = node.leaf(index).map_err(damaged)?;
@@ -247,11 +229,8 @@ pub fn describe_page(committed: &Committed, number: PageNumber) -> Result<String
                 } else {
                     ""
                 };
-                format!(
-                    "{index:>5} {} = {} bytes{bucket}\n",
-                    key.escape_ascii(),
-                    value.len()
-                )
+                let (key, size) = (key.escape_ascii(), value.len());
+                format!("{index:>5} {key} = {size} bytes{bucket}\n")
             }
         };
         text.push_str(&line);
@@ -324,18 +303,10 @@ mod tests {
         check(&[4], "page 2: page 5 is neither in use nor listed");
         check(&[5], "page 2: page 4 is neither in use nor listed");
         check(&[], "page 2: page 4 is neither in use nor listed");
-        check(
-            &[3, 4, 5],
-            "page 2: page 3 is listed as free but is in use, or is listed twice",
-        );
-        check(
-            &[4, 4, 5],
-            "page 2: page 4 is listed as free but is in use, or is listed twice",
-        );
-        check(
-            &[4, 5, 9],
-            "page 2: page 9 is listed as free but is in use, or is listed twice",
-        );
+        for (list, page) in [([3, 4, 5], 3), ([4, 4, 5], 4), ([4, 5, 9], 9)] {
+            let reason = "is listed as free but is in use, or is listed twice";
+            check(&list, &format!("page 2: page {page} {reason}"));
+        }
         check(&[5, 4], "page 2: page 4 is neither in use nor listed");
     }
 

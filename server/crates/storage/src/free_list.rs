@@ -1,10 +1,12 @@
-//! The free list: which pages are free, and when they may be reused.
+//! Tracks the unused pages of the database file, and decides when the writer may overwrite them.
 //!
-//! Invariants:
-//! - a page is never free while it is in a tree of either meta page or of an open reader;
-//! - a page released by transaction F may be reused by transaction N only if N >= F + 2, because only then do both meta
-//!   pages point to trees without it, and only if no reader holds a state that contains it: a state older than F, but
-//!   not older than the transaction that allocated the page.
+//! Each commit creates a new state of the file, identified by the number of its transaction. A page that transaction A
+//! allocates and transaction F releases is part of the states `A..F`.
+//!
+//! Invariant: a page is never reused while a meta page or an open reader refers to it. So transaction N may reuse the
+//! page only if
+//! - N >= F + 2, because only then do both meta pages point to trees without the page, and
+//! - no reader holds one of the states `A..F`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,14 +21,17 @@ pub(crate) struct FreeList {
     by_length: BTreeSet<(u64, u64)>,
     /// Released pages that a meta page may still refer to, oldest first.
     pending: VecDeque<FreedPages>,
-    /// Released pages that readers can still see. The map key is the newest state that contains the pages and is held
-    /// by a reader.
+    /// Released pages that open readers still use, keyed by the newest of the states that those readers hold. When the
+    /// last reader of that state closes, the pages become free, or move to the key of an older state that uses them.
     held_by_readers: BTreeMap<u64, Vec<FreedPages>>,
     /// The transaction that allocated each node, keyed by the node's first page. An entry is kept only while a reader
     /// holds a state older than that transaction.
     allocations: BTreeMap<u64, u64>,
+    /// The oldest state that a reader held when `allocations` was last pruned.
     oldest_reader: u64,
+    /// Number of pages in `runs`.
     free: u64,
+    /// Number of pages in `pending` and `held_by_readers`.
     waiting: u64,
 }
 
@@ -35,8 +40,9 @@ pub(crate) struct FreeList {
 struct FreedPages {
     first: u64,
     count: u64,
-    /// The transaction that allocated the node, or 0 if unknown. `freed_by` is the transaction that released the node.
+    /// The transaction that allocated the node, or 0 if unknown.
     allocated_by: u64,
+    /// The transaction that released the node.
     freed_by: u64,
 }
 
@@ -48,10 +54,8 @@ impl FreeList {
 
     /// All free pages as runs of (first page, length), in ascending order. Runs may be adjacent.
     pub(crate) fn gaps(&self) -> Vec<(PageNumber, u64)> {
-        let waiting = self
-            .pending
-            .iter()
-            .chain(self.held_by_readers.values().flatten());
+        let held = self.held_by_readers.values().flatten();
+        let waiting = self.pending.iter().chain(held);
         let waiting = waiting.map(|pages| (pages.first, pages.count));
         let free = self.runs.iter().map(|(first, count)| (*first, *count));
         let mut gaps: Vec<_> = free.chain(waiting).collect();
@@ -81,17 +85,10 @@ impl FreeList {
     /// Frees the released pages that `transaction`, which is about to begin, may reuse. `readers` lists the states held
     /// by readers, in ascending order.
     pub(crate) fn release_pending(&mut self, transaction: u64, readers: &[u64]) {
-        let is_closed = |reader: &u64| readers.binary_search(reader).is_err();
-        let closed_readers: Vec<u64> = self
-            .held_by_readers
-            .keys()
-            .copied()
-            .filter(is_closed)
-            .collect();
-        let mut candidates: Vec<FreedPages> = Vec::new();
-        for reader in closed_readers {
-            candidates.extend(self.held_by_readers.remove(&reader).into_iter().flatten());
-        }
+        let is_closed =
+            |reader: &u64, _: &mut Vec<FreedPages>| readers.binary_search(reader).is_err();
+        let closed = self.held_by_readers.extract_if(.., is_closed);
+        let mut candidates: Vec<FreedPages> = closed.flat_map(|(_, pages)| pages).collect();
         while let Some(pages) = self
             .pending
             .pop_front_if(|pages| pages.freed_by + 2 <= transaction)
@@ -142,12 +139,8 @@ impl FreeList {
     /// Drops the free pages at the end of a file that has `high_water` pages, but keeps at least `at_least` pages.
     /// Returns the number of pages left in the file.
     pub(crate) fn truncate_tail(&mut self, high_water: u64, at_least: u64) -> u64 {
-        match self
-            .runs
-            .last_key_value()
-            .map(|(first, length)| (*first, *length))
-        {
-            Some((first, length)) if first + length == high_water && high_water > at_least => {
+        match self.runs.last_key_value() {
+            Some((&first, &length)) if first + length == high_water && high_water > at_least => {
                 self.remove(first, length);
                 let left = at_least.max(first);
                 if left > first {
@@ -162,12 +155,7 @@ impl FreeList {
 
     fn insert(&mut self, first: u64, count: u64) {
         let (mut start, mut length) = (first, count);
-        if let Some((before, before_length)) = self
-            .runs
-            .range(..first)
-            .next_back()
-            .map(|run| (*run.0, *run.1))
-        {
+        if let Some((&before, &before_length)) = self.runs.range(..first).next_back() {
             assert!(
                 before + before_length <= first,
                 "page {first} is freed twice"
@@ -177,7 +165,7 @@ impl FreeList {
                 (start, length) = (before, length + before_length);
             }
         }
-        if let Some((after, after_length)) = self.runs.range(first..).next().map(|r| (*r.0, *r.1)) {
+        if let Some((&after, &after_length)) = self.runs.range(first..).next() {
             assert!(first + count <= after, "page {after} is freed twice");
             if first + count == after {
                 self.remove(after, after_length);

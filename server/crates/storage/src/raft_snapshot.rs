@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use crate::StorageError;
-use crate::disk::{Disk, OpenMode, parent_dir};
+use crate::disk::{
+    Disk, OpenMode, file_size, open_file, parent_dir, path_exists, recreate_file, rename, sync_dir,
+};
 use crate::wal::{
     ConfState, Fields, Index, Malformed, SnapshotMark, Term, parse_hex, put_bytes, put_number,
 };
@@ -117,16 +119,7 @@ impl RaftSnapshot {
         let path = dir.join(self.name().file_name());
         // Use the prefix `tmp-`, because etcd too removes leftover files with this prefix when it starts.
         let temp_path = dir.join(format!("tmp-{}", self.name().file_name()));
-        if disk
-            .exists(&temp_path)
-            .map_err(StorageError::io("check for", &temp_path))?
-        {
-            disk.remove(&temp_path)
-                .map_err(StorageError::io("remove", &temp_path))?;
-        }
-        let file = disk
-            .open(&temp_path, OpenMode::Create)
-            .map_err(StorageError::io("create", &temp_path))?;
+        let file = recreate_file(disk, &temp_path)?;
         let written = file
             .write_at(&encoded, 0)
             .map_err(StorageError::io("write", &temp_path));
@@ -139,9 +132,8 @@ impl RaftSnapshot {
             return Err(error);
         }
         on_step(SaveStep::Synced);
-        disk.rename(&temp_path, &path)
-            .map_err(StorageError::io("rename", &temp_path))?;
-        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
+        rename(disk, &temp_path, &path)?;
+        sync_dir(disk, dir)?;
         Ok(path)
     }
 
@@ -228,10 +220,7 @@ impl RaftSnapshotName {
 
 /// Lists the snapshot files in the directory `dir`, oldest first. The list is empty if the directory does not exist.
 pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<RaftSnapshotName>, StorageError> {
-    if !disk
-        .exists(dir)
-        .map_err(StorageError::io("check for", dir))?
-    {
+    if !path_exists(disk, dir)? {
         return Ok(Vec::new());
     }
     let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
@@ -253,17 +242,11 @@ pub fn load(
     name: RaftSnapshotName,
 ) -> Result<RaftSnapshot, StorageError> {
     let path = dir.join(name.file_name());
-    let file = disk
-        .open(&path, OpenMode::Read)
-        .map_err(StorageError::io("open", &path))?;
-    let size = file
-        .size()
-        .map_err(StorageError::io("get the size of", &path))?;
+    let file = open_file(disk, &path, OpenMode::Read)?;
+    let size = file_size(&*file, &path)?;
     if size > FILE_BYTES_MAX {
-        return Err(StorageError::damaged(
-            &path,
-            format!("{size} bytes are too many for a raft snapshot"),
-        ));
+        let what = format!("{size} bytes are too many for a raft snapshot");
+        return Err(StorageError::damaged(&path, what));
     }
     let mut bytes = vec![0; size as usize];
     file.read_at(&mut bytes, 0)
@@ -317,21 +300,18 @@ pub fn mark_broken(disk: &dyn Disk, path: &Path) -> Result<PathBuf, StorageError
     let mut broken = path.as_os_str().to_owned();
     broken.push(".broken");
     let broken = PathBuf::from(broken);
-    disk.rename(path, &broken)
-        .map_err(StorageError::io("rename", path))?;
-    let dir = parent_dir(path);
-    disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
+    rename(disk, path, &broken)?;
+    sync_dir(disk, parent_dir(path))?;
     Ok(broken)
 }
 
 /// Removes the oldest files so that `keep` remain; 0 keeps all.
 pub fn purge(disk: &dyn Disk, dir: &Path, keep: usize) -> Result<Vec<PathBuf>, StorageError> {
     let mut removed = Vec::new();
-    let names = if keep == 0 {
-        Vec::new()
-    } else {
-        list(disk, dir)?
-    };
+    if keep == 0 {
+        return Ok(removed);
+    }
+    let names = list(disk, dir)?;
     let too_many = names.len().saturating_sub(keep);
     for name in &names[..too_many] {
         let path = dir.join(name.file_name());
@@ -340,7 +320,7 @@ pub fn purge(disk: &dyn Disk, dir: &Path, keep: usize) -> Result<Vec<PathBuf>, S
         removed.push(path);
     }
     if !removed.is_empty() {
-        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
+        sync_dir(disk, dir)?;
     }
     Ok(removed)
 }
@@ -412,12 +392,7 @@ mod tests {
     #[test]
     fn loads_newest_readable_snapshot_recorded_in_wal() {
         let disk = new_disk();
-        let snapshots = [
-            snapshot(1, 10),
-            snapshot(1, 20),
-            snapshot(2, 30),
-            snapshot(2, 40),
-        ];
+        let snapshots = [(1, 10), (1, 20), (2, 30), (2, 40)].map(|(term, at)| snapshot(term, at));
         for snapshot in &snapshots {
             snapshot.save(&disk, dir()).unwrap();
         }

@@ -25,6 +25,7 @@ pub struct Committed {
 }
 
 /// The state that all clones of a [`Committed`] share.
+#[derive(Clone)]
 pub(crate) struct FileState {
     pub(crate) path: Arc<Path>,
     pub(crate) map: Arc<Map>,
@@ -41,6 +42,11 @@ pub(crate) struct FileState {
 pub(crate) type Gaps = Arc<[(PageNumber, u64)]>;
 
 impl Committed {
+    pub(crate) fn new(state: FileState) -> Committed {
+        let state = Arc::new(state);
+        Committed { state }
+    }
+
     /// Number of the transaction that created this state.
     pub fn transaction(&self) -> u64 {
         self.state.meta.transaction
@@ -237,7 +243,7 @@ impl AsRef<[u8]> for SharedExtent {
     fn as_ref(&self) -> &[u8] {
         self.state
             .slice(self.extent)
-            .expect("checked when the piece was made")
+            .expect("checked in FileState::share")
     }
 }
 
@@ -403,11 +409,8 @@ impl Item {
     }
 
     fn key(&self, state: &FileState) -> Bytes {
-        Bytes::copy_from_slice(
-            state
-                .slice(self.key)
-                .expect("checked when the item was found"),
-        )
+        let key = state.slice(self.key);
+        Bytes::copy_from_slice(key.expect("checked when the item was found"))
     }
 }
 
@@ -435,9 +438,8 @@ impl Cursor {
             let node = state.node(extent)?;
             let damaged = |reason: String| state.damaged_at(extent, &reason);
             if node.kind() == NodeKind::Leaf {
-                cursor
-                    .stack
-                    .push((extent, node.lower_bound(from).map_err(damaged)?));
+                let index = node.lower_bound(from).map_err(damaged)?;
+                cursor.stack.push((extent, index));
                 return Ok(cursor);
             }
             let child = node.child_for(&SearchKey::new(from)).map_err(damaged)?;
@@ -465,11 +467,10 @@ impl Cursor {
     }
 
     fn check_depth(&self) -> Result<(), StorageError> {
-        if self.stack.len() <= DEPTH_MAX {
-            Ok(())
-        } else {
-            Err(self.state.too_deep_error())
+        if self.stack.len() > DEPTH_MAX {
+            return Err(self.state.too_deep_error());
         }
+        Ok(())
     }
 }
 
@@ -489,12 +490,8 @@ impl Iterator for BucketRange {
                 Ok(Some(item)) if item.flags & BUCKET_FLAG != 0 => {}
                 Ok(Some(item)) => {
                     let key = item.key(&self.cursor.state);
-                    return Some(
-                        self.cursor
-                            .state
-                            .share(item.value)
-                            .map(|value| (key, value)),
-                    );
+                    let value = self.cursor.state.share(item.value);
+                    return Some(value.map(|value| (key, value)));
                 }
                 Err(error) => {
                     self.failed = true;

@@ -15,7 +15,7 @@ pub(crate) struct ReachablePages {
 
 impl ReachablePages {
     /// Creates a set for a file with `high_water` pages. Initially the set contains only the two meta pages.
-    pub(crate) fn new(high_water: PageNumber) -> ReachablePages {
+    fn new(high_water: PageNumber) -> ReachablePages {
         let words =
             usize::try_from(high_water.0.div_ceil(64)).expect("a map of the file fits memory");
         let mut reachable = ReachablePages {
@@ -59,12 +59,12 @@ impl ReachablePages {
     }
 }
 
-/// Adds all pages reachable in a committed state. A page that is reachable twice means damage.
-pub(crate) fn mark_reachable(
-    committed: &Committed,
-    reachable: &mut ReachablePages,
-) -> Result<(), StorageError> {
-    walk_page(&committed.state, committed.state.meta.root, reachable, 0)
+/// Finds all pages reachable in a committed state. A page that is reachable twice means damage.
+pub(crate) fn find_reachable(committed: &Committed) -> Result<ReachablePages, StorageError> {
+    let state = &committed.state;
+    let mut reachable = ReachablePages::new(state.meta.high_water);
+    walk_page(state, state.meta.root, &mut reachable, 0)?;
+    Ok(reachable)
 }
 
 fn walk_page(

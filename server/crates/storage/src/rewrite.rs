@@ -7,10 +7,10 @@
 
 use crate::StorageError;
 use crate::page::{
-    BranchItem, ELEMENT_COUNT_MAX, HEADER_SIZE, LeafItem, NodeKind, PageNumber, branch_size,
-    encode_branch, encode_leaf, leaf_size,
+    BUCKET_FLAG, BranchItem, ELEMENT_COUNT_MAX, HEADER_SIZE, LeafItem, NodeKind, PageNumber,
+    branch_size, encode_branch, encode_leaf, leaf_size,
 };
-use crate::reader::{DEPTH_MAX, Extent, FileState};
+use crate::reader::{Bucket, DEPTH_MAX, Extent, FileState};
 
 /// How full a page is after a split, in percent.
 #[derive(Debug, Clone, Copy)]
@@ -203,14 +203,10 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
                 let before = self.slot_size(&previous)?;
                 let after = self.slot_size(&slot)?;
                 if before + after - HEADER_SIZE <= page_size {
-                    slot = ChildSlot::Dirty(
-                        concat(self.take_dirty(previous)?, self.take_dirty(slot)?).ok_or_else(
-                            || {
-                                self.state
-                                    .damaged("leaves are at different depths".to_owned())
-                            },
-                        )?,
-                    );
+                    let merged = concat(self.take_dirty(previous)?, self.take_dirty(slot)?);
+                    let reason = "leaves are at different depths";
+                    let merged = merged.ok_or_else(|| self.state.damaged(reason.to_owned()))?;
+                    slot = ChildSlot::Dirty(merged);
                 } else {
                     joined.push(previous);
                 }
@@ -371,6 +367,28 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
     }
 }
 
+/// Stores `buckets`, given as names and values, in the root bucket. Returns the new root page of the file.
+pub(crate) fn rewrite_root(
+    root: &Bucket,
+    buckets: &[(impl AsRef<[u8]>, Vec<u8>)],
+    pages: &mut impl PageAllocator,
+) -> Result<PageNumber, StorageError> {
+    let changes: Vec<LeafChange<'_>> = buckets
+        .iter()
+        .map(|(name, value)| LeafChange {
+            key: name.as_ref(),
+            value: Some((BUCKET_FLAG, value)),
+        })
+        .collect();
+    let mut rewriter = Rewriter {
+        state: &root.committed.state,
+        pages,
+        fill: FILL_RANDOM,
+    };
+    let merged = rewriter.merge(root.root, true, &changes)?;
+    Ok(rewriter.pack_root(merged))
+}
+
 fn merge_leaf<'a>(items: &[LeafItem<'a>], changes: &[LeafChange<'a>]) -> Vec<LeafItem<'a>> {
     let mut merged = Vec::with_capacity(items.len() + changes.len());
     let mut old = items.iter().copied().peekable();
@@ -397,7 +415,7 @@ fn merge_leaf<'a>(items: &[LeafItem<'a>], changes: &[LeafChange<'a>]) -> Vec<Lea
 }
 
 fn is_bucket_change(value: Option<(u32, &[u8])>) -> bool {
-    value.is_some_and(|(flags, _)| flags & crate::page::BUCKET_FLAG != 0)
+    value.is_some_and(|(flags, _)| flags & BUCKET_FLAG != 0)
 }
 
 fn concat<'a>(before: DirtyNode<'a>, after: DirtyNode<'a>) -> Option<DirtyNode<'a>> {

@@ -8,11 +8,13 @@
 
 use crate::StorageError;
 use crate::page::{
-    BUCKET_FLAG, BUCKET_HEADER_SIZE, BranchItem, LeafItem, NodeKind, PageHeader, PageNumber,
-    branch_size, encode_branch,
+    BUCKET_HEADER_SIZE, BranchItem, LeafItem, NodeKind, PageHeader, PageNumber, branch_size,
+    encode_branch,
 };
 use crate::reader::{Committed, DEPTH_MAX, Extent};
-use crate::rewrite::{DirtyNode, FILL_APPENDED, FILL_RANDOM, LeafChange, PageAllocator, Rewriter};
+use crate::rewrite::{
+    DirtyNode, FILL_APPENDED, FILL_RANDOM, PageAllocator, Rewriter, rewrite_root,
+};
 
 /// Maximum number of branch pages that a step reads, whether or not the step moves any node. Each branch page refers to
 /// about 100 leaves.
@@ -198,20 +200,7 @@ impl Vacuum {
             step_state.from.clear();
         }
         // This also rewrites the pages of the root bucket to the lowest free position.
-        let changes: Vec<LeafChange<'_>> = headers
-            .iter()
-            .map(|(name, value)| LeafChange {
-                key: name,
-                value: Some((BUCKET_FLAG, value)),
-            })
-            .collect();
-        let mut rewriter = Rewriter {
-            state: &previous.state,
-            pages,
-            fill: FILL_RANDOM,
-        };
-        let merged = rewriter.merge(root.root, true, &changes)?;
-        Ok(rewriter.pack_root(merged))
+        rewrite_root(&root, &headers, pages)
     }
 }
 

@@ -8,17 +8,21 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use crate::StorageError;
 use crate::batch::Batch;
-use crate::disk::{Disk, File, LockKind, OpenMode, parent_dir};
+use crate::disk::map::Map;
+use crate::disk::{
+    Disk, File, LockKind, OpenMode, file_size, lock_file, open_file, parent_dir, path_exists,
+    recreate_file, remove_if_exists, rename, sync_dir,
+};
 use crate::free_list::FreeList;
 use crate::page::{
-    BUCKET_FLAG, BUCKET_HEADER_SIZE, LeafItem, META_SIZE, Meta, NOT_PERSISTED, PageHeader,
-    PageKind, PageNumber, encode_leaf, find_meta, leaf_size,
+    BUCKET_HEADER_SIZE, LeafItem, META_SIZE, Meta, NOT_PERSISTED, PageHeader, PageKind, PageNumber,
+    encode_leaf, find_meta, leaf_size,
 };
 use crate::reader::{Bucket, Committed, FileState};
-use crate::recover::{ReachablePages, mark_reachable};
+use crate::recover::find_reachable;
 use crate::rewrite::{
     DirtyNode, FILL_APPENDED, FILL_RANDOM, FillPercent, LeafChange, MergedRoot, PageAllocator,
-    Rewriter,
+    Rewriter, rewrite_root,
 };
 use crate::vacuum::{Vacuum, compact_end_page};
 
@@ -74,18 +78,11 @@ impl Store {
     /// Whether `path` is a database file that has been initialised. bbolt creates its file in place, so a power loss
     /// during etcd's first start can leave the file empty, or with zeros instead of its first pages.
     pub fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
-        if !disk
-            .exists(path)
-            .map_err(StorageError::io("check for", path))?
-        {
+        if !path_exists(disk, path)? {
             return Ok(false);
         }
-        let file = disk
-            .open(path, OpenMode::Read)
-            .map_err(StorageError::io("open", path))?;
-        let size = file
-            .size()
-            .map_err(StorageError::io("get the size of", path))?;
+        let file = open_file(disk, path, OpenMode::Read)?;
+        let size = file_size(&*file, path)?;
         if size > PAGES_MIN * u64::from(PAGE_SIZE) {
             return Ok(true);
         }
@@ -101,23 +98,13 @@ impl Store {
     /// # Errors
     /// If [`Store::exists`] is true for `path`, or if the disk fails.
     pub fn create(disk: Arc<dyn Disk>, path: &Path) -> Result<Store, StorageError> {
-        let exists = |path: &Path| {
-            disk.exists(path)
-                .map_err(StorageError::io("check for", path))
-        };
         if Store::exists(&*disk, path)? {
             let error = io::Error::from(io::ErrorKind::AlreadyExists);
             return Err(StorageError::io("create", path)(error));
         }
         let temp_path = temp_path_for(path);
-        if exists(&temp_path)? {
-            disk.remove(&temp_path)
-                .map_err(StorageError::io("remove", &temp_path))?;
-        }
-        let file = disk
-            .open(&temp_path, OpenMode::Create)
-            .map_err(StorageError::io("create", &temp_path))?;
-        lock(&*file, path)?;
+        let file = recreate_file(&*disk, &temp_path)?;
+        lock_file(&*file, LockKind::Exclusive, path)?;
         let size = 4 * u64::from(PAGE_SIZE);
         let mut pages = Vec::new();
         for transaction in 0..2 {
@@ -148,19 +135,15 @@ impl Store {
         file.write_at(&pages, 0)
             .map_err(StorageError::io("write", path))?;
         file.sync().map_err(StorageError::io("sync", path))?;
-        disk.rename(&temp_path, path)
-            .map_err(StorageError::io("rename", &temp_path))?;
-        let dir = parent_dir(path);
-        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
+        rename(&*disk, &temp_path, path)?;
+        sync_dir(&*disk, parent_dir(path))?;
         Store::from_file(disk, path, file)
     }
 
     /// Opens an existing file without changing its content. Fails if the file is damaged or locked by another process.
     pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Store, StorageError> {
-        let file = disk
-            .open(path, OpenMode::Write)
-            .map_err(StorageError::io("open", path))?;
-        lock(&*file, path)?;
+        let file = open_file(&*disk, path, OpenMode::Write)?;
+        lock_file(&*file, LockKind::Exclusive, path)?;
         let store = Store::from_file(disk, path, file)?;
         store.sync_recovered()?;
         Ok(store)
@@ -178,13 +161,14 @@ impl Store {
             }
             written => written?,
         }
+        self.sync()?;
+        sync_dir(&*self.disk, parent_dir(&self.path))
+    }
+
+    fn sync(&self) -> Result<(), StorageError> {
         self.file
             .sync()
-            .map_err(StorageError::io("sync", &self.path))?;
-        let dir = parent_dir(&self.path);
-        self.disk
-            .sync_dir(dir)
-            .map_err(StorageError::io("sync", dir))
+            .map_err(StorageError::io("sync", &self.path))
     }
 
     /// Writes the first `bytes` of a meta page.
@@ -202,9 +186,7 @@ impl Store {
     ) -> Result<Store, StorageError> {
         let committed = read_newest(&*file, path)?;
         let (committed, free) = find_free_pages(&committed)?;
-        let file_size = file
-            .size()
-            .map_err(StorageError::io("get the size of", path))?;
+        let file_size = file_size(&*file, path)?;
         let readers = vec![reader_entry(&committed)];
         let path = path.to_owned();
         Ok(Store {
@@ -316,13 +298,9 @@ impl Store {
         };
         self.grow(&meta)?;
         self.write_pages(written, u64::from(meta.page_size))?;
-        self.file
-            .sync()
-            .map_err(StorageError::io("sync", &self.path))?;
+        self.sync()?;
         self.write_meta(&meta, meta.page_size as usize)?;
-        self.file
-            .sync()
-            .map_err(StorageError::io("sync", &self.path))?;
+        self.sync()?;
         self.truncate(old.high_water.0.max(meta.high_water.0))?;
         self.publish(meta, slack)?;
         self.failed = false;
@@ -333,24 +311,12 @@ impl Store {
     pub fn rewrite(&mut self) -> Result<Committed, StorageError> {
         let dir = parent_dir(&self.path).to_owned();
         let temp_path = dir.join(format!("db.tmp.{}", self.committed.transaction()));
-        if self
-            .disk
-            .exists(&temp_path)
-            .map_err(StorageError::io("check for", &temp_path))?
-        {
-            self.disk
-                .remove(&temp_path)
-                .map_err(StorageError::io("remove", &temp_path))?;
-        }
+        remove_if_exists(&*self.disk, &temp_path)?;
         let mut copy = Store::create(self.disk.clone(), &temp_path)?;
         copy.size_steps = self.size_steps;
         copy.copy_from(&self.committed)?;
-        self.disk
-            .rename(&temp_path, &self.path)
-            .map_err(StorageError::io("rename", &temp_path))?;
-        self.disk
-            .sync_dir(&dir)
-            .map_err(StorageError::io("sync", &dir))?;
+        rename(&*self.disk, &temp_path, &self.path)?;
+        sync_dir(&*self.disk, &dir)?;
         copy.set_path(&self.path);
         *self = copy;
         Ok(self.committed.clone())
@@ -364,13 +330,8 @@ impl Store {
     pub fn replace(&mut self, other: &Path) -> Result<Committed, StorageError> {
         let mut replacement = Store::open(self.disk.clone(), other)?;
         replacement.size_steps = self.size_steps;
-        self.disk
-            .rename(other, &self.path)
-            .map_err(StorageError::io("rename", other))?;
-        let dir = parent_dir(&self.path);
-        self.disk
-            .sync_dir(dir)
-            .map_err(StorageError::io("sync", dir))?;
+        rename(&*self.disk, other, &self.path)?;
+        sync_dir(&*self.disk, parent_dir(&self.path))?;
         replacement.set_path(&self.path);
         *self = replacement;
         Ok(self.committed.clone())
@@ -381,11 +342,9 @@ impl Store {
         path.clone_into(&mut self.path);
         let state = FileState {
             path: path.into(),
-            ..self.committed.state.copy()
+            ..FileState::clone(&self.committed.state)
         };
-        self.committed = Committed {
-            state: Arc::new(state),
-        };
+        self.committed = Committed::new(state);
         self.readers = vec![reader_entry(&self.committed)];
     }
 
@@ -429,11 +388,8 @@ impl Store {
     fn truncate(&mut self, pages: u64) -> Result<(), StorageError> {
         if self.is_truncation_due(pages) {
             let needed = (pages + 1) * u64::from(self.committed.state.meta.page_size);
-            let SizeSteps {
-                growth,
-                truncate_max,
-            } = self.size_steps;
-            let size = (needed + growth).max(self.file_size.saturating_sub(truncate_max));
+            let size_min = self.file_size.saturating_sub(self.size_steps.truncate_max);
+            let size = (needed + self.size_steps.growth).max(size_min);
             self.file
                 .set_size(size)
                 .map_err(StorageError::io("truncate", &self.path))?;
@@ -471,11 +427,10 @@ impl Store {
             }
             run.extend_from_slice(&bytes);
         }
-        if run.is_empty() {
-            Ok(())
-        } else {
-            write(&run, run_first)
+        if !run.is_empty() {
+            write(&run, run_first)?;
         }
+        Ok(())
     }
 
     fn publish(&mut self, meta: Meta, slack: u64) -> Result<(), StorageError> {
@@ -494,9 +449,7 @@ impl Store {
             slack,
             gaps: OnceLock::new(),
         };
-        self.committed = Committed {
-            state: Arc::new(state),
-        };
+        self.committed = Committed::new(state);
         self.readers.push(reader_entry(&self.committed));
         Ok(())
     }
@@ -508,19 +461,9 @@ pub fn open_read_only(
     disk: &dyn Disk,
     path: &Path,
 ) -> Result<(Committed, Arc<dyn File>), StorageError> {
-    let file = disk
-        .open(path, OpenMode::Read)
-        .map_err(StorageError::io("open", path))?;
-    if file
-        .lock(LockKind::Shared)
-        .map_err(StorageError::io("lock", path))?
-    {
-        Ok((read_newest(&*file, path)?, file))
-    } else {
-        Err(StorageError::Locked {
-            path: path.to_owned(),
-        })
-    }
+    let file = open_file(disk, path, OpenMode::Read)?;
+    lock_file(&*file, LockKind::Shared, path)?;
+    Ok((read_newest(&*file, path)?, file))
 }
 
 /// The temporary name of a new file. etcd also removes files with this prefix when it starts.
@@ -530,23 +473,8 @@ fn temp_path_for(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-fn lock(file: &dyn File, path: &Path) -> Result<(), StorageError> {
-    if file
-        .lock(LockKind::Exclusive)
-        .map_err(StorageError::io("lock", path))?
-    {
-        Ok(())
-    } else {
-        Err(StorageError::Locked {
-            path: path.to_owned(),
-        })
-    }
-}
-
 fn read_newest(file: &dyn File, path: &Path) -> Result<Committed, StorageError> {
-    let size = file
-        .size()
-        .map_err(StorageError::io("get the size of", path))?;
+    let size = file_size(file, path)?;
     let meta = find_meta(|offset| {
         let mut bytes = vec![0; META_SIZE];
         file.read_at(&mut bytes, offset).ok().map(|()| bytes)
@@ -575,16 +503,10 @@ fn read_newest(file: &dyn File, path: &Path) -> Result<Committed, StorageError> 
         slack: 0,
         gaps: OnceLock::new(),
     };
-    Ok(Committed {
-        state: Arc::new(state),
-    })
+    Ok(Committed::new(state))
 }
 
-fn map(
-    file: &dyn File,
-    size: u64,
-    path: &Path,
-) -> Result<Arc<crate::disk::map::Map>, StorageError> {
+fn map(file: &dyn File, size: u64, path: &Path) -> Result<Arc<Map>, StorageError> {
     let mut reserved = MAP_SIZE_MIN;
     while reserved < size {
         reserved *= 2;
@@ -598,8 +520,7 @@ fn map(
 /// stored in the file is ignored, and the pages that store it become free too.
 fn find_free_pages(committed: &Committed) -> Result<(Committed, FreeList), StorageError> {
     let state = &committed.state;
-    let mut reachable = ReachablePages::new(state.meta.high_water);
-    mark_reachable(committed, &mut reachable)?;
+    let reachable = find_reachable(committed)?;
     let mut free = FreeList::default();
     for (first, count) in reachable.gaps() {
         free.defer_free(state.meta.transaction, first, count);
@@ -607,40 +528,20 @@ fn find_free_pages(committed: &Committed) -> Result<(Committed, FreeList), Stora
     let state = FileState {
         free_pages: free.pages(),
         slack: reachable.slack,
-        ..state.copy()
+        ..FileState::clone(state)
     };
-    Ok((
-        Committed {
-            state: Arc::new(state),
-        },
-        free,
-    ))
+    Ok((Committed::new(state), free))
 }
 
 fn reader_entry(committed: &Committed) -> (u64, Weak<FileState>) {
     (committed.transaction(), Arc::downgrade(&committed.state))
 }
 
-impl FileState {
-    fn copy(&self) -> FileState {
-        FileState {
-            path: self.path.clone(),
-            map: self.map.clone(),
-            meta: self.meta,
-            free_pages: self.free_pages,
-            slack: self.slack,
-            gaps: self.gaps.clone(),
-        }
-    }
-}
-
 /// A bucket's name as a string. All bucket names of etcd and Holdfast are UTF-8.
 fn bucket_name<'n>(name: &'n [u8], path: &Path) -> Result<&'n str, StorageError> {
     std::str::from_utf8(name).map_err(|_| {
-        StorageError::damaged(
-            path,
-            format!("the name of the bucket {name:?} is not valid UTF-8"),
-        )
+        let what = format!("the name of the bucket {name:?} is not valid UTF-8");
+        StorageError::damaged(path, what)
     })
 }
 
@@ -702,7 +603,7 @@ fn rewrite_buckets(
 ) -> Result<PageNumber, StorageError> {
     let root = previous.root_bucket()?;
     let sorted: Vec<_> = batch.into_sorted().collect();
-    let mut headers: Vec<(&str, Vec<u8>)> = Vec::with_capacity(sorted.len());
+    let mut headers: Vec<(&[u8], Vec<u8>)> = Vec::with_capacity(sorted.len());
     for (name, changes) in &sorted {
         let changes: Vec<LeafChange<'_>> = changes
             .iter()
@@ -712,22 +613,9 @@ fn rewrite_buckets(
             })
             .collect();
         let value = rewrite_bucket(previous, &root, name, &changes, pages)?;
-        headers.push((name, value));
+        headers.push((name.as_bytes(), value));
     }
-    let changes: Vec<LeafChange<'_>> = headers
-        .iter()
-        .map(|(name, value)| LeafChange {
-            key: name.as_bytes(),
-            value: Some((BUCKET_FLAG, value)),
-        })
-        .collect();
-    let mut rewriter = Rewriter {
-        state: &previous.state,
-        pages,
-        fill: FILL_RANDOM,
-    };
-    let merged = rewriter.merge(root.root, true, &changes)?;
-    Ok(rewriter.pack_root(merged))
+    rewrite_root(&root, &headers, pages)
 }
 
 /// Merges changes into a bucket. Returns the new value of the bucket's element in the root bucket.

@@ -41,6 +41,18 @@ impl Fixture {
     }
 }
 
+/// Commits `pairs` to bucket `key`.
+fn put_all<K: AsRef<[u8]>>(
+    store: &mut Store,
+    pairs: impl Iterator<Item = (K, Vec<u8>)>,
+) -> Committed {
+    let mut batch = Batch::new();
+    for (key, value) in pairs {
+        batch.put("key", Bytes::copy_from_slice(key.as_ref()), value.into());
+    }
+    store.commit(batch).expect("committed")
+}
+
 /// Compares a state of the open file with the model. Every unreachable page must be in the free list.
 fn compare_open(committed: &Committed, model: &Model) {
     let free = committed.size() - committed.size_in_use();
@@ -54,13 +66,10 @@ fn compare(committed: &Committed, model: &Model) {
     check(committed).expect("a valid file");
     for (name, pairs) in model {
         let bucket = committed.bucket(name).expect("readable").expect("exists");
-        let found: Vec<_> = bucket
-            .range(&[])
-            .expect("readable")
-            .map(Result::unwrap)
-            .collect();
+        let pairs_from =
+            |key: &[u8]| Vec::from_iter(bucket.range(key).unwrap().map(Result::unwrap));
         let expected: Vec<_> = pairs.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
-        assert_eq!(found, expected, "bucket {name}");
+        assert_eq!(pairs_from(&[]), expected, "bucket {name}");
         assert_eq!(bucket.last().expect("readable"), expected.last().cloned());
         for (key, value) in &expected {
             assert_eq!(bucket.get(key).expect("readable").as_ref(), Some(value));
@@ -82,12 +91,7 @@ fn compare(committed: &Committed, model: &Model) {
             assert_eq!(results.next(), None);
         }
         if let Some((key, _)) = expected.get(expected.len() / 2) {
-            let from: Vec<_> = bucket
-                .range(key)
-                .expect("readable")
-                .map(Result::unwrap)
-                .collect();
-            assert_eq!(from, expected[expected.len() / 2..]);
+            assert_eq!(pairs_from(key), expected[expected.len() / 2..]);
         }
         assert_eq!(bucket.get(b"\xff\xffabsent").expect("readable"), None);
     }
@@ -223,15 +227,8 @@ fn freed_pages_are_reused() {
     let mut store = fixture.create();
     let mut sizes = Vec::new();
     for round in 0..50u8 {
-        let mut batch = Batch::new();
-        for key in 0..200u16 {
-            batch.put(
-                "key",
-                Bytes::copy_from_slice(&key.to_be_bytes()),
-                vec![round; 500].into(),
-            );
-        }
-        sizes.push(store.commit(batch).expect("committed").size());
+        let pairs = (0..200u16).map(|key| (key.to_be_bytes(), vec![round; 500]));
+        sizes.push(put_all(&mut store, pairs).size());
     }
     assert_eq!(
         sizes[5..].iter().max(),
@@ -244,15 +241,8 @@ fn freed_pages_are_reused() {
 fn rewrite_drops_free_pages() {
     let fixture = Fixture::new();
     let mut store = fixture.create();
-    let mut batch = Batch::new();
-    for key in 0..20_000u32 {
-        batch.put(
-            "key",
-            Bytes::copy_from_slice(&key.to_be_bytes()),
-            vec![7; 100].into(),
-        );
-    }
-    store.commit(batch).expect("committed");
+    let pairs = (0..20_000u32).map(|key| (key.to_be_bytes(), vec![7; 100]));
+    put_all(&mut store, pairs);
     let mut batch = Batch::new();
     for key in 0..19_000u32 {
         batch.delete("key", Bytes::copy_from_slice(&key.to_be_bytes()));
@@ -266,16 +256,8 @@ fn rewrite_drops_free_pages() {
         before.size()
     );
     check(&before).expect("the old file stays readable");
-    assert_eq!(
-        after
-            .bucket("key")
-            .unwrap()
-            .unwrap()
-            .range(&[])
-            .unwrap()
-            .count(),
-        1000
-    );
+    let bucket = after.bucket("key").unwrap().unwrap();
+    assert_eq!(bucket.range(&[]).unwrap().count(), 1000);
 }
 
 #[test]
@@ -295,15 +277,8 @@ fn second_open_is_refused_while_locked() {
 fn damaged_file_is_refused_and_not_modified() {
     let fixture = Fixture::new();
     let mut store = fixture.create();
-    let mut batch = Batch::new();
-    for key in 0..2_000u32 {
-        batch.put(
-            "key",
-            Bytes::copy_from_slice(&key.to_be_bytes()),
-            vec![7; 100].into(),
-        );
-    }
-    store.commit(batch).expect("committed");
+    let pairs = (0..2_000u32).map(|key| (key.to_be_bytes(), vec![7; 100]));
+    put_all(&mut store, pairs);
     drop(store);
     let intact = std::fs::read(fixture.path()).expect("read");
     let pages = intact.len() / 4096;
@@ -331,14 +306,8 @@ fn damaged_file_is_refused_and_not_modified() {
     no_meta[20] ^= 1;
     no_meta[4096 + 20] ^= 1;
     std::fs::write(fixture.path(), &no_meta).expect("written");
-    assert!(
-        fixture
-            .open()
-            .err()
-            .expect("refused")
-            .to_string()
-            .contains("meta pages")
-    );
+    let text = fixture.open().err().expect("refused").to_string();
+    assert!(text.contains("meta pages"), "{text}");
     let mut cut = intact;
     cut.truncate(3 * 4096);
     std::fs::write(fixture.path(), &cut).expect("written");
@@ -470,12 +439,8 @@ fn reader_pins_only_its_own_pages() {
     let fixture = Fixture::new();
     let mut store = fixture.create();
     let commit = |store: &mut Store, round: u32| {
-        let mut batch = Batch::new();
-        for key in 0..50_u8 {
-            let value = Bytes::from(round.to_le_bytes().repeat(500));
-            batch.put("key", vec![key].into(), value);
-        }
-        store.commit(batch).expect("committed").size()
+        let value = round.to_le_bytes().repeat(500);
+        put_all(store, (0..50_u8).map(|key| ([key], value.clone()))).size()
     };
     for round in 0..10 {
         commit(&mut store, round);
@@ -497,16 +462,9 @@ fn copy_of_committed_state_is_a_valid_file() {
     let mut batch = Batch::new();
     batch.put("gone", "k".into(), vec![7; 1 << 20].into());
     store.commit(batch).expect("committed");
+    let pairs = |round| (0..300u16).map(move |key| (key.to_be_bytes(), vec![round; 700]));
     for round in 0..5u8 {
-        let mut batch = Batch::new();
-        for key in 0..300u16 {
-            batch.put(
-                "key",
-                Bytes::copy_from_slice(&key.to_be_bytes()),
-                vec![round; 700].into(),
-            );
-        }
-        store.commit(batch).expect("committed");
+        put_all(&mut store, pairs(round));
     }
     let mut batch = Batch::new();
     batch.delete("gone", "k".into());
@@ -529,7 +487,7 @@ fn copy_of_committed_state_is_a_valid_file() {
         let before = chunk.to_vec();
         store.commit(batch).expect("committed");
         store.vacuum(&mut vacuum, 8).expect("committed");
-        assert_eq!(before, chunk, "a piece changed after it was read");
+        assert_eq!(before, chunk, "a chunk changed after it was read");
         if chunk.is_empty() {
             break;
         }
@@ -541,18 +499,8 @@ fn copy_of_committed_state_is_a_valid_file() {
     let path = fixture.dir.path().join("copy");
     std::fs::write(&path, &copy).expect("written");
     let (copied, _lock) = open_read_only(&*fixture.disk, &path).expect("valid");
-    let model = Model::from([(
-        "key",
-        (0..300u16)
-            .map(|k| {
-                (
-                    Bytes::copy_from_slice(&k.to_be_bytes()),
-                    vec![4; 700].into(),
-                )
-            })
-            .collect(),
-    )]);
-    compare(&copied, &model);
+    let last = pairs(4).map(|(key, value)| (Bytes::copy_from_slice(&key), value.into()));
+    compare(&copied, &Model::from([("key", last.collect())]));
 }
 
 /// Reads the complete backup copy of a state.

@@ -87,6 +87,11 @@ pub struct ConnectionError {
     pub what: &'static str,
 }
 
+const WINDOW_OVERFLOW: ConnectionError = ConnectionError {
+    code: ErrorCode::FlowControl,
+    what: "flow control window exceeds 2^31 - 1",
+};
+
 /// A header block, which may span several frames.
 struct HeaderBlock {
     stream: StreamId,
@@ -342,12 +347,7 @@ impl Connection {
             return fail(ErrorCode::Protocol, "data for a stream that does not exist");
         }
         if self.closed.find(id) != Some(CloseReason::LocalReset) {
-            put_u32_frame(
-                self.out.tail(),
-                RST_STREAM,
-                id,
-                ErrorCode::StreamClosed as u32,
-            );
+            self.put_reset(id, ErrorCode::StreamClosed);
         }
         Ok(())
     }
@@ -435,11 +435,8 @@ impl Connection {
             return Ok(());
         }
         let mut builder = HeadBuilder::new(self.limits.head_bytes as usize);
-        if self
-            .decoder
-            .decode(bytes, |field| builder.add(field))
-            .is_err()
-        {
+        let decoded = self.decoder.decode(bytes, |field| builder.add(field));
+        if decoded.is_err() {
             return fail(ErrorCode::Compression, "header block cannot be decoded");
         }
         if let Some(stream) = self.streams.get_mut(&id) {
@@ -463,7 +460,7 @@ impl Connection {
             return match self.closed.find(id) {
                 Some(CloseReason::LocalReset) => {
                     if !block.end_stream || !builder.are_trailers() {
-                        put_u32_frame(self.out.tail(), RST_STREAM, id, ErrorCode::Protocol as u32);
+                        self.put_reset(id, ErrorCode::Protocol);
                     }
                     Ok(())
                 }
@@ -537,8 +534,12 @@ impl Connection {
 
     /// Sends `RST_STREAM` and records the stream as closed. No event is emitted.
     fn send_reset(&mut self, id: StreamId, code: ErrorCode) {
-        put_u32_frame(self.out.tail(), RST_STREAM, id, code as u32);
+        self.put_reset(id, code);
         self.closed.add(id, CloseReason::LocalReset);
+    }
+
+    fn put_reset(&mut self, id: StreamId, code: ErrorCode) {
+        put_u32_frame(self.out.tail(), RST_STREAM, id, code as u32);
     }
 
     fn on_settings(
@@ -586,22 +587,16 @@ impl Connection {
         Ok(())
     }
 
-    fn set_initial_window(&mut self, first: u32) -> Result<(), ConnectionError> {
-        if first > MAX_31_BITS {
-            return fail(
-                ErrorCode::FlowControl,
-                "flow control window exceeds 2^31 - 1",
-            );
+    fn set_initial_window(&mut self, size: u32) -> Result<(), ConnectionError> {
+        if size > MAX_31_BITS {
+            return Err(WINDOW_OVERFLOW);
         }
-        let change = i64::from(first) - self.initial_send_window;
-        self.initial_send_window = i64::from(first);
+        let change = i64::from(size) - self.initial_send_window;
+        self.initial_send_window = i64::from(size);
         for (id, stream) in &mut self.streams {
             stream.send_window += change;
             if stream.send_window > i64::from(MAX_31_BITS) {
-                return fail(
-                    ErrorCode::FlowControl,
-                    "flow control window exceeds 2^31 - 1",
-                );
+                return Err(WINDOW_OVERFLOW);
             }
             if !stream.is_ready && stream.can_send() {
                 stream.is_ready = true;
@@ -626,17 +621,14 @@ impl Connection {
             self.send_window += increment;
             return match increment {
                 0 => fail(ErrorCode::Protocol, "WINDOW_UPDATE increment is 0"),
-                _ if self.send_window > max => fail(
-                    ErrorCode::FlowControl,
-                    "flow control window exceeds 2^31 - 1",
-                ),
+                _ if self.send_window > max => Err(WINDOW_OVERFLOW),
                 _ => Ok(()),
             };
         }
         let Some(stream) = self.streams.get_mut(&id) else {
             self.check_not_idle(id)?;
             if increment == 0 {
-                put_u32_frame(self.out.tail(), RST_STREAM, id, ErrorCode::Protocol as u32);
+                self.put_reset(id, ErrorCode::Protocol);
             }
             return Ok(());
         };
@@ -697,7 +689,7 @@ impl Connection {
             if self.streams.contains_key(&id) {
                 self.stream_error(id, ErrorCode::Protocol, events);
             } else {
-                put_u32_frame(self.out.tail(), RST_STREAM, id, ErrorCode::Protocol as u32);
+                self.put_reset(id, ErrorCode::Protocol);
             }
         }
         Ok(())
@@ -735,32 +727,19 @@ impl Connection {
         let bytes = u32::try_from(bytes).expect("no more than the window");
         self.pending_window_update += bytes;
         if self.pending_window_update >= self.limits.connection_window / 2 {
-            put_u32_frame(
-                self.out.tail(),
-                WINDOW_UPDATE,
-                0,
-                self.pending_window_update,
-            );
-            self.receive_window += i64::from(self.pending_window_update);
-            self.pending_window_update = 0;
+            let increment = std::mem::take(&mut self.pending_window_update);
+            put_u32_frame(self.out.tail(), WINDOW_UPDATE, 0, increment);
+            self.receive_window += i64::from(increment);
         }
-        let Some(stream) = self
-            .streams
-            .get_mut(&id)
-            .filter(|stream| !stream.is_remote_closed)
-        else {
+        let stream = self.streams.get_mut(&id);
+        let Some(stream) = stream.filter(|stream| !stream.is_remote_closed) else {
             return;
         };
         stream.pending_window_update += bytes;
         if stream.pending_window_update >= self.limits.stream_window / 2 {
-            put_u32_frame(
-                self.out.tail(),
-                WINDOW_UPDATE,
-                id,
-                stream.pending_window_update,
-            );
-            stream.receive_window += i64::from(stream.pending_window_update);
-            stream.pending_window_update = 0;
+            let increment = std::mem::take(&mut stream.pending_window_update);
+            put_u32_frame(self.out.tail(), WINDOW_UPDATE, id, increment);
+            stream.receive_window += i64::from(increment);
         }
     }
 
@@ -935,10 +914,8 @@ impl Connection {
             name: Bytes::copy_from_slice(name),
             value: Bytes::copy_from_slice(value),
         };
-        self.queue(
-            id,
-            QueuedItem::Trailers(fields.into_iter().map(field).collect()),
-        );
+        let fields = fields.into_iter().map(field).collect();
+        self.queue(id, QueuedItem::Trailers(fields));
     }
 
     /// Ends a stream before its response is complete.
@@ -949,7 +926,7 @@ impl Connection {
     }
 
     fn queue(&mut self, id: StreamId, chunk: QueuedItem) {
-        let stream = self.streams.get_mut(&id).expect("the caller has looked");
+        let stream = self.streams.get_mut(&id).expect("the stream is open");
         if let QueuedItem::Data { bytes, .. } = &chunk {
             stream.queued_bytes += bytes.len();
         }

@@ -105,13 +105,8 @@ impl HeadBuilder {
         if self.size_left == 0 {
             return Err(HeadError::TooLarge);
         }
-        let RequestHead {
-            method,
-            scheme,
-            path,
-            ..
-        } = &self.head;
-        let is_complete = [method, scheme, path].iter().all(|part| !part.is_empty());
+        let required = [&self.head.method, &self.head.scheme, &self.head.path];
+        let is_complete = required.iter().all(|part| !part.is_empty());
         if is_complete && !self.is_malformed {
             Ok((self.head, self.length))
         } else {
@@ -121,15 +116,9 @@ impl HeadBuilder {
 
     /// Whether the fields are valid as trailers.
     pub(crate) fn are_trailers(&self) -> bool {
-        let RequestHead {
-            method,
-            scheme,
-            path,
-            authority,
-            ..
-        } = &self.head;
+        let required = [&self.head.method, &self.head.scheme, &self.head.path];
         let has_pseudo_header =
-            authority.is_some() || [method, scheme, path].iter().any(|it| !it.is_empty());
+            self.head.authority.is_some() || required.iter().any(|part| !part.is_empty());
         !has_pseudo_header && !self.is_malformed
     }
 }

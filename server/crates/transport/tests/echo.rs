@@ -24,7 +24,10 @@ async fn serve(mut socket: DuplexStream, output_max: usize) -> Connection {
     let mut connection = Connection::new(LIMITS);
     let (mut input, mut events) = (BytesMut::new(), Vec::new());
     let mut preface = [0; PREFACE.len()];
-    socket.read_exact(&mut preface).await.expect("a greeting");
+    socket
+        .read_exact(&mut preface)
+        .await
+        .expect("the client preface");
     assert_eq!(preface, PREFACE);
     loop {
         connection.fill(output_max);
@@ -40,7 +43,7 @@ async fn serve(mut socket: DuplexStream, output_max: usize) -> Connection {
         }
         connection
             .receive(&mut input, &mut events)
-            .expect("a good client");
+            .expect("valid frames");
         for event in events.drain(..) {
             echo(&mut connection, event);
         }
@@ -55,22 +58,22 @@ fn echo(connection: &mut Connection, event: Event) {
         Event::Request {
             stream,
             head,
-            end_stream: ends,
+            end_stream,
         } => {
             let path = (&b"path"[..], &head.path[..]);
             connection.send_headers(stream, 200, [path], false);
-            if ends {
+            if end_stream {
                 end(connection, stream);
             }
         }
         Event::Data {
             stream,
             bytes,
-            end_stream: ends,
+            end_stream,
         } => {
             connection.release(stream, bytes.len());
             connection.send_data(stream, bytes, false);
-            if ends {
+            if end_stream {
                 end(connection, stream);
             }
         }
@@ -104,7 +107,7 @@ async fn round_trip(
         sending.send_data(Bytes::new(), true).expect("sent");
     };
     let receive = async move {
-        let response = response.await.expect("an answer");
+        let response = response.await.expect("a response");
         assert_eq!(response.headers()["path"], path);
         let mut body = response.into_body();
         let mut received = Vec::with_capacity(expected);
@@ -232,7 +235,7 @@ fn frames_after_early_response_are_validated() {
         let mut events = Vec::new();
         connection
             .receive(&mut input, &mut events)
-            .expect("no end of the connection");
+            .expect("no connection error");
         for event in events {
             if let Event::Request { stream, .. } = event {
                 connection.send_headers(stream, 200, [], true);

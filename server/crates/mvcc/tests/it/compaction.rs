@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use mvcc::{
-    BATCH_OPERATIONS, ChangePosition, CompactionState, KeyRange, LeaseId, RangeQuery, ReadError,
-    RecordKey, Revision, RevisionError,
+    BATCH_OPERATIONS, ChangePosition, CompactionState, KeyRange, LeaseId, ReadError, RecordKey,
+    Revision, RevisionError,
 };
 
-use crate::fixture::{Fixture, history_from, pairs_at, single};
+use crate::fixture::{Fixture, history_from, pairs_at, query_at, single};
 
 #[test]
 fn compaction_keeps_latest_values_and_tombstone_at_compacted_revision() {
@@ -34,30 +34,18 @@ fn invalid_compactions_are_rejected_without_effect() {
     let mut member = Fixture::new();
     member.put("a", "1");
     let future = member.store.schedule_compaction(Revision(3));
-    assert_eq!(
-        future,
-        Err(RevisionError::FutureRevision {
-            current: Revision(2)
-        })
-    );
+    let current = Revision(2);
+    assert_eq!(future, Err(RevisionError::FutureRevision { current }));
     assert_eq!(member.store.compact_revision(), None);
     // There was no compaction yet, so revision 0 is accepted once.
     member.compact(Revision(0));
     let again = member.store.schedule_compaction(Revision(0));
-    assert_eq!(
-        again,
-        Err(RevisionError::Compacted {
-            oldest: Revision(0)
-        })
-    );
+    let oldest = Revision(0);
+    assert_eq!(again, Err(RevisionError::Compacted { oldest }));
     member.compact(Revision(2));
     let again = member.store.schedule_compaction(Revision(1));
-    assert_eq!(
-        again,
-        Err(RevisionError::Compacted {
-            oldest: Revision(2)
-        })
-    );
+    let oldest = Revision(2);
+    assert_eq!(again, Err(RevisionError::Compacted { oldest }));
     assert_eq!(pairs_at(&member.store.view(), Revision(2)), ["a=1"]);
 }
 
@@ -101,10 +89,7 @@ fn compaction_rejects_old_revisions_except_in_existing_views() {
     let before = member.store.view();
     let reading = before.history(Revision(2)).unwrap();
     member.store.schedule_compaction(Revision(5)).unwrap();
-    let query = RangeQuery {
-        revision: Some(Revision(4)),
-        ..RangeQuery::new(single("a"))
-    };
+    let query = query_at(single("a"), 4);
     let refused = member.store.view().range(&query);
     assert!(matches!(
         refused,
@@ -192,10 +177,8 @@ fn revision_is_restored_from_compact_revision_when_no_records_remain() {
             RecordKey::tombstone(ChangePosition::first(Revision(3))),
         ] {
             let (key, length) = key.encode();
-            member
-                .store
-                .batch_mut()
-                .delete("key", Bytes::copy_from_slice(&key[..length]));
+            let key = Bytes::copy_from_slice(&key[..length]);
+            member.store.batch_mut().delete("key", key);
         }
         let mut member = member.restart();
         assert!(member.stored_positions().is_empty());
@@ -221,10 +204,7 @@ fn txn_reads_are_independent_of_compaction_progress() {
     }
     member.commit();
     member.store.schedule_compaction(Revision(20)).unwrap();
-    let query = |at| RangeQuery {
-        revision: Some(Revision(at)),
-        ..RangeQuery::new(KeyRange::All)
-    };
+    let query = |at| query_at(KeyRange::All, at);
     let read_all = |member: &mut Fixture| {
         let change = member.store.write_txn();
         let results: Vec<_> = (1..=33)
@@ -286,6 +266,7 @@ fn watch_at_compacted_revision_gets_delete_event() {
 /// deleted in an earlier batch and the process crashed before the compaction ended.
 #[test]
 fn tombstone_at_compacted_revision_survives_crash_mid_compaction() {
+    let history = |member: &Fixture| history_from(&member.store.view(), Revision(121));
     for crash_after in 0..40 {
         let mut member = Fixture::new();
         for key in 0..60 {
@@ -303,17 +284,11 @@ fn tombstone_at_compacted_revision_survives_crash_mid_compaction() {
         }
         let mut member = member.crash();
         assert_eq!(member.store.revision(), Revision(121));
-        assert_eq!(
-            history_from(&member.store.view(), Revision(121)),
-            ["delete key-59 @121"]
-        );
+        assert_eq!(history(&member), ["delete key-59 @121"]);
         member.finish_compaction(5);
         let member = member.restart();
         assert_eq!(member.stored_positions(), ["121_0t"]);
-        assert_eq!(
-            history_from(&member.store.view(), Revision(121)),
-            ["delete key-59 @121"]
-        );
+        assert_eq!(history(&member), ["delete key-59 @121"]);
     }
 }
 

@@ -39,9 +39,7 @@ impl Fixture {
 
     /// Commits the current batch.
     pub(crate) fn commit(&mut self) {
-        let batch = self.store.take_batch();
-        let committed = self.file.commit(batch).unwrap();
-        self.store.batch_committed(committed).unwrap();
+        self.commit_around(|_| {});
     }
 
     /// Commits the current batch and calls `meanwhile` before the commit ends.
@@ -107,23 +105,17 @@ impl Fixture {
 
     /// The stored records of the file.
     pub(crate) fn entries(&self) -> Vec<(Bytes, Bytes)> {
-        let records = self
-            .file
-            .committed()
-            .bucket("key")
-            .unwrap()
-            .expect("the bucket exists");
+        let records = self.bucket("key");
         records.range(b"").unwrap().map(Result::unwrap).collect()
     }
 
     pub(crate) fn mark(&self, name: &str) -> Option<Bytes> {
-        let meta = self
-            .file
-            .committed()
-            .bucket("meta")
-            .unwrap()
-            .expect("the bucket exists");
-        meta.get(name.as_bytes()).unwrap()
+        self.bucket("meta").get(name.as_bytes()).unwrap()
+    }
+
+    fn bucket(&self, name: &str) -> storage::Bucket {
+        let bucket = self.file.committed().bucket(name).unwrap();
+        bucket.expect("the bucket exists")
     }
 }
 
@@ -131,15 +123,21 @@ pub(crate) fn single(key: &str) -> KeyRange {
     KeyRange::Single(Bytes::copy_from_slice(key.as_bytes()))
 }
 
+pub(crate) fn query_at(keys: KeyRange, revision: i64) -> RangeQuery {
+    RangeQuery {
+        revision: Some(Revision(revision)),
+        ..RangeQuery::new(keys)
+    }
+}
+
+pub(crate) fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
 /// `key=value` of every pair at a revision.
 pub(crate) fn pairs_at(view: &View, revision: Revision) -> Vec<String> {
-    let query = RangeQuery {
-        revision: Some(revision),
-        ..RangeQuery::new(KeyRange::All)
-    };
-    let result = view.range(&query).unwrap();
+    let result = view.range(&query_at(KeyRange::All, revision.0)).unwrap();
     assert_eq!(result.count, result.pairs.len() as u64);
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     result
         .pairs
         .iter()
@@ -156,7 +154,6 @@ pub(crate) fn history_from(view: &View, revision: Revision) -> Vec<String> {
 }
 
 fn format_event(event: &Event) -> String {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (key, at) = (text(event.pair.key()), event.pair.mod_revision);
     match event.kind {
         EventKind::Put => format!("put {key}={} @{at}", text(event.pair.value())),

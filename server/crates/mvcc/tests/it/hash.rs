@@ -82,18 +82,9 @@ fn hashes_before_the_compaction_or_in_the_future_are_refused() {
         Err(ReadError::Rejected(error)) => error,
         other => panic!("{other:?}"),
     };
-    assert_eq!(
-        refused(3),
-        RevisionError::Compacted {
-            oldest: Revision(4)
-        }
-    );
-    assert_eq!(
-        refused(7),
-        RevisionError::FutureRevision {
-            current: Revision(6)
-        }
-    );
+    let (oldest, current) = (Revision(4), Revision(6));
+    assert_eq!(refused(3), RevisionError::Compacted { oldest });
+    assert_eq!(refused(7), RevisionError::FutureRevision { current });
     assert!(view.hash(Some(Revision(4))).is_ok());
 }
 

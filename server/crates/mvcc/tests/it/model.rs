@@ -11,7 +11,7 @@ use mvcc::{
 };
 use proptest::prelude::*;
 
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, query_at};
 
 /// A pair in the model.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,27 +137,14 @@ impl Model {
         if query.order == RangeOrder::Unspecified && !filters.is_set() {
             pairs.truncate(limit.saturating_add(1));
         }
-        pairs.retain(|(_, pair)| {
-            filters
-                .mod_revision_min
-                .is_none_or(|min| pair.modified >= min.0)
-                && filters
-                    .mod_revision_max
-                    .is_none_or(|max| pair.modified <= max.0)
-                && filters
-                    .create_revision_min
-                    .is_none_or(|min| pair.create >= min.0)
-                && filters
-                    .create_revision_max
-                    .is_none_or(|max| pair.create <= max.0)
-        });
-        pairs.sort_by(|left, right| match query.sort_by {
-            SortBy::Key => left.0.cmp(&right.0),
-            SortBy::Version => left.1.version.cmp(&right.1.version),
-            SortBy::CreateRevision => left.1.create.cmp(&right.1.create),
-            SortBy::ModRevision => left.1.modified.cmp(&right.1.modified),
-            SortBy::Value => left.1.value.cmp(&right.1.value),
-        });
+        let inside = |value: i64, min: Option<Revision>, max: Option<Revision>| {
+            min.is_none_or(|min| value >= min.0) && max.is_none_or(|max| value <= max.0)
+        };
+        let (min, max) = (filters.mod_revision_min, filters.mod_revision_max);
+        pairs.retain(|(_, pair)| inside(pair.modified, min, max));
+        let (min, max) = (filters.create_revision_min, filters.create_revision_max);
+        pairs.retain(|(_, pair)| inside(pair.create, min, max));
+        pairs.sort_by_cached_key(|pair| sort_value(query, pair));
         if query.order == RangeOrder::Descending {
             pairs.reverse();
         }
@@ -237,10 +224,7 @@ fn check_view(view: &View, model: &Model) {
     );
     let oldest = model.compacted.unwrap_or(0).max(1);
     for at in oldest..=model.revision() {
-        let query = RangeQuery {
-            revision: Some(Revision(at)),
-            ..RangeQuery::new(KeyRange::All)
-        };
+        let query = query_at(KeyRange::All, at);
         check_query(view, model, &query);
     }
     let mut actual_history = Vec::new();
@@ -287,11 +271,8 @@ fn check_versions(view: &View, model: &Model, oldest: i64) {
         let events = events.filter(survives);
         events
             .map(|event| {
-                (
-                    event.position,
-                    event.kind == EventKind::Put,
-                    to_model(&event.pair),
-                )
+                let is_put = event.kind == EventKind::Put;
+                (event.position, is_put, to_model(&event.pair))
             })
             .collect()
     };
@@ -489,14 +470,9 @@ fn expected_records(model: &Model) -> Vec<String> {
     let compacted = model.compacted.unwrap_or(-1);
     let mut records = Vec::new();
     let mut newest: BTreeMap<&[u8], (i64, usize)> = BTreeMap::new();
-    for (at, changes) in model
-        .changes
-        .iter()
-        .enumerate()
-        .take((compacted + 1) as usize)
-    {
+    for (at, changes) in (0..=compacted).zip(&model.changes) {
         for (sub, (key, _)) in changes.iter().enumerate() {
-            newest.insert(key, (at as i64, sub));
+            newest.insert(key, (at, sub));
         }
     }
     for (at, changes) in model.changes.iter().enumerate() {
@@ -508,10 +484,8 @@ fn expected_records(model: &Model) -> Vec<String> {
                 Some(_) => at > compacted || last,
             };
             if survives {
-                records.push(format!(
-                    "{at}_{sub}{}",
-                    if pair.is_none() { "t" } else { "" }
-                ));
+                let mark = if pair.is_none() { "t" } else { "" };
+                records.push(format!("{at}_{sub}{mark}"));
             }
         }
     }

@@ -9,7 +9,7 @@ use mvcc::{
 };
 use storage::Batch;
 
-use crate::fixture::{Fixture, history_from, pairs_at, single};
+use crate::fixture::{Fixture, history_from, pairs_at, query_at, single, text};
 
 #[test]
 fn new_store_stays_at_revision_1_until_changed() {
@@ -48,10 +48,7 @@ fn a_transaction_is_one_revision_and_sees_its_own_changes() {
     );
     assert!(change.get(b"b").unwrap().is_none());
     // The state before the transaction can still be read at its revision.
-    let before = RangeQuery {
-        revision: Some(Revision(2)),
-        ..RangeQuery::new(KeyRange::All)
-    };
+    let before = query_at(KeyRange::All, 2);
     assert_eq!(change.range(&before).unwrap().pairs[0].value(), b"1");
     let changed = change.finish().expect("the transaction has changes");
     assert_eq!(changed.revision, Revision(3));
@@ -96,29 +93,20 @@ fn limit_without_sort_order_sorts_only_the_first_keys() {
         };
         let result = member.store.range(&query).unwrap();
         assert_eq!((result.count, result.more), (4, true));
-        let key = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         result
             .pairs
             .iter()
-            .map(|pair| format!("{}{}", key(pair.key()), key(pair.value())))
+            .map(|pair| text(pair.key()) + &text(pair.value()))
             .collect::<Vec<_>>()
     };
-    assert_eq!(
-        run_query(RangeOrder::Unspecified, RangeContent::Pairs),
-        ["c7", "b8"]
-    );
-    assert_eq!(
-        run_query(RangeOrder::Ascending, RangeContent::Pairs),
-        ["d0", "c7"]
-    );
-    assert_eq!(
-        run_query(RangeOrder::Descending, RangeContent::Pairs),
-        ["a9", "b8"]
-    );
-    assert_eq!(
-        run_query(RangeOrder::Descending, RangeContent::KeysOnly),
-        ["a", "b"]
-    );
+    for (order, content, expected) in [
+        (RangeOrder::Unspecified, RangeContent::Pairs, ["c7", "b8"]),
+        (RangeOrder::Ascending, RangeContent::Pairs, ["d0", "c7"]),
+        (RangeOrder::Descending, RangeContent::Pairs, ["a9", "b8"]),
+        (RangeOrder::Descending, RangeContent::KeysOnly, ["a", "b"]),
+    ] {
+        assert_eq!(run_query(order, content), expected);
+    }
 }
 
 #[test]
@@ -233,11 +221,9 @@ fn views_are_consistent_under_concurrent_writes() {
         }
     }
     drop(senders);
-    assert!(
-        readers
-            .into_iter()
-            .all(|reader| reader.join().unwrap() == 600)
-    );
+    for reader in readers {
+        assert_eq!(reader.join().unwrap(), 600);
+    }
 }
 
 /// `etcdutl snapshot restore --bump-revision` writes an empty record.
@@ -246,10 +232,8 @@ fn empty_record_from_etcdutl_bump_revision_raises_revision_but_adds_no_key() {
     let mut member = Fixture::new();
     member.put("a", "1");
     let key = b"\0\0\0\0\0\0\x03\xe8_\0\0\0\0\0\0\0\0";
-    member
-        .store
-        .batch_mut()
-        .put("key", Bytes::from_static(key), Bytes::new());
+    let batch = member.store.batch_mut();
+    batch.put("key", Bytes::from_static(key), Bytes::new());
     let mut member = member.restart();
     assert_eq!(member.store.revision(), Revision(1000));
     assert_eq!(pairs_at(&member.store.view(), Revision(1000)), ["a=1"]);
@@ -269,11 +253,8 @@ fn lease_attachments_are_restored_on_open() {
     let mut member = Fixture::new();
     let put = |member: &mut Fixture, key: &str, lease: i64| {
         let mut change = member.store.write_txn();
-        change.put(
-            key.as_bytes(),
-            b"v",
-            Some(lease).filter(|id| *id != 0).map(LeaseId),
-        );
+        let lease = (lease != 0).then_some(LeaseId(lease));
+        change.put(key.as_bytes(), b"v", lease);
         change.finish();
     };
     put(&mut member, "stays", 5);
@@ -350,10 +331,7 @@ fn revision_errors_use_etcd_messages() {
     member.compact(Revision(4));
     let view = member.store.view();
     let run_query = |revision| {
-        let query = RangeQuery {
-            revision: Some(Revision(revision)),
-            ..RangeQuery::new(single("a"))
-        };
+        let query = query_at(single("a"), revision);
         view.range(&query).map(|result| result.count)
     };
     assert_eq!(run_query(4).unwrap(), 1);

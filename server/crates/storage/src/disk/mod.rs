@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 use map::Map;
 
+use crate::StorageError;
+
 /// The directory that contains `path`. Unlike [`Path::parent`], this never returns an empty path for a bare file name,
 /// because an empty path cannot be opened.
 pub fn parent_dir(path: &Path) -> &Path {
@@ -21,6 +23,63 @@ pub fn parent_dir(path: &Path) -> &Path {
         Some(parent) => parent,
         None => path,
     }
+}
+
+// The following functions add the operation and the path to the operating system's error.
+
+pub(crate) fn path_exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
+    disk.exists(path)
+        .map_err(StorageError::io("check for", path))
+}
+
+pub(crate) fn open_file(
+    disk: &dyn Disk,
+    path: &Path,
+    mode: OpenMode,
+) -> Result<Arc<dyn File>, StorageError> {
+    let action = match mode {
+        OpenMode::Create => "create",
+        OpenMode::Read | OpenMode::Write => "open",
+    };
+    disk.open(path, mode)
+        .map_err(StorageError::io(action, path))
+}
+
+pub(crate) fn remove_if_exists(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
+    if path_exists(disk, path)? {
+        disk.remove(path)
+            .map_err(StorageError::io("remove", path))?;
+    }
+    Ok(())
+}
+
+/// Creates an empty file. A file with this name, left by an interrupted attempt, is removed first.
+pub(crate) fn recreate_file(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
+    remove_if_exists(disk, path)?;
+    open_file(disk, path, OpenMode::Create)
+}
+
+pub(crate) fn sync_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
+    disk.sync_dir(dir).map_err(StorageError::io("sync", dir))
+}
+
+pub(crate) fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StorageError> {
+    disk.rename(from, to)
+        .map_err(StorageError::io("rename", from))
+}
+
+pub(crate) fn file_size(file: &dyn File, path: &Path) -> Result<u64, StorageError> {
+    file.size()
+        .map_err(StorageError::io("get the size of", path))
+}
+
+/// Takes the lock, or fails with [`StorageError::Locked`] if another process holds it.
+pub(crate) fn lock_file(file: &dyn File, kind: LockKind, path: &Path) -> Result<(), StorageError> {
+    if file.lock(kind).map_err(StorageError::io("lock", path))? {
+        return Ok(());
+    }
+    let path = path.to_owned();
+    Err(StorageError::Locked { path })
 }
 
 /// How [`Disk::open`] opens a file.

@@ -393,18 +393,11 @@ impl NameChange {
         location: &EntryLocation,
         node: Option<Node>,
     ) {
-        match node {
-            Some(node) => {
-                names.insert(location.name.clone(), node);
-            }
-            None => {
-                if names
-                    .get(&location.name)
-                    .is_some_and(|found| found.id() == self.node.id())
-                {
-                    names.remove(&location.name);
-                }
-            }
+        let is_same_node = |found: &Node| found.id() == self.node.id();
+        if let Some(node) = node {
+            names.insert(location.name.clone(), node);
+        } else if names.get(&location.name).is_some_and(is_same_node) {
+            names.remove(&location.name);
         }
     }
 }
@@ -532,12 +525,8 @@ impl Disk for SimulatedDisk {
         let disk_state = self.disk_state();
         disk_state.check_power()?;
         let dir = disk_state.find_dir(path)?;
-        let names = lock_unpoisoned(&dir.names)
-            .volatile
-            .keys()
-            .cloned()
-            .collect();
-        Ok(names)
+        let names = lock_unpoisoned(&dir.names);
+        Ok(names.volatile.keys().cloned().collect())
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -553,13 +542,8 @@ fn remove_all_in(disk_state: &mut DiskState, dir: &Arc<Dir>) {
         if let Node::Dir(inner) = &node {
             remove_all_in(disk_state, inner);
         }
-        disk_state.unlink(
-            EntryLocation {
-                dir: Arc::clone(dir),
-                name,
-            },
-            node,
-        );
+        let dir = Arc::clone(dir);
+        disk_state.unlink(EntryLocation { dir, name }, node);
     }
 }
 
@@ -802,12 +786,8 @@ impl InodeState {
     /// after that write.
     fn newest_surviving_writes(&self, policy: &mut LossPolicy) -> BTreeMap<u64, usize> {
         let mut newest_writes = BTreeMap::new();
-        for (number, change) in self
-            .unsynced
-            .iter()
-            .enumerate()
-            .filter(|(_, c)| c.is_write())
-        {
+        let changes = self.unsynced.iter().enumerate();
+        for (number, change) in changes.filter(|(_, change)| change.is_write()) {
             let write = policy.write_survival(change.call);
             for sector in change.sectors() {
                 if policy.keeps_sector(write) {

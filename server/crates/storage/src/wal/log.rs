@@ -13,7 +13,9 @@ use super::repair::{self, Tail, UNSYNCED_BYTES_MAX};
 use super::segment::{Segment, SegmentName, list_segments, lock};
 use super::zero_fill::{ZeroFillMode, ZeroFillOptions, ZeroFiller, tmp_name};
 use crate::StorageError;
-use crate::disk::{Disk, OpenMode, parent_dir};
+use crate::disk::{
+    Disk, parent_dir, path_exists, recreate_file, remove_if_exists, rename, sync_dir,
+};
 
 /// Maximum memory that the write buffer keeps between batches. A larger buffer is freed after its batch.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
@@ -108,19 +110,11 @@ impl LockedLog {
 
         // 2. Remove segments that were being prepared; their content is undefined.
         for number in 0..2 {
-            let path = dir.join(tmp_name(number));
-            if disk
-                .exists(&path)
-                .map_err(StorageError::io("check for", &path))?
-            {
-                disk.remove(&path)
-                    .map_err(StorageError::io("remove", &path))?;
-            }
+            remove_if_exists(&*disk, &dir.join(tmp_name(number)))?;
         }
 
         // 3. Sync the directory: the previous process may have ended before it made the file names durable.
-        disk.sync_dir(&dir)
-            .map_err(StorageError::io("sync", &dir))?;
+        sync_dir(&*disk, &dir)?;
         sync_parent_dir(&*disk, &dir, true)?;
 
         let (metadata, hard_state) = (recovered.metadata, recovered.hard_state);
@@ -143,10 +137,7 @@ impl Log {
     /// # Errors
     /// When the directory exists but cannot be read.
     pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
-        if !disk
-            .exists(dir)
-            .map_err(StorageError::io("check for", dir))?
-        {
+        if !path_exists(disk, dir)? {
             return Ok(false);
         }
         let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
@@ -221,21 +212,16 @@ impl Log {
         let names = segments_for(&*disk, dir, start.index)?;
         let open = |name: &SegmentName| Segment::open_to_write(&*disk, dir, *name);
         let segments = names.iter().map(open).collect::<Result<Vec<_>, _>>()?;
-        let Replay {
-            recovered,
-            scan,
-            last_index,
-            tail,
-        } = Replay::run(Scan::new(dir, segments.clone())?, start)?;
+        let replay = Replay::run(Scan::new(dir, segments.clone())?, start)?;
         Ok(LockedLog {
             disk,
             dir: dir.to_owned(),
             segments,
-            position: scan.offset,
-            crc: scan.crc,
-            last_index,
-            tail,
-            recovered,
+            position: replay.scan.offset,
+            crc: replay.scan.crc,
+            last_index: replay.last_index,
+            tail: replay.tail,
+            recovered: replay.recovered,
         })
     }
 
@@ -350,9 +336,7 @@ impl Log {
                 .remove(&path)
                 .map_err(StorageError::io("remove", &path))?;
             // Sync the directory after each removal, so that a power loss cannot leave a gap between segments.
-            self.disk
-                .sync_dir(&self.dir)
-                .map_err(StorageError::io("sync", &self.dir))?;
+            sync_dir(&*self.disk, &self.dir)?;
             removed.push(path);
         }
         Ok(removed)
@@ -395,10 +379,9 @@ impl Log {
         self.must_sync = true;
         self.entries_unsynced = true;
         if self.encoder.frames.len() as u64 >= UNSYNCED_BYTES_MAX {
-            self.flush()
-        } else {
-            Ok(())
+            self.flush()?;
         }
+        Ok(())
     }
 
     /// Writes the encoded frames. If they would exceed the limit of unsynced bytes, they are written in parts with a
@@ -442,10 +425,9 @@ impl Log {
 
     fn cut_if_full(&mut self) -> Result<(), StorageError> {
         if self.position >= self.options.segment_size {
-            self.cut()
-        } else {
-            Ok(())
+            self.cut()?;
         }
+        Ok(())
     }
 
     /// Switches to the next segment. Everything appended before is durable afterwards.
@@ -478,14 +460,10 @@ impl Log {
             index: Index(self.last_index.0 + 1),
         };
         let path = self.dir.join(name.file_name());
-        self.disk
-            .rename(&next.path, &path)
-            .map_err(StorageError::io("rename", &next.path))?;
-        self.disk
-            .sync_dir(&self.dir)
-            .map_err(StorageError::io("sync", &self.dir))?;
+        rename(&*self.disk, &next.path, &path)?;
+        sync_dir(&*self.disk, &self.dir)?;
 
-        self.filler.activate(&path, head, next.zeroed())?;
+        self.filler.activate(&path, head, next.zeroed)?;
         self.segments.push_back(Segment {
             name,
             path,
@@ -545,9 +523,7 @@ impl CreatedLog {
     ) -> Result<CreatedLog, StorageError> {
         // 1. Create the directory unless it exists. An existing directory may be a mount point whose parent belongs to
         // another user.
-        let exists = disk
-            .exists(dir)
-            .map_err(StorageError::io("check for", dir))?;
+        let exists = path_exists(disk, dir)?;
         if exists {
             require_empty_dir(disk, dir)?;
         } else {
@@ -562,16 +538,7 @@ impl CreatedLog {
             index: Index(0),
         };
         let path = dir.join(tmp_name(0));
-        if disk
-            .exists(&path)
-            .map_err(StorageError::io("check for", &path))?
-        {
-            disk.remove(&path)
-                .map_err(StorageError::io("remove", &path))?;
-        }
-        let file = disk
-            .open(&path, OpenMode::Create)
-            .map_err(StorageError::io("create", &path))?;
+        let file = recreate_file(disk, &path)?;
         lock(&*file, &path)?;
         file.allocate(segment_size)
             .map_err(StorageError::io("allocate", &path))?;
@@ -595,9 +562,8 @@ impl CreatedLog {
 
         // 3. Rename the segment to its final name. From this moment on the log exists.
         let named = dir.join(name.file_name());
-        disk.rename(&path, &named)
-            .map_err(StorageError::io("rename", &path))?;
-        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
+        rename(disk, &path, &named)?;
+        sync_dir(disk, dir)?;
 
         Ok(CreatedLog {
             segment: Segment {

@@ -66,7 +66,7 @@ impl Records {
         let (file, end) = (self.scan.path().to_owned(), self.scan.offset);
         Ok(match step {
             ScanStep::Record => {
-                let (size, crc) = (self.scan.frame_size(), self.scan.crc);
+                let (size, crc) = (self.scan.frame.size(), self.scan.crc);
                 let item = LogItem::Record {
                     record: self.scan.content()?,
                     size,
@@ -299,11 +299,6 @@ impl Scan {
 
     pub(crate) fn kind(&self) -> RecordKind {
         self.kind
-    }
-
-    /// Size of the last record's frame in bytes.
-    fn frame_size(&self) -> u64 {
-        self.frame.size()
     }
 
     /// Decodes the last record.

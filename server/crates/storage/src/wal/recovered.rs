@@ -92,24 +92,16 @@ impl Replay {
         replay_state.finish(&scan)?;
         let end = scan.offset;
         let tail = repair::examine_tail(scan.newest(), end, torn)?;
-        let ReplayState {
-            metadata,
-            hard_state,
-            entries,
-            last_index,
-            ..
-        } = replay_state;
-        let metadata = metadata.unwrap_or_default();
         let recovered = Recovered {
-            metadata,
-            hard_state,
-            entries,
+            metadata: replay_state.metadata.unwrap_or_default(),
+            hard_state: replay_state.hard_state,
+            entries: replay_state.entries,
             repaired: None,
         };
         Ok(Replay {
             recovered,
             scan,
-            last_index: last_index.max(start.index),
+            last_index: replay_state.last_index.max(start.index),
             tail,
         })
     }

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use super::record::{FRAME_HEAD_SIZE, FrameHead, RawRecord, RecordKind};
 use super::segment::{FrameAt, Segment, SegmentReader};
 use crate::StorageError;
-use crate::disk::{Disk, OpenMode, parent_dir};
+use crate::disk::{Disk, parent_dir, recreate_file, sync_dir};
 
 /// Maximum number of unsynced bytes in the log: [`super::Log`] syncs before it would exceed this limit. A power loss
 /// can therefore affect only this many bytes on either side of the end of the valid records. Recovery rewrites that
@@ -186,16 +186,7 @@ pub(super) fn keep_copy(disk: &dyn Disk, segment: &Segment) -> Result<PathBuf, S
     let mut name = segment.path.clone().into_os_string();
     name.push(".broken");
     let path = PathBuf::from(name);
-    if disk
-        .exists(&path)
-        .map_err(StorageError::io("check for", &path))?
-    {
-        disk.remove(&path)
-            .map_err(StorageError::io("remove", &path))?;
-    }
-    let copy = disk
-        .open(&path, OpenMode::Create)
-        .map_err(StorageError::io("create", &path))?;
+    let copy = recreate_file(disk, &path)?;
     let mut reader = SegmentReader::new(segment.clone())?;
     let mut offset = 0;
     while offset < reader.size {
@@ -211,8 +202,7 @@ pub(super) fn keep_copy(disk: &dyn Disk, segment: &Segment) -> Result<PathBuf, S
     copy.set_size(reader.size)
         .map_err(StorageError::io("resize", &path))?;
     copy.sync().map_err(StorageError::io("sync", &path))?;
-    let dir = parent_dir(&path);
-    disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
+    sync_dir(disk, parent_dir(&path))?;
     Ok(path)
 }
 

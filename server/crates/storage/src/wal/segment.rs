@@ -8,7 +8,7 @@ use super::entry::Index;
 use super::protobuf::COUNTER_MAX;
 use super::record::{FRAME_BYTES_MAX, FRAME_HEAD_SIZE, FrameHead, RawRecord, RecordKind};
 use crate::StorageError;
-use crate::disk::{Disk, File, LockKind, OpenMode};
+use crate::disk::{Disk, File, LockKind, OpenMode, file_size, lock_file, open_file};
 
 /// Number of bytes read at a time. This is large enough to make the cost of system calls negligible, but small compared
 /// with a segment.
@@ -79,9 +79,7 @@ impl Segment {
         name: SegmentName,
     ) -> Result<Segment, StorageError> {
         let path = dir.join(name.file_name());
-        let file = disk
-            .open(&path, OpenMode::Read)
-            .map_err(StorageError::io("open", &path))?;
+        let file = open_file(disk, &path, OpenMode::Read)?;
         Ok(Segment { name, path, file })
     }
 
@@ -92,9 +90,7 @@ impl Segment {
         name: SegmentName,
     ) -> Result<Segment, StorageError> {
         let path = dir.join(name.file_name());
-        let file = disk
-            .open(&path, OpenMode::Write)
-            .map_err(StorageError::io("open", &path))?;
+        let file = open_file(disk, &path, OpenMode::Write)?;
         lock(&*file, &path)?;
         Ok(Segment { name, path, file })
     }
@@ -102,13 +98,7 @@ impl Segment {
 
 /// Takes the same lock as etcd does on segments that it may write.
 pub(crate) fn lock(file: &dyn File, path: &Path) -> Result<(), StorageError> {
-    match file.lock(LockKind::OpenFileDescription) {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(StorageError::Locked {
-            path: path.to_owned(),
-        }),
-        Err(error) => Err(StorageError::io("lock", path)(error)),
-    }
+    lock_file(file, LockKind::OpenFileDescription, path)
 }
 
 /// What a segment contains at an offset.
@@ -138,13 +128,9 @@ pub(crate) struct SegmentReader {
 
 impl SegmentReader {
     pub(crate) fn new(segment: Segment) -> Result<SegmentReader, StorageError> {
-        let size = segment
-            .file
-            .size()
-            .map_err(StorageError::io("get the size of", &segment.path))?;
         Ok(SegmentReader {
+            size: file_size(&*segment.file, &segment.path)?,
             segment,
-            size,
             window: Vec::new(),
             window_start: 0,
         })
@@ -232,8 +218,7 @@ impl SegmentReader {
     /// Drops the buffer and rereads the file size: a member may be writing the segment.
     pub(crate) fn refresh(&mut self) -> Result<(), StorageError> {
         self.drop_window();
-        let size = self.segment.file.size();
-        self.size = size.map_err(StorageError::io("get the size of", &self.segment.path))?;
+        self.size = file_size(&*self.segment.file, &self.segment.path)?;
         Ok(())
     }
 

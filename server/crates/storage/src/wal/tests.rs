@@ -50,6 +50,12 @@ fn create(disk: &SimulatedDisk, options: Options) -> Result<Log, StorageError> {
     Log::create(Arc::new(disk.clone()), dir(), METADATA, &[], options)
 }
 
+fn new_log(options: Options) -> (SimulatedDisk, Log) {
+    let disk = new_disk();
+    let log = create(&disk, options).unwrap();
+    (disk, log)
+}
+
 fn open(disk: &SimulatedDisk, options: Options) -> Result<(Log, Recovered), StorageError> {
     open_after(disk, SnapshotPoint::default(), options)
 }
@@ -67,6 +73,13 @@ fn open_after(
     opened
 }
 
+/// Checks that `result` is an error whose message contains `reason`.
+#[track_caller]
+fn assert_fails<T>(result: Result<T, StorageError>, reason: &str) {
+    let error = result.err().expect("an error").to_string();
+    assert!(error.contains(reason), "{error}");
+}
+
 fn entry(term: u64, index: u64, data: impl Into<Bytes>) -> Entry {
     Entry {
         kind: EntryKind::Normal,
@@ -81,6 +94,13 @@ fn state(term: u64, commit: u64) -> HardState {
         term: Term(term),
         vote: NodeId(7),
         commit: Index(commit),
+    }
+}
+
+fn point(term: u64, index: u64) -> SnapshotPoint {
+    SnapshotPoint {
+        index: Index(index),
+        term: Term(term),
     }
 }
 
@@ -104,11 +124,8 @@ fn append_one(log: &mut Log, index: u64, size: usize) {
 }
 
 fn indices(recovered: &Recovered) -> Vec<u64> {
-    recovered
-        .entries
-        .iter()
-        .map(|entry| entry.index.0)
-        .collect()
+    let entries = recovered.entries.iter();
+    entries.map(|entry| entry.index.0).collect()
 }
 
 fn read_file(disk: &SimulatedDisk, path: &Path) -> Vec<u8> {

@@ -15,7 +15,7 @@ use std::thread::{self, JoinHandle};
 
 use super::segment::lock;
 use crate::StorageError;
-use crate::disk::{Disk, File, OpenMode};
+use crate::disk::{Disk, File, OpenMode, open_file, recreate_file};
 
 /// Selects which thread writes zeros ahead and prepares segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,8 @@ pub(super) struct ZeroFiller {
 pub(super) struct PreparedSegment {
     pub(super) file: Arc<dyn File>,
     pub(super) path: PathBuf,
-    zeroed: u64,
+    /// Zeros have been written up to this offset.
+    pub(super) zeroed: u64,
 }
 
 pub(super) struct ZeroFillOptions {
@@ -224,12 +225,6 @@ impl Drop for ZeroFiller {
     }
 }
 
-impl PreparedSegment {
-    pub(super) fn zeroed(&self) -> u64 {
-        self.zeroed
-    }
-}
-
 impl ActiveSegment {
     fn open(
         disk: &dyn Disk,
@@ -237,11 +232,8 @@ impl ActiveSegment {
         used: u64,
         zeroed: u64,
     ) -> Result<ActiveSegment, StorageError> {
-        let file = disk
-            .open(path, OpenMode::Write)
-            .map_err(StorageError::io("open", path))?;
         Ok(ActiveSegment {
-            file,
+            file: open_file(disk, path, OpenMode::Write)?,
             path: path.to_owned(),
             used,
             zeroed,
@@ -305,10 +297,7 @@ impl FillState {
     }
 
     fn take_error(&mut self) -> Result<(), StorageError> {
-        match self.error.take() {
-            Some(error) => Err(error),
-            None => Ok(()),
-        }
+        self.error.take().map_or(Ok(()), Err)
     }
 }
 
@@ -383,11 +372,8 @@ impl Shared {
             prepared.zeroed = self.options.segment_size;
             return NextSegment::Ready(prepared);
         }
-        match prepared
-            .file
-            .sync()
-            .map_err(StorageError::io("sync", &prepared.path))
-        {
+        let synced = prepared.file.sync();
+        match synced.map_err(StorageError::io("sync", &prepared.path)) {
             Ok(()) => {
                 prepared.zeroed = end;
                 NextSegment::Ready(prepared)
@@ -401,25 +387,10 @@ impl Shared {
 
     /// Creates a segment file `<number mod 2>.tmp`, locked and fully allocated.
     fn prepare(&self, number: u64) -> Result<PreparedSegment, StorageError> {
-        let ZeroFillOptions {
-            disk,
-            dir,
-            segment_size,
-            ..
-        } = &self.options;
-        let path = dir.join(tmp_name(number));
-        if disk
-            .exists(&path)
-            .map_err(StorageError::io("check for", &path))?
-        {
-            disk.remove(&path)
-                .map_err(StorageError::io("remove", &path))?;
-        }
-        let file = disk
-            .open(&path, OpenMode::Create)
-            .map_err(StorageError::io("create", &path))?;
+        let path = self.options.dir.join(tmp_name(number));
+        let file = recreate_file(&*self.options.disk, &path)?;
         lock(&*file, &path)?;
-        file.allocate(*segment_size)
+        file.allocate(self.options.segment_size)
             .map_err(StorageError::io("allocate", &path))?;
         Ok(PreparedSegment {
             file,

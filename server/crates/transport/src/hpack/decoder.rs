@@ -64,9 +64,7 @@ impl Decoder {
         let value = decode_string(block)?;
         Ok(HeaderField { name, value })
     }
-}
 
-impl Decoder {
     /// The version of the dynamic table. It changes whenever the same block may decode differently.
     pub(crate) fn table_state(&self) -> u64 {
         self.table.version()

@@ -2,14 +2,14 @@ use proptest::prelude::*;
 
 use super::*;
 
-const FILE: &str = "/folder/file";
+const FILE: &str = "/dir/file";
 
 fn disk_with_file() -> (SimulatedDisk, Arc<dyn File>) {
     let disk = SimulatedDisk::new();
-    disk.create_dir(Path::new("/folder")).unwrap();
+    disk.create_dir(Path::new("/dir")).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
     let file = disk.open(Path::new(FILE), OpenMode::Create).unwrap();
-    disk.sync_dir(Path::new("/folder")).unwrap();
+    disk.sync_dir(Path::new("/dir")).unwrap();
     (disk, file)
 }
 
@@ -137,27 +137,19 @@ fn dir_entries_are_durable_only_after_dir_sync() {
     let (disk, file) = disk_with_file();
     file.write_at(b"old", 0).unwrap();
     file.sync().unwrap();
-    let new = disk
-        .open(Path::new("/folder/new"), OpenMode::Create)
-        .unwrap();
+    let new = disk.open(Path::new("/dir/new"), OpenMode::Create).unwrap();
     new.write_at(b"new", 0).unwrap();
     new.sync().unwrap();
-    disk.rename(Path::new("/folder/new"), Path::new(FILE))
-        .unwrap();
+    disk.rename(Path::new("/dir/new"), Path::new(FILE)).unwrap();
     let mut seen = std::collections::BTreeSet::new();
     for loss in losses() {
         let found = disk.crash(loss);
         seen.insert((
             content(&found, FILE),
-            found.list(Path::new("/folder")).unwrap(),
+            found.list(Path::new("/dir")).unwrap(),
         ));
     }
-    let names = |names: &[&str]| {
-        names
-            .iter()
-            .map(|name| (*name).to_owned())
-            .collect::<Vec<_>>()
-    };
+    let names = |names: &[&str]| Vec::from_iter(names.iter().map(ToString::to_string));
     let expected = [
         (b"old".to_vec(), names(&["file"])),
         (b"old".to_vec(), names(&["file", "new"])),
@@ -165,11 +157,11 @@ fn dir_entries_are_durable_only_after_dir_sync() {
     ];
     assert_eq!(seen, expected.into_iter().collect());
 
-    disk.sync_dir(Path::new("/folder")).unwrap();
+    disk.sync_dir(Path::new("/dir")).unwrap();
     for loss in losses() {
         let found = disk.crash(loss);
         assert_eq!(content(&found, FILE), b"new");
-        assert_eq!(found.list(Path::new("/folder")).unwrap(), ["file"]);
+        assert_eq!(found.list(Path::new("/dir")).unwrap(), ["file"]);
     }
     disk.remove(Path::new(FILE)).unwrap();
     let left: Vec<_> = losses()
@@ -181,21 +173,17 @@ fn dir_entries_are_durable_only_after_dir_sync() {
 #[test]
 fn renamed_dir_keeps_its_synced_entries() {
     let (disk, _file) = disk_with_file();
-    disk.rename(Path::new("/folder"), Path::new("/moved"))
-        .unwrap();
+    disk.rename(Path::new("/dir"), Path::new("/moved")).unwrap();
     for loss in losses() {
         let found = disk.crash(loss);
-        let old = found.exists(Path::new("/folder/file")).unwrap();
+        let old = found.exists(Path::new("/dir/file")).unwrap();
         let new = found.exists(Path::new("/moved/file")).unwrap();
         assert!(old != new);
     }
     disk.remove_dir(Path::new("/moved")).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
     for loss in losses() {
-        assert_eq!(
-            disk.crash(loss).list(Path::new("/")).unwrap(),
-            Vec::<String>::new()
-        );
+        assert!(disk.crash(loss).list(Path::new("/")).unwrap().is_empty());
     }
 }
 
@@ -278,11 +266,8 @@ fn map_sees_writes_after_the_file_grows() {
     file.write_at(b"far", 500_000).unwrap();
     assert_eq!(map.bytes(500_000, 3), Some(&b"far"[..]));
     let found = disk.crash(PowerLoss::AllKept);
-    let map = found
-        .open(Path::new(FILE), OpenMode::Read)
-        .unwrap()
-        .map(1 << 20)
-        .unwrap();
+    let file = found.open(Path::new(FILE), OpenMode::Read).unwrap();
+    let map = file.map(1 << 20).unwrap();
     assert_eq!(map.bytes(500_000, 3), Some(&b"far"[..]));
 }
 

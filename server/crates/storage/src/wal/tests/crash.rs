@@ -312,15 +312,14 @@ fn failed_sync_is_reported_and_entries_recovered_afterwards_survive_power_loss()
 
 #[test]
 fn failed_log_rejects_all_further_operations() {
-    let disk = new_disk();
-    let mut log = create(&disk, LARGE).unwrap();
+    let (disk, mut log) = new_log(LARGE);
     append_one(&mut log, 1, 10);
-    log.append(&[entry(1, 2, &b"x"[..])], None).unwrap();
+    log.append(&[entry(1, 2, "x")], None).unwrap();
     disk.fail_sync(disk.syncs() + 1, FailedSync::DataLost);
     assert!(log.sync().is_err());
     let calls = disk.calls();
     assert!(log.sync().is_err());
-    assert!(log.append(&[entry(1, 3, &b"x"[..])], None).is_err());
+    assert!(log.append(&[entry(1, 3, "x")], None).is_err());
     assert!(log.append(&[], None).is_err());
     assert!(log.save_snapshot(&mark(1, 1)).is_err());
     assert_eq!(disk.calls(), calls, "nothing more is written");

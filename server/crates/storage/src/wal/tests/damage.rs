@@ -9,8 +9,7 @@ use crate::wal::record::FRAME_HEAD_SIZE;
 /// Builds a log with a single segment, in which each batch has one entry and one hard state. Returns the bytes of the
 /// segment, and each record with the offset at which its frame ends.
 fn log_of(sizes: &[usize], commit: impl Fn(u64) -> u64) -> (Vec<u8>, Vec<(u64, Record)>) {
-    let disk = new_disk();
-    let mut log = create(&disk, LARGE).unwrap();
+    let (disk, mut log) = new_log(LARGE);
     for (index, size) in (1..).zip(sizes) {
         let entries = [entry(1, index, vec![index as u8; *size])];
         log.append(&entries, Some(&state(1, commit(index))))
@@ -34,6 +33,10 @@ fn first_segment(bytes: Vec<u8>) -> SimulatedDisk {
     disk_with(&[("0000000000000000-0000000000000000.wal".to_owned(), bytes)])
 }
 
+fn is_damaged(disk: &SimulatedDisk, options: Options) -> bool {
+    matches!(open(disk, options), Err(StorageError::Damaged { .. }))
+}
+
 fn entries_until(ends: &[(u64, Record)], cut: usize) -> Vec<u64> {
     let whole = ends.iter().filter(|(end, _)| *end as usize <= cut);
     whole
@@ -52,10 +55,7 @@ fn truncated_log_opens_with_its_complete_records() {
     for cut in 0..=bytes.len() {
         let disk = first_segment(bytes[..cut].to_vec());
         if cut < head {
-            assert!(
-                matches!(open(&disk, LARGE), Err(StorageError::Damaged { .. })),
-                "cut at {cut}"
-            );
+            assert!(is_damaged(&disk, LARGE), "cut at {cut}");
             continue;
         }
         let expected = entries_until(&ends, cut);
@@ -140,11 +140,10 @@ fn zeroed_sector_at_record_start_is_not_mistaken_for_end_of_log() {
     drop(log);
     assert_eq!(indices(&open(&disk, LARGE).unwrap().1), [1, 2]);
 
-    let error = open(&lose(&[first, 2000, 2000, 2000]), LARGE)
-        .err()
-        .expect("synced")
-        .to_string();
-    assert!(error.contains("synced later"), "{error}");
+    assert_fails(
+        open(&lose(&[first, 2000, 2000, 2000]), LARGE),
+        "synced later",
+    );
 }
 
 #[test]
@@ -155,15 +154,11 @@ fn damage_inside_a_sector_is_refused() {
         let mut flipped = bytes.clone();
         flipped[offset] ^= 0x10;
         let disk = first_segment(flipped);
-        let error = open(&disk, LARGE).err().expect("a flipped bit").to_string();
-        assert!(error.contains("CRC"), "{error}");
+        assert_fails(open(&disk, LARGE), "CRC");
         let mut zeroed = bytes.clone();
         let inside = offset.next_multiple_of(512) + 50;
         zeroed[inside..inside + 400].fill(0);
-        assert!(matches!(
-            open(&first_segment(zeroed), LARGE),
-            Err(StorageError::Damaged { .. })
-        ));
+        assert!(is_damaged(&first_segment(zeroed), LARGE));
     }
 }
 
@@ -177,10 +172,7 @@ fn a_frame_with_a_wrong_padding_is_refused() {
         for wrong in (0..=255).filter(|wrong| *wrong != bytes[top]) {
             let mut damaged = bytes.clone();
             damaged[top] = wrong;
-            assert!(matches!(
-                open(&first_segment(damaged), LARGE),
-                Err(StorageError::Damaged { .. })
-            ));
+            assert!(is_damaged(&first_segment(damaged), LARGE));
         }
     }
 }
@@ -188,20 +180,17 @@ fn a_frame_with_a_wrong_padding_is_refused() {
 /// [D13]: the log is refused because its last hard state shows that a missing entry was committed.
 #[test]
 fn log_ending_before_its_commit_index_is_refused() {
-    let disk = new_disk();
-    let mut log = create(&disk, LARGE).unwrap();
+    let (disk, mut log) = new_log(LARGE);
     append_one(&mut log, 1, 10);
     log.append(&[], Some(&state(1, 5))).unwrap();
     drop(log);
-    let error = open(&disk, LARGE).err().unwrap().to_string();
-    assert!(error.contains("entry 5 was committed"), "{error}");
+    assert_fails(open(&disk, LARGE), "entry 5 was committed");
 }
 
 /// [D13]: a torn record in any segment but the newest is damage, because those segments were synced completely.
 #[test]
 fn only_the_newest_segment_is_repaired() {
-    let disk = new_disk();
-    let mut log = create(&disk, SMALL).unwrap();
+    let (disk, mut log) = new_log(SMALL);
     for index in 1..=30 {
         append_one(&mut log, index, 500);
     }
@@ -214,15 +203,11 @@ fn only_the_newest_segment_is_repaired() {
         disk_with(&segments)
     };
     for by in [1, 9, 300, 2000] {
-        assert!(matches!(
-            open(&cut(1, by), SMALL),
-            Err(StorageError::Damaged { .. })
-        ));
+        assert!(is_damaged(&cut(1, by), SMALL));
     }
     let mut gap = segments.clone();
     gap.remove(1);
-    let error = open(&disk_with(&gap), SMALL).err().unwrap().to_string();
-    assert!(error.contains("is missing"), "{error}");
+    assert_fails(open(&disk_with(&gap), SMALL), "is missing");
 }
 
 #[test]
@@ -294,25 +279,16 @@ fn record_with_out_of_range_number_is_refused() {
         commit: Index(commit),
     };
     for (record, why) in [
-        (
-            Record::Entry(entry(1, 0, &b"x"[..])),
-            "an entry with index 0",
-        ),
-        (
-            Record::Entry(entry(1, u64::MAX, &b"x"[..])),
-            "impossibly high",
-        ),
-        (
-            Record::Entry(entry(u64::MAX, 1, &b"x"[..])),
-            "impossibly high",
-        ),
+        (Record::Entry(entry(1, 0, "x")), "an entry with index 0"),
+        (Record::Entry(entry(1, u64::MAX, "x")), "impossibly high"),
+        (Record::Entry(entry(u64::MAX, 1, "x")), "impossibly high"),
         (Record::State(far(u64::MAX, 1)), "impossibly high"),
         (Record::State(far(0, u64::MAX)), "impossibly high"),
         (Record::Snapshot(mark(1, u64::MAX)), "impossibly high"),
         (Record::Snapshot(mark(u64::MAX, 1)), "impossibly high"),
     ] {
         let disk = new_disk();
-        let first = [Record::Entry(entry(1, 1, &b"x"[..])), record];
+        let first = [Record::Entry(entry(1, 1, "x")), record];
         Log::create_files(&disk, dir(), METADATA, &first, LARGE).unwrap();
         let disk = disk.crash(PowerLoss::AllKept);
         assert_all_readers_fail(&disk, "0000000000000000-0000000000000000.wal", why);
@@ -322,31 +298,17 @@ fn record_with_out_of_range_number_is_refused() {
 #[test]
 fn reading_from_snapshot_index_u64_max_fails_with_snapshot_not_found() {
     let disk = first_segment(log_of(&[3, 40], |_| 0).0);
-    let start = SnapshotPoint {
-        index: Index(u64::MAX),
-        term: Term(u64::MAX),
-    };
-    let error = read(&disk, dir(), start).err().unwrap().to_string();
-    assert!(error.contains("snapshot not found"), "{error}");
+    let start = point(u64::MAX, u64::MAX);
+    assert_fails(read(&disk, dir(), start), "snapshot not found");
 }
 
 #[test]
 fn an_empty_dir_and_an_empty_segment_are_refused() {
     let disk = new_disk();
     disk.create_dir(dir()).unwrap();
-    assert!(
-        open(&disk, SMALL)
-            .err()
-            .unwrap()
-            .to_string()
-            .contains("no log segment")
-    );
+    assert_fails(open(&disk, SMALL), "no log segment");
     for bytes in [Vec::new(), vec![0; 4096]] {
-        let error = open(&first_segment(bytes), SMALL)
-            .err()
-            .unwrap()
-            .to_string();
-        assert!(error.contains("no record"), "{error}");
+        assert_fails(open(&first_segment(bytes), SMALL), "no record");
     }
 }
 

@@ -48,13 +48,10 @@ fn encoded_payloads_include_zero_valued_fields() {
     };
     let check = |record: Record, hex: &str| assert_eq!(payload(record), bytes_of(hex));
     check(
-        Record::Entry(entry(2, 3, &b"x"[..])),
+        Record::Entry(entry(2, 3, "x")),
         "08 00 10 02 18 03 22 01 78",
     );
-    check(
-        Record::Entry(entry(2, 300, &b""[..])),
-        "08 00 10 02 18 ac 02",
-    );
+    check(Record::Entry(entry(2, 300, "")), "08 00 10 02 18 ac 02");
     check(Record::State(HardState::default()), "08 00 10 00 18 00");
     let conf_state = ConfState {
         voters: vec![NodeId(1), NodeId(2)],
@@ -84,7 +81,7 @@ fn encoded_payloads_include_zero_valued_fields() {
 #[test]
 fn payloads_of_other_etcd_versions_are_decoded() {
     let decoded = Entry::decode(&bytes_of("10 02 18 03 22 01 78")).unwrap();
-    assert_eq!(decoded, entry(2, 3, &b"x"[..]));
+    assert_eq!(decoded, entry(2, 3, "x"));
     let expected = ConfState {
         voters: vec![NodeId(1), NodeId(300)],
         learners: vec![NodeId(3)],

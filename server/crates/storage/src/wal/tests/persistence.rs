@@ -9,11 +9,7 @@ fn entries_and_hard_state_are_recovered() {
     assert!(!Log::exists(&disk, dir()).unwrap());
     let mut log = create(&disk, LARGE).unwrap();
     assert!(Log::exists(&disk, dir()).unwrap());
-    let entries = [
-        entry(1, 1, &b"a"[..]),
-        entry(1, 2, &b""[..]),
-        entry(2, 3, &b"c"[..]),
-    ];
+    let entries = [entry(1, 1, "a"), entry(1, 2, ""), entry(2, 3, "c")];
     log.append(&entries[..2], Some(&state(1, 0))).unwrap();
     log.append(&entries[2..], Some(&state(2, 2))).unwrap();
     log.sync().unwrap();
@@ -35,8 +31,7 @@ fn entries_and_hard_state_are_recovered() {
 
 #[test]
 fn entries_votes_and_terms_need_sync_but_commits_do_not() {
-    let disk = new_disk();
-    let mut log = create(&disk, LARGE).unwrap();
+    let (_disk, mut log) = new_log(LARGE);
     let mut needed = |entries: &[Entry], state: HardState| {
         log.append(entries, Some(&state)).unwrap();
         let needed = log.sync_needed();
@@ -45,45 +40,30 @@ fn entries_votes_and_terms_need_sync_but_commits_do_not() {
         needed
     };
     assert!(needed(&[], state(1, 0)));
-    assert!(needed(&[entry(1, 1, &b"a"[..])], state(1, 0)));
+    assert!(needed(&[entry(1, 1, "a")], state(1, 0)));
     assert!(!needed(&[], state(1, 1)));
-    assert!(needed(
-        &[],
-        HardState {
-            vote: NodeId(8),
-            ..state(1, 1)
-        }
-    ));
-    assert!(needed(
-        &[],
-        HardState {
-            vote: NodeId(8),
-            ..state(2, 1)
-        }
-    ));
-    assert!(!needed(
-        &[],
-        HardState {
-            vote: NodeId(8),
-            ..state(2, 1)
-        }
-    ));
+    let with_other_vote = |term| HardState {
+        vote: NodeId(8),
+        ..state(term, 1)
+    };
+    assert!(needed(&[], with_other_vote(1)));
+    assert!(needed(&[], with_other_vote(2)));
+    assert!(!needed(&[], with_other_vote(2)));
 }
 
 #[test]
 fn a_later_leader_replaces_entries() {
-    let disk = new_disk();
-    let mut log = create(&disk, LARGE).unwrap();
+    let (disk, mut log) = new_log(LARGE);
     for index in 1..=5 {
-        log.append(&[entry(1, index, &b"old"[..])], Some(&state(1, 2)))
+        log.append(&[entry(1, index, "old")], Some(&state(1, 2)))
             .unwrap();
     }
-    log.append(&[entry(2, 3, &b"new"[..])], Some(&state(2, 2)))
+    log.append(&[entry(2, 3, "new")], Some(&state(2, 2)))
         .unwrap();
     drop(log);
     let (_, recovered) = open(&disk, LARGE).unwrap();
     assert_eq!(indices(&recovered), [1, 2, 3]);
-    assert_eq!(recovered.entries[2], entry(2, 3, &b"new"[..]));
+    assert_eq!(recovered.entries[2], entry(2, 3, "new"));
 }
 
 /// Regression test for a bug found by fuzzing, which etcd also has. A new leader overwrote entries up to some index,
@@ -91,19 +71,15 @@ fn a_later_leader_replaces_entries() {
 /// after that index.
 #[test]
 fn overwritten_suffix_is_not_replayed_after_snapshot() {
-    let disk = new_disk();
-    let mut log = create(&disk, LARGE).unwrap();
-    let old: Vec<_> = (1..6).map(|index| entry(1, index, &b"old"[..])).collect();
+    let (disk, mut log) = new_log(LARGE);
+    let old: Vec<_> = (1..6).map(|index| entry(1, index, "old")).collect();
     log.append(&old, Some(&state(1, 1))).unwrap();
-    let new = [entry(2, 2, &b"new"[..]), entry(2, 3, &b"new"[..])];
+    let new = [entry(2, 2, "new"), entry(2, 3, "new")];
     log.append(&new, Some(&state(2, 3))).unwrap();
     log.sync().unwrap();
     log.save_snapshot(&mark(2, 3)).unwrap();
     drop(log);
-    let start = SnapshotPoint {
-        index: Index(3),
-        term: Term(2),
-    };
+    let start = point(2, 3);
     let (log, recovered) = open_after(&disk, start, LARGE).unwrap();
     assert_eq!(recovered.entries, []);
     assert_eq!(log.last_index(), Index(3));
@@ -111,8 +87,7 @@ fn overwritten_suffix_is_not_replayed_after_snapshot() {
 
 #[test]
 fn replay_starts_after_a_snapshot_recorded_in_the_log() {
-    let disk = new_disk();
-    let mut log = create(&disk, SMALL).unwrap();
+    let (disk, mut log) = new_log(SMALL);
     for index in 1..=30 {
         append_one(&mut log, index, 400);
         if index % 10 == 0 {
@@ -124,32 +99,17 @@ fn replay_starts_after_a_snapshot_recorded_in_the_log() {
     // The newest hard state commits only up to entry 29.
     let valid = valid_snapshots(&disk, dir()).unwrap();
     assert_eq!(valid, [SnapshotMark::default(), mark(1, 10), mark(1, 20)]);
-    let start = SnapshotPoint {
-        index: Index(20),
-        term: Term(1),
-    };
+    let start = point(1, 20);
     let (log, recovered) = open_after(&disk, start, SMALL).unwrap();
     assert_eq!(indices(&recovered), (21..=30).collect::<Vec<_>>());
     drop(log);
-    let refused = |index, term, reason: &str| {
-        let start = SnapshotPoint {
-            index: Index(index),
-            term: Term(term),
-        };
-        let error = open_after(&disk, start, SMALL)
-            .err()
-            .expect("must be refused")
-            .to_string();
-        assert!(error.contains(reason), "{error}");
-    };
-    refused(15, 1, "snapshot not found");
-    refused(20, 2, "term");
+    assert_fails(open_after(&disk, point(1, 15), SMALL), "snapshot not found");
+    assert_fails(open_after(&disk, point(2, 20), SMALL), "term");
 }
 
 #[test]
 fn a_snapshot_from_the_leader_may_lie_beyond_the_last_entry() {
-    let disk = new_disk();
-    let mut log = create(&disk, SMALL).unwrap();
+    let (disk, mut log) = new_log(SMALL);
     append_one(&mut log, 1, 10);
     log.save_snapshot(&mark(3, 100)).unwrap();
     log.append(&[], Some(&state(3, 100))).unwrap();
@@ -158,25 +118,17 @@ fn a_snapshot_from_the_leader_may_lie_beyond_the_last_entry() {
             .unwrap();
     }
     drop(log);
-    let start = SnapshotPoint {
-        index: Index(100),
-        term: Term(3),
-    };
-    assert!(
-        valid_snapshots(&disk, dir())
-            .unwrap()
-            .contains(&mark(3, 100))
-    );
+    let start = point(3, 100);
+    let valid = valid_snapshots(&disk, dir()).unwrap();
+    assert!(valid.contains(&mark(3, 100)));
     let (_, recovered) = open_after(&disk, start, SMALL).unwrap();
     assert_eq!(indices(&recovered), (101..=130).collect::<Vec<_>>());
-    let error = open(&disk, SMALL).err().unwrap().to_string();
-    assert!(error.contains("entry 101 follows entry 1"), "{error}");
+    assert_fails(open(&disk, SMALL), "entry 101 follows entry 1");
 }
 
 #[test]
 fn new_segment_continues_sequence_number_entry_index_and_crc() {
-    let disk = new_disk();
-    let mut log = create(&disk, SMALL).unwrap();
+    let (disk, mut log) = new_log(SMALL);
     for index in 1..=40 {
         append_one(&mut log, index, 500);
     }
@@ -227,7 +179,7 @@ fn new_segment_continues_sequence_number_entry_index_and_crc() {
 fn new_log_contains_its_initial_records() {
     let disk = new_disk();
     let first = [
-        Record::Entry(entry(1, 1, &b"member"[..])),
+        Record::Entry(entry(1, 1, "member")),
         Record::State(state(1, 1)),
         Record::Snapshot(mark(1, 1)),
     ];
@@ -251,8 +203,7 @@ fn create_refuses_a_non_empty_dir() {
     let disk = new_disk();
     disk.create_dir(dir()).unwrap();
     disk.open(&dir().join("letter"), OpenMode::Create).unwrap();
-    let error = create(&disk, LARGE).err().unwrap().to_string();
-    assert!(error.contains("letter"), "{error}");
+    assert_fails(create(&disk, LARGE), "letter");
     disk.remove(&dir().join("letter")).unwrap();
     create(&disk, LARGE).unwrap();
 }
@@ -261,23 +212,17 @@ fn create_refuses_a_non_empty_dir() {
 fn open_log_is_locked_against_other_writers() {
     let disk = new_disk();
     let log = create(&disk, LARGE).unwrap();
-    assert!(matches!(
-        open(&disk, LARGE),
-        Err(StorageError::Locked { .. })
-    ));
+    let is_locked = || matches!(open(&disk, LARGE), Err(StorageError::Locked { .. }));
+    assert!(is_locked());
     drop(log);
     let (_log, _) = open(&disk, LARGE).unwrap();
-    assert!(matches!(
-        open(&disk, LARGE),
-        Err(StorageError::Locked { .. })
-    ));
+    assert!(is_locked());
     read(&disk, dir(), SnapshotPoint::default()).unwrap();
 }
 
 #[test]
 fn purge_removes_the_oldest_released_segments() {
-    let disk = new_disk();
-    let mut log = create(&disk, SMALL).unwrap();
+    let (disk, mut log) = new_log(SMALL);
     for index in 1..=60 {
         append_one(&mut log, index, 500);
     }
@@ -295,24 +240,19 @@ fn purge_removes_the_oldest_released_segments() {
     assert!(!removed.is_empty());
     append_one(&mut log, 61, 500);
     drop(log);
-    let start = SnapshotPoint {
-        index: Index(50),
-        term: Term(1),
-    };
+    let start = point(1, 50);
     assert_eq!(valid_snapshots(&disk, dir()).unwrap(), [mark(1, 50)]);
     let (_, recovered) = open_after(&disk, start, SMALL).unwrap();
     assert_eq!(indices(&recovered), (51..=61).collect::<Vec<_>>());
-    let error = open(&disk, SMALL).err().unwrap().to_string();
-    assert!(
-        error.contains("so entries after snapshot 0 are missing"),
-        "{error}"
+    assert_fails(
+        open(&disk, SMALL),
+        "so entries after snapshot 0 are missing",
     );
 }
 
 #[test]
 fn batch_over_the_unsynced_limit_is_fully_written() {
-    let disk = new_disk();
-    let mut log = create(&disk, LARGE).unwrap();
+    let (disk, mut log) = new_log(LARGE);
     let large = vec![7; 20 << 20];
     log.append(
         &[entry(1, 1, large.clone()), entry(1, 2, large)],
@@ -365,18 +305,14 @@ fn background_zero_fill_never_overwrites_records() {
 /// snapshot at index 4. The stale entry 5 in its log must not be replayed after the snapshot.
 #[test]
 fn leader_snapshot_discards_diverged_entries() {
-    let disk = new_disk();
-    let mut log = create(&disk, LARGE).unwrap();
+    let (disk, mut log) = new_log(LARGE);
     let entries: Vec<Entry> = (1..=5).map(|index| entry(1, index, "x")).collect();
     log.append(&entries, Some(&state(1, 2))).unwrap();
     log.save_snapshot(&mark(3, 4)).unwrap();
     log.append(&[], Some(&state(3, 4))).unwrap();
     log.sync().unwrap();
     drop(log);
-    let start = SnapshotPoint {
-        index: Index(4),
-        term: Term(3),
-    };
+    let start = point(3, 4);
     let (mut log, recovered) = open_after(&disk, start, LARGE).unwrap();
     assert_eq!(indices(&recovered), []);
     log.append(&[entry(3, 5, "y")], None).unwrap();
@@ -390,18 +326,14 @@ fn leader_snapshot_discards_diverged_entries() {
 /// not be replayed.
 #[test]
 fn overwrite_below_snapshot_index_discards_old_entries_above_it() {
-    let disk = new_disk();
-    let mut log = create(&disk, LARGE).unwrap();
+    let (disk, mut log) = new_log(LARGE);
     let entries: Vec<Entry> = (1..=5).map(|index| entry(1, index, "x")).collect();
     log.append(&entries, Some(&state(1, 2))).unwrap();
     log.append(&[entry(2, 3, "y"), entry(2, 4, "y")], Some(&state(2, 4)))
         .unwrap();
     log.save_snapshot(&mark(2, 4)).unwrap();
     drop(log);
-    let start = SnapshotPoint {
-        index: Index(4),
-        term: Term(2),
-    };
+    let start = point(2, 4);
     let (_, recovered) = open_after(&disk, start, LARGE).unwrap();
     assert_eq!(indices(&recovered), []);
 }
@@ -421,9 +353,6 @@ fn log_can_be_created_in_an_existing_dir() {
     let other = new_disk();
     other.create_dir(dir()).unwrap();
     other.open(&dir().join("passwd"), OpenMode::Create).unwrap();
-    let Err(error) = create(&other, LARGE) else {
-        panic!("a log was created in a directory with other files");
-    };
-    assert!(error.to_string().contains("passwd is in it"), "{error}");
+    assert_fails(create(&other, LARGE), "passwd is in it");
     assert_eq!(other.list(dir()).unwrap(), ["passwd"]);
 }

@@ -33,20 +33,12 @@ fn open_tailer(disk: &SimulatedDisk, after: SnapshotPoint) -> Result<WalTailer, 
     WalTailer::open(Arc::new(disk.clone()), dir(), after)
 }
 
-fn point(index: u64, term: u64) -> SnapshotPoint {
-    SnapshotPoint {
-        index: Index(index),
-        term: Term(term),
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
     fn each_committed_entry_is_returned_once(actions in prop::collection::vec(action(), 1..60)) {
-        let disk = new_disk();
-        let mut log = create(&disk, SMALL).unwrap();
+        let (disk, mut log) = new_log(SMALL);
         let mut written: Vec<Entry> = Vec::new();
         let (mut term, mut commit) = (1, 0);
         let mut tailer = open_tailer(&disk, SnapshotPoint::default()).unwrap();
@@ -94,25 +86,24 @@ proptest! {
 
 #[test]
 fn missing_or_conflicting_entries_are_reported() {
-    let disk = new_disk();
-    let mut log = create(&disk, SMALL).unwrap();
+    let (disk, mut log) = new_log(SMALL);
     for index in 1..=30 {
         append_one(&mut log, index, 400);
     }
-    let differs = open_tailer(&disk, point(5, 2)).unwrap().read(Index(30), 1);
+    let differs = open_tailer(&disk, point(2, 5)).unwrap().read(Index(30), 1);
     assert!(matches!(differs, Err(TailError::TermMismatch { .. })));
-    let mut early = open_tailer(&disk, point(5, 1)).unwrap();
+    let mut early = open_tailer(&disk, point(1, 5)).unwrap();
     assert_eq!(early.read(Index(30), 1).unwrap()[0].index, Index(6));
 
     log.save_snapshot(&mark(1, 29)).unwrap();
     log.release_to(Index(29));
     log.purge(1).unwrap();
     assert!(matches!(
-        open_tailer(&disk, point(5, 1)),
+        open_tailer(&disk, point(1, 5)),
         Err(TailError::EntryMissing(Index(6)))
     ));
     // Simulate a snapshot received from the leader. The log lacks the entries that such a snapshot covers.
-    let mut last = open_tailer(&disk, point(30, 1)).unwrap();
+    let mut last = open_tailer(&disk, point(1, 30)).unwrap();
     assert_eq!(last.read(Index(30), 1).unwrap(), []);
     log.save_snapshot(&mark(2, 50)).unwrap();
     let gap = last.read(Index(50), 1);
