@@ -211,7 +211,7 @@ impl HandshakeContext {
     async fn finish<T>(&mut self, handshake: impl Future<Output = T>) -> Option<T> {
         let pending = self.pending.register();
         tokio::select! {
-            shaken = timeout(FIRST_BYTES_TIMEOUT, handshake) => shaken.ok(),
+            finished = timeout(FIRST_BYTES_TIMEOUT, handshake) => finished.ok(),
             () = pending.evicted() => None,
             () = stopped(&mut self.stop) => None,
         }
@@ -291,10 +291,8 @@ async fn serve_socket<H, R, B>(
             .authorize_client(session.peer_certificates(), from)
             .await;
         let client = client.map_err(io::Error::other)?;
-        Ok::<_, io::Error>((
-            client,
-            SniffedStream::new(stream).detect_http_version().await?,
-        ))
+        let stream = SniffedStream::new(stream).detect_http_version().await?;
+        Ok::<_, io::Error>((client, stream))
     };
     let (client, mut stream) = match context.finish(handshake).await {
         Some(Ok(handshake)) => handshake,
@@ -323,7 +321,7 @@ async fn serve_socket<H, R, B>(
 /// Serves a connection on its worker thread, or in the current task if no worker thread is assigned.
 async fn run_on_worker(slot: Option<WorkerSlot>, served: Pin<Box<dyn Future<Output = ()> + Send>>) {
     match slot {
-        Some(place) => place.run(served).await,
+        Some(slot) => slot.run(served).await,
         None => served.await,
     }
 }
@@ -391,9 +389,9 @@ async fn serve_connection<S, H, R, B>(
             return connection.run().await.map_err(BoxError::from);
         }
         let half_close = stream.half_close.clone();
-        let of_requests = half_close.clone();
+        let request_half_close = half_close.clone();
         let service = service_fn(move |mut request: Request<Incoming>| {
-            of_requests.start_request(&mut request);
+            request_half_close.start_request(&mut request);
             let response = respond(request.map(RequestBody::Http1));
             async move { Ok::<_, Infallible>(response.await) }
         });

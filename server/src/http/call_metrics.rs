@@ -11,14 +11,13 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use http::{Extensions, HeaderMap, Request, Response};
-use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::Sleep;
 use tonic::Status;
 
-use super::BoxError;
 use super::endpoints::{CallLimits, StatusProvider};
 use super::request_body::RequestBody;
+use super::{BoxBody, BoxError};
 use crate::rpc::methods::{self, RpcMethod, StreamingMode};
 use crate::rpc::response_memory::MemoryPermit;
 use crate::sys::clock;
@@ -52,7 +51,7 @@ pub(super) enum BodySource {
     /// A client connection.
     Client(RequestBody),
     /// The JSON gateway, which translated the request from JSON.
-    Gateway(UnsyncBoxBody<Bytes, BoxError>),
+    Gateway(BoxBody),
 }
 
 /// Wraps the body of a gRPC response. The call is counted as handled when this wrapper is dropped.
@@ -173,14 +172,8 @@ pub(super) fn parse_timeout(value: &[u8]) -> Option<Duration> {
 }
 
 fn status_of(headers: &HeaderMap) -> Option<u32> {
-    let status = headers.get("grpc-status")?;
-    Some(
-        status
-            .to_str()
-            .ok()
-            .and_then(|text| text.parse().ok())
-            .unwrap_or(UNKNOWN),
-    )
+    let text = headers.get("grpc-status")?.to_str().unwrap_or_default();
+    Some(text.parse().unwrap_or(UNKNOWN))
 }
 
 /// Records the completion of a call when the guard is dropped. If no gRPC code has been set by then, the call counts as
@@ -299,11 +292,8 @@ impl Drop for UnaryCall {
             handling.observe((ended.at - self.trace.started()).as_secs_f64());
         }
         counts.count_handled(code);
-        record_completion(
-            &ended,
-            &metrics.requests,
-            provider.call_limits().slow_threshold,
-        );
+        let slow = provider.call_limits().slow_threshold;
+        record_completion(&ended, &metrics.requests, slow);
     }
 }
 
@@ -625,11 +615,8 @@ mod tests {
             let mut counter =
                 MessageCounter::new(bytes.clone(), Some(messages.clone()), usize::MAX);
             stream.chunks(step).for_each(|chunk| counter.count(chunk));
-            assert_eq!(
-                (bytes.get(), messages.get()),
-                (310, 5),
-                "cut every {step} bytes"
-            );
+            let counted = (bytes.get(), messages.get());
+            assert_eq!(counted, (310, 5), "cut every {step} bytes");
         }
     }
 }

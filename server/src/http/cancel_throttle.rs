@@ -21,12 +21,12 @@ struct CancelGuard<'c>(&'c CancelThrottle);
 impl CancelThrottle {
     /// Runs a call. On a throttled connection, this function first yields once, so that a call that is already canceled
     /// never starts.
-    pub(super) async fn run<T>(&self, answer: impl Future<Output = T>) -> T {
+    pub(super) async fn run<T>(&self, call: impl Future<Output = T>) -> T {
         let running = CancelGuard(self);
         if self.0.load(Ordering::Relaxed) >= CANCELED_MAX {
             yield_once().await;
         }
-        let response = answer.await;
+        let response = call.await;
         std::mem::forget(running);
         self.count(|canceled| canceled.checked_sub(1));
         response

@@ -55,7 +55,7 @@ impl ConnectionWorkers {
     pub(super) fn assign(&self, connection: &mut Connection) -> io::Result<WorkerSlot> {
         let workers = self.workers.iter();
         let worker = workers.min_by_key(|worker| Arc::strong_count(&worker.connections));
-        let worker = worker.expect("there is at least one");
+        let worker = worker.expect("there is at least one worker");
         let slot = WorkerSlot {
             runtime: worker.runtime.clone(),
             connection_count: worker.connections.clone(),

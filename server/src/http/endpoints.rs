@@ -99,7 +99,7 @@ pub(super) enum ListenerKind {
     Monitoring,
 }
 
-pub(super) type BufferedResponse = Response<Bytes>;
+pub(crate) type BufferedResponse = Response<Bytes>;
 
 /// The `Server` header. It distinguishes Holdfast from etcd, whose responses are otherwise the same.
 pub(crate) const SERVER_HEADER: HeaderValue =
@@ -126,7 +126,7 @@ pub(super) fn allow_origin(headers: &mut HeaderMap, origin: HeaderValue) {
 
 /// Go's response for an unknown path.
 pub(super) fn not_found() -> BufferedResponse {
-    error(StatusCode::NOT_FOUND, "404 page not found")
+    plain_error(StatusCode::NOT_FOUND, "404 page not found")
 }
 
 /// The response to a request with a host name that is not allowed, as in DNS rebinding.
@@ -135,7 +135,7 @@ pub(super) fn misdirected(host: &str) -> BufferedResponse {
         "The host name of the request is not allowed: {host:?}.\n\
          Use a name in --host-whitelist, add this name to that list, or use TLS."
     );
-    error(StatusCode::MISDIRECTED_REQUEST, &text)
+    plain_error(StatusCode::MISDIRECTED_REQUEST, &text)
 }
 
 /// The redirect for a path with empty, `.` or `..` segments, as from Go's `ServeMux`. Clients build such paths from an
@@ -207,7 +207,7 @@ pub(super) async fn handle(
 
 /// The response to a method other than GET.
 pub(super) fn method_not_allowed() -> BufferedResponse {
-    let mut page = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+    let mut page = plain_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     page.headers_mut()
         .insert(ALLOW, HeaderValue::from_static("GET"));
     page
@@ -239,26 +239,24 @@ const READYZ: &[HealthCheck] = &[
 
 impl Resource {
     fn find(path: &str, listener_kind: ListenerKind) -> Option<Resource> {
+        let is_client_listener = listener_kind == ListenerKind::Clients;
         match path {
-            "/debug/vars" => {
-                (listener_kind == ListenerKind::Clients).then_some(Resource::Variables)
-            }
-            "/version" => (listener_kind == ListenerKind::Clients).then_some(Resource::Version),
-            "/health" => Some(Resource::Health),
-            _ => {
-                let mut parts = path.strip_prefix('/')?.splitn(2, '/');
-                let (endpoint, checks) = match parts.next()? {
-                    "livez" => (HealthEndpoint::Livez, LIVEZ),
-                    "readyz" => (HealthEndpoint::Readyz, READYZ),
-                    _ => return None,
-                };
-                let Some(name) = parts.next() else {
-                    return Some(Resource::Checks(endpoint, checks));
-                };
-                let at = checks.iter().position(|check| check.name() == name)?;
-                Some(Resource::Checks(endpoint, &checks[at..=at]))
-            }
+            "/debug/vars" => return is_client_listener.then_some(Resource::Variables),
+            "/version" => return is_client_listener.then_some(Resource::Version),
+            "/health" => return Some(Resource::Health),
+            _ => {}
         }
+        let mut parts = path.strip_prefix('/')?.splitn(2, '/');
+        let (endpoint, checks) = match parts.next()? {
+            "livez" => (HealthEndpoint::Livez, LIVEZ),
+            "readyz" => (HealthEndpoint::Readyz, READYZ),
+            _ => return None,
+        };
+        let Some(name) = parts.next() else {
+            return Some(Resource::Checks(endpoint, checks));
+        };
+        let at = checks.iter().position(|check| check.name() == name)?;
+        Some(Resource::Checks(endpoint, &checks[at..=at]))
     }
 }
 
@@ -306,17 +304,14 @@ async fn health(provider: &dyn StatusProvider, query: &Query) -> BufferedRespons
     match reason {
         None => {
             counts.health_success.inc();
-            with_type(
-                StatusCode::OK,
-                PLAIN,
-                "{\"health\":\"true\",\"reason\":\"\"}".to_owned(),
-            )
+            let body = r#"{"health":"true","reason":""}"#;
+            with_type(StatusCode::OK, PLAIN, body.to_owned())
         }
         Some(reason) => {
             counts.health_failures.inc();
             tracing::warn!(reason, "serving /health false");
             let body = format!("{{\"health\":\"false\",\"reason\":{}}}", json(&reason));
-            error(StatusCode::SERVICE_UNAVAILABLE, &body)
+            plain_error(StatusCode::SERVICE_UNAVAILABLE, &body)
         }
     }
 }
@@ -329,21 +324,14 @@ async fn unhealthy_reason(provider: &dyn StatusProvider, query: &Query) -> Optio
             return Some(format!("ALARM {name}"));
         }
     }
-    if query.serializable {
-        return provider
-            .serializable_read()
-            .await
-            .err()
-            .map(|error| format!("RANGE ERROR:{error}"));
-    }
-    if !provider.has_leader() {
+    let read = if query.serializable {
+        provider.serializable_read()
+    } else if provider.has_leader() {
+        provider.linearizable_read()
+    } else {
         return Some("RAFT NO LEADER".to_owned());
-    }
-    provider
-        .linearizable_read()
-        .await
-        .err()
-        .map(|error| format!("RANGE ERROR:{error}"))
+    };
+    read.await.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
 /// Runs all `checks` in order, even if one fails.
@@ -362,10 +350,8 @@ async fn run_checks(
             continue;
         }
         let outcome = check.run(provider).await;
-        provider
-            .metrics()
-            .server
-            .count_health_check(endpoint, name, outcome.is_ok());
+        let metrics = &provider.metrics().server;
+        metrics.count_health_check(endpoint, name, outcome.is_ok());
         match outcome {
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(error) => {
@@ -380,7 +366,7 @@ async fn run_checks(
             output = lines.trim_end(),
             "Health check error"
         );
-        return error(StatusCode::SERVICE_UNAVAILABLE, &lines);
+        return plain_error(StatusCode::SERVICE_UNAVAILABLE, &lines);
     }
     let body = if verbose {
         lines + "ok\n"
@@ -404,7 +390,7 @@ fn with_type(status: StatusCode, content_type: HeaderValue, body: String) -> Buf
 }
 
 /// An error as Go's servers write it: plain text with a final line break.
-fn error(status: StatusCode, text: &str) -> BufferedResponse {
+pub(crate) fn plain_error(status: StatusCode, text: &str) -> BufferedResponse {
     let mut page = with_type(status, PLAIN, format!("{text}\n"));
     page.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, NOSNIFF);
     page
@@ -448,19 +434,14 @@ fn percent_decode(text: &str) -> String {
             .get(..2)
             .and_then(|pair| std::str::from_utf8(pair).ok());
         let encoded = pair.filter(|pair| pair.bytes().all(|digit| digit.is_ascii_hexdigit()));
+        rest = after;
         match (first, encoded) {
             (b'%', Some(digits)) => {
                 bytes.push(u8::from_str_radix(digits, 16).expect("two hexadecimal digits"));
                 rest = &after[2..];
             }
-            (b'+', _) => {
-                bytes.push(b' ');
-                rest = after;
-            }
-            _ => {
-                bytes.push(first);
-                rest = after;
-            }
+            (b'+', _) => bytes.push(b' '),
+            _ => bytes.push(first),
         }
     }
     String::from_utf8_lossy(&bytes).into_owned()

@@ -57,7 +57,7 @@ impl Listener {
         match self {
             Listener::Port(listener) => {
                 let (stream, from) = listener.accept().await?;
-                if let Err(error) = set_socket_options(&stream) {
+                if let Err(error) = set_nodelay_and_keepalive(&stream, KEEPALIVE_SECONDS) {
                     tracing::debug!(%error, "cannot set the options of a connection");
                 }
                 // A dual-stack socket reports IPv4 addresses in IPv6 form, so convert them back.
@@ -182,12 +182,13 @@ async fn remove_stale_socket(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Enables `TCP_NODELAY`, and TCP keepalive to detect dead clients.
-fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
+/// Enables `TCP_NODELAY`, and TCP keepalive to detect dead hosts. `seconds` is both the idle time and the interval
+/// between probes.
+pub(crate) fn set_nodelay_and_keepalive(stream: &TcpStream, seconds: u32) -> io::Result<()> {
     stream.set_nodelay(true)?;
     setsockopt(stream, KeepAlive, &true)?;
-    setsockopt(stream, TcpKeepIdle, &KEEPALIVE_SECONDS)?;
-    setsockopt(stream, TcpKeepInterval, &KEEPALIVE_SECONDS)?;
+    setsockopt(stream, TcpKeepIdle, &seconds)?;
+    setsockopt(stream, TcpKeepInterval, &seconds)?;
     Ok(())
 }
 

@@ -23,14 +23,17 @@ mod status_page;
 mod tls;
 mod write_timeout;
 
+use bytes::Bytes;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full};
+
 pub(crate) use accept::{ConnectionLimits, Encryption, ListenerConfig, accept_all};
-pub(crate) use call_metrics::CallBody;
-pub(crate) use call_metrics::PREFIX_BYTES;
+pub(crate) use call_metrics::{CallBody, PREFIX_BYTES};
 pub(crate) use client_certificate::ClientCertificate;
 pub(crate) use connection_workers::ConnectionWorkers;
 pub(crate) use connections::{ConnectionBudget, ConnectionSlots};
 pub(crate) use endpoints::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
-pub(crate) use endpoints::{SERVER_HEADER, is_holdfast_header, redirect};
+pub(crate) use endpoints::{SERVER_HEADER, is_holdfast_header, plain_error, redirect};
 pub use gateway::gateway_frame;
 pub(crate) use half_close::HalfClose;
 pub(crate) use http2::Disconnect;
@@ -38,15 +41,19 @@ pub(crate) use http2::inline_stream::{ResponseSink, StreamHandler, StreamSetup};
 pub(crate) use http2::unary::{
     CallHead, FastPathService, UnaryHandler, UnaryReply, UnaryRequest, UnaryResponse,
 };
-pub(crate) use listener::Listener;
-pub(crate) use listener::{Connection, dial};
+pub(crate) use listener::{Connection, Listener, dial, set_nodelay_and_keepalive};
 pub(crate) use request_body::RequestBody;
 pub(crate) use serve::{HttpPolicy, Protocols, serve, serve_metrics};
-pub(crate) use tls::load_trusted_cas;
-pub(crate) use tls::{Tls, self_signed};
+pub(crate) use tls::{Tls, load_trusted_cas, self_signed};
 
 /// The error type of request and response bodies.
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
+
+pub(crate) fn full_body(bytes: impl Into<Bytes>) -> BoxBody {
+    let body = Full::new(bytes.into());
+    body.map_err(|never| match never {}).boxed_unsync()
+}
 
 #[cfg(test)]
 mod tests;

@@ -16,15 +16,15 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tower_service::Service;
 
-use super::BoxError;
 use super::accept::{Encrypted, ListenerConfig, accept_all, calls_runtime};
 use super::call_metrics::{self, BodySource, CallBody, CallOrigin, CallResponse};
 use super::endpoints::{self, ListenerKind, StatusProvider};
-use super::gateway::{self, GatewayBody};
+use super::gateway;
 use super::half_close::HalfClose;
 use super::http2::unary::{FastPath, FastPathService};
 use super::request_body::RequestBody;
 use super::status_page;
+use super::{BoxBody, BoxError};
 
 /// The protocols that a listener serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -158,19 +158,19 @@ where
     B::Error: Into<BoxError> + Send + Sync,
 {
     if policy.protocols == Protocols::Grpc {
-        return endpoints::not_found().map(|body| ResponseBody::Page(Full::new(body)));
+        return endpoints::not_found().map(ResponseBody::page);
     }
     let is_plain = request.extensions().get::<Encrypted>().is_none();
     if is_plain && !policy.allows_host(&request) {
         let host = host_of(&request).unwrap_or_default();
-        return endpoints::misdirected(&host).map(|body| ResponseBody::Page(Full::new(body)));
+        return endpoints::misdirected(&host).map(ResponseBody::page);
     }
     let origin = policy.allowed_origin(request.headers());
     let mut response = if request.method() == Method::OPTIONS {
         Response::new(ResponseBody::Page(Full::default()))
     } else if let Some(redirect) = endpoints::redirect(request.uri()) {
         gateway::drain(request.into_body()).await;
-        redirect.map(|body| ResponseBody::Page(Full::new(body)))
+        redirect.map(ResponseBody::page)
     } else if policy.gateway && gateway::is_gateway_path(request.uri().path()) {
         // Run the gateway call on the runtime for calls. Health checks share the current runtime, and must not wait for
         // the call or its JSON conversion.
@@ -182,7 +182,7 @@ where
     } else if policy.status_page
         && let Some(page) = status_page::handle(&*provider, request.method(), request.uri().path())
     {
-        page.map(|body| ResponseBody::Page(Full::new(body)))
+        page.map(ResponseBody::page)
     } else {
         page(&*provider, ListenerKind::Clients, &request).await
     };
@@ -204,20 +204,15 @@ impl HttpPolicy {
             return Some(HeaderValue::from_static("*"));
         }
         let origin = headers.get(ORIGIN)?;
-        let is_listed = self
-            .origins
-            .iter()
-            .any(|allowed| allowed.as_bytes() == origin.as_bytes());
-        is_listed.then(|| origin.clone())
+        let mut allowed = self.origins.iter();
+        allowed.any(|it| origin == it).then(|| origin.clone())
     }
 }
 
 /// The host name in the request, without the port.
 fn host_of(request: &Request<RequestBody>) -> Option<String> {
-    let header = request
-        .headers()
-        .get(HOST)
-        .and_then(|host| host.to_str().ok());
+    let header = request.headers().get(HOST);
+    let header = header.and_then(|host| host.to_str().ok());
     let authority = request.uri().authority().map(http::uri::Authority::as_str);
     let host = header.or(authority)?;
     let parsed: http::uri::Authority = host.parse().ok()?;
@@ -247,10 +242,8 @@ fn malformed_call(request: &Request<RequestBody>) -> Option<Response<Full<Bytes>
         subtype => {
             let subtype = String::from_utf8_lossy(subtype);
             let text = format!("invalid gRPC request content-type \"application/grpc{subtype}\"");
-            (
-                StatusCode::UNSUPPORTED_MEDIA_TYPE,
-                Status::invalid_argument(text),
-            )
+            let status = Status::invalid_argument(text);
+            (StatusCode::UNSUPPORTED_MEDIA_TYPE, status)
         }
     };
     let mut response = status.into_http();
@@ -264,14 +257,20 @@ async fn page<B>(
     request: &Request<RequestBody>,
 ) -> Response<ResponseBody<B>> {
     let page = endpoints::handle(provider, listener_kind, request.method(), request.uri()).await;
-    page.map(|body| ResponseBody::Page(Full::new(body)))
+    page.map(ResponseBody::page)
 }
 
 /// The body of a response.
 enum ResponseBody<B> {
     Call(CallResponse<B>),
-    Gateway(GatewayBody),
+    Gateway(BoxBody),
     Page(Full<Bytes>),
+}
+
+impl<B> ResponseBody<B> {
+    fn page(body: Bytes) -> Self {
+        ResponseBody::Page(Full::new(body))
+    }
 }
 
 impl<B> Body for ResponseBody<B>

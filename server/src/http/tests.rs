@@ -4,11 +4,13 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Empty};
+use hyper::client::conn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use proto::grpc::health::v1::health_client::HealthClient;
 use proto::grpc::health::v1::health_server::{Health, HealthServer};
@@ -22,6 +24,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio_stream::Stream;
 
+use super::endpoints::ListenerKind;
 use super::*;
 use crate::telemetry::metrics::Metrics;
 
@@ -39,6 +42,13 @@ pub(super) struct FakeMember {
     unreadable: AtomicBool,
     no_quorum: AtomicBool,
     unversioned: AtomicBool,
+}
+
+fn fail_if(fault: &AtomicBool, error: &str) -> Result<(), String> {
+    if fault.load(Ordering::Relaxed) {
+        return Err(error.to_owned());
+    }
+    Ok(())
 }
 
 impl StatusProvider for FakeMember {
@@ -84,25 +94,13 @@ impl StatusProvider for FakeMember {
     }
 
     fn serializable_read(&self) -> CheckFuture<'_> {
-        let broken = self.unreadable.load(Ordering::Relaxed);
-        Box::pin(async move {
-            if broken {
-                Err("disk \"gone\"".to_owned())
-            } else {
-                Ok(())
-            }
-        })
+        Box::pin(async { fail_if(&self.unreadable, "disk \"gone\"") })
     }
 
     fn linearizable_read(&self) -> CheckFuture<'_> {
-        let broken = self.no_quorum.load(Ordering::Relaxed);
-        Box::pin(async move {
+        Box::pin(async {
             tokio::task::yield_now().await;
-            if broken {
-                Err("etcdserver: request timed out".to_owned())
-            } else {
-                Ok(())
-            }
+            fail_if(&self.no_quorum, "etcdserver: request timed out")
         })
     }
 
@@ -175,11 +173,11 @@ struct TestServer {
     task: JoinHandle<()>,
 }
 
-fn listener_config(listener: TcpListener, slots: usize) -> ListenerConfig {
+fn listener_config(listener: TcpListener) -> ListenerConfig {
     ListenerConfig {
         listener: Listener::Port(listener),
         encryption: Encryption::Off,
-        slots: ConnectionSlots::new(slots),
+        slots: ConnectionSlots::new(8),
         limits: ConnectionLimits {
             streams: 1000,
             keepalive_interval: Duration::ZERO,
@@ -200,50 +198,28 @@ fn permissive_policy() -> HttpPolicy {
     }
 }
 
-async fn start_client_listener(slots: usize) -> TestServer {
-    let echo = FakeHealth::default();
-    let entered = echo.entered.clone();
-    let service = HealthServer::new(echo);
-    start(entered, |listener, member, shutdown| {
-        tokio::spawn(serve(
-            listener_config(listener, slots),
-            service,
-            None,
-            member,
-            permissive_policy(),
-            shutdown,
-        ))
-    })
-    .await
+async fn start_client_listener() -> TestServer {
+    start(ListenerKind::Clients).await
 }
 
-async fn start_metrics_listener() -> TestServer {
-    start(Arc::default(), |listener, member, shutdown| {
-        tokio::spawn(serve_metrics(
-            listener_config(listener, 8),
-            member,
-            shutdown,
-        ))
-    })
-    .await
-}
-
-async fn start(
-    entered: Arc<Notify>,
-    serve: impl FnOnce(
-        TcpListener,
-        Arc<FakeMember>,
-        Pin<Box<dyn Future<Output = ()> + Send>>,
-    ) -> JoinHandle<()>,
-) -> TestServer {
+async fn start(kind: ListenerKind) -> TestServer {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = listener.local_addr().expect("address");
     let member = Arc::new(FakeMember::default());
     let (stop, stopped) = oneshot::channel::<()>();
-    let shutdown = Box::pin(async move {
+    let shutdown = async move {
         let _ = stopped.await;
-    });
-    let task = serve(listener, member.clone(), shutdown);
+    };
+    let health = FakeHealth::default();
+    let entered = health.entered.clone();
+    let (config, provider) = (listener_config(listener), member.clone());
+    let task = match kind {
+        ListenerKind::Clients => {
+            let (service, policy) = (HealthServer::new(health), permissive_policy());
+            tokio::spawn(serve(config, service, None, provider, policy, shutdown))
+        }
+        ListenerKind::Monitoring => tokio::spawn(serve_metrics(config, provider, shutdown)),
+    };
     TestServer {
         address,
         member,
@@ -257,10 +233,8 @@ impl TestServer {
     async fn request(&self, method: Method, path: &str) -> Response<Bytes> {
         with_timeout(async {
             let stream = TcpStream::connect(self.address).await.expect("connect");
-            let (mut sender, connection) =
-                hyper::client::conn::http1::handshake(TokioIo::new(stream))
-                    .await
-                    .expect("hello");
+            let handshake = conn::http1::handshake(TokioIo::new(stream));
+            let (mut sender, connection) = handshake.await.expect("handshake");
             tokio::spawn(connection);
             let request = Request::builder()
                 .method(method)
@@ -268,11 +242,7 @@ impl TestServer {
                 .header("host", "holdfast.test")
                 .body(Empty::<Bytes>::new())
                 .expect("a request");
-            let (parts, body) = sender
-                .send_request(request)
-                .await
-                .expect("an answer")
-                .into_parts();
+            let (parts, body) = sender.send_request(request).await.unwrap().into_parts();
             Response::from_parts(parts, body.collect().await.expect("a body").to_bytes())
         })
         .await
@@ -283,6 +253,10 @@ impl TestServer {
         let response = self.request(Method::GET, path).await;
         let body = String::from_utf8(response.body().to_vec()).expect("UTF-8");
         (response.status().as_u16(), body)
+    }
+
+    async fn assert_get(&self, path: &str, status: u16, body: &str) {
+        assert_eq!(self.get(path).await, (status, body.to_owned()), "{path}");
     }
 
     async fn health_client(&self) -> HealthClient<Http2Channel> {
@@ -304,15 +278,13 @@ async fn with_timeout<F: Future>(future: F) -> F::Output {
 
 /// One HTTP/2 connection as a tower service.
 #[derive(Clone)]
-struct Http2Channel(hyper::client::conn::http2::SendRequest<tonic::body::Body>);
+struct Http2Channel(conn::http2::SendRequest<tonic::body::Body>);
 
 impl Http2Channel {
     async fn connect(address: SocketAddr) -> Http2Channel {
         let stream = TcpStream::connect(address).await.expect("connect");
-        let (sender, connection) =
-            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
-                .await
-                .expect("hello");
+        let handshake = conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+        let (sender, connection) = handshake.await.expect("handshake");
         tokio::spawn(connection);
         Http2Channel(sender)
     }
@@ -323,10 +295,7 @@ impl tower_service::Service<Request<tonic::body::Body>> for Http2Channel {
     type Error = hyper::Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, hyper::Error>> + Send>>;
 
-    fn poll_ready(
-        &mut self,
-        context: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<Result<(), hyper::Error>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), hyper::Error>> {
         self.0.poll_ready(context)
     }
 
@@ -341,13 +310,20 @@ fn check_request(service: &str) -> HealthCheckRequest {
     }
 }
 
+async fn check(
+    client: &mut HealthClient<Http2Channel>,
+    service: &str,
+) -> tonic::Result<tonic::Response<HealthCheckResponse>> {
+    with_timeout(client.check(check_request(service))).await
+}
+
 fn set(state: &AtomicBool) {
     state.store(true, Ordering::Relaxed);
 }
 
 #[tokio::test]
 async fn version_response_has_no_trailing_newline() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     let response = server.request(Method::GET, "/version").await;
     assert_eq!(response.headers()["content-type"], "application/json");
     let program = response.headers()["server"].to_str().expect("text");
@@ -367,42 +343,31 @@ async fn version_response_has_no_trailing_newline() {
 
 #[tokio::test]
 async fn health_reports_first_failure_reason() {
-    let server = start_client_listener(8).await;
-    let healthy = (200, "{\"health\":\"true\",\"reason\":\"\"}".to_owned());
-    let unhealthy = |reason: &str| {
-        (
-            503,
-            format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"),
-        )
+    let server = start_client_listener().await;
+    let healthy = r#"{"health":"true","reason":""}"#;
+    let serializable = "/health?serializable=true";
+    let assert_unhealthy = async |path: &str, reason: &str| {
+        let body = format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n");
+        server.assert_get(path, 503, &body).await;
     };
-    assert_eq!(server.get("/health").await, healthy);
+    server.assert_get("/health", 200, healthy).await;
 
     set(&server.member.no_quorum);
-    assert_eq!(
-        server.get("/health").await,
-        unhealthy("RANGE ERROR:etcdserver: request timed out")
-    );
-    assert_eq!(server.get("/health?serializable=true").await, healthy);
+    assert_unhealthy("/health", "RANGE ERROR:etcdserver: request timed out").await;
+    server.assert_get(serializable, 200, healthy).await;
 
     set(&server.member.unreadable);
-    assert_eq!(
-        server.get("/health?serializable=true").await,
-        unhealthy("RANGE ERROR:disk \\\"gone\\\"")
-    );
+    assert_unhealthy(serializable, r#"RANGE ERROR:disk \"gone\""#).await;
 
     set(&server.member.leaderless);
-    assert_eq!(server.get("/health").await, unhealthy("RAFT NO LEADER"));
+    assert_unhealthy("/health", "RAFT NO LEADER").await;
 
     set(&server.member.corrupt);
-    assert_eq!(server.get("/health").await, unhealthy("ALARM CORRUPT"));
+    assert_unhealthy("/health", "ALARM CORRUPT").await;
     set(&server.member.no_space);
-    assert_eq!(server.get("/health").await, unhealthy("ALARM NOSPACE"));
-    assert_eq!(
-        server.get("/health?exclude=NOSPACE").await,
-        unhealthy("ALARM CORRUPT")
-    );
-    let both = "/health?exclude=NOSPACE&exclude=CORRUPT";
-    assert_eq!(server.get(both).await, unhealthy("RAFT NO LEADER"));
+    assert_unhealthy("/health", "ALARM NOSPACE").await;
+    assert_unhealthy("/health?exclude=NOSPACE", "ALARM CORRUPT").await;
+    assert_unhealthy("/health?exclude=NOSPACE&exclude=CORRUPT", "RAFT NO LEADER").await;
 
     let response = server.request(Method::GET, "/health").await;
     assert_eq!(
@@ -411,78 +376,50 @@ async fn health_reports_first_failure_reason() {
     );
     assert_eq!(response.headers()["x-content-type-options"], "nosniff");
     let counts = &server.member.metrics.server;
-    assert_eq!(
-        (counts.health_success.get(), counts.health_failures.get()),
-        (2, 8)
-    );
+    assert_eq!(counts.health_success.get(), 2);
+    assert_eq!(counts.health_failures.get(), 8);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn livez_and_readyz_run_their_checks() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     let ok = (200, "ok\n".to_owned());
     assert_eq!(server.get("/livez").await, ok);
     assert_eq!(server.get("/readyz").await, ok);
-    assert_eq!(
-        server.get("/livez?verbose").await,
-        (200, "[+]serializable_read ok\nok\n".into())
-    );
-    assert_eq!(
-        server
-            .get("/readyz?verbose=1&exclude=non_learner&exclude=nonsense")
-            .await
-            .1,
-        "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\nok\n"
-    );
-    assert_eq!(
-        server.get("/readyz/linearizable_read?verbose").await.1,
-        "[+]linearizable_read ok\nok\n"
-    );
+    let body = "[+]serializable_read ok\nok\n";
+    server.assert_get("/livez?verbose", 200, body).await;
+    let path = "/readyz?verbose=1&exclude=non_learner&exclude=nonsense";
+    let body = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\nok\n";
+    server.assert_get(path, 200, body).await;
+    let path = "/readyz/linearizable_read?verbose";
+    let body = "[+]linearizable_read ok\nok\n";
+    server.assert_get(path, 200, body).await;
     assert_eq!(server.get("/livez/linearizable_read").await.0, 404);
     assert_eq!(server.get("/readyz/").await.0, 404);
 
     set(&server.member.no_space);
     assert_eq!(server.get("/readyz").await, ok);
-    for state in [
-        &server.member.corrupt,
-        &server.member.no_quorum,
-        &server.member.learner,
-    ] {
-        set(state);
-    }
+    set(&server.member.corrupt);
+    set(&server.member.no_quorum);
+    set(&server.member.learner);
     assert_eq!(server.get("/livez").await, ok);
-    assert_eq!(
-        server.get("/readyz").await,
-        (
-            503,
-            "[-]data_corruption failed: alarm activated: CORRUPT\n\
-             [+]serializable_read ok\n\
-             [-]linearizable_read failed: etcdserver: request timed out\n\
-             [-]non_learner failed: not supported for learner\n\n"
-                .to_owned()
-        )
-    );
-    assert_eq!(
-        server
-            .get("/readyz?exclude=data_corruption&exclude=linearizable_read&exclude=non_learner")
-            .await,
-        ok
-    );
+    let body = "[-]data_corruption failed: alarm activated: CORRUPT\n\
+                [+]serializable_read ok\n\
+                [-]linearizable_read failed: etcdserver: request timed out\n\
+                [-]non_learner failed: not supported for learner\n\n";
+    server.assert_get("/readyz", 503, body).await;
+    let path = "/readyz?exclude=data_corruption&exclude=linearizable_read&exclude=non_learner";
+    assert_eq!(server.get(path).await, ok);
     // Requesting the path of a single check runs that check even if the query excludes it.
-    assert_eq!(
-        server
-            .get("/readyz/data_corruption?exclude=data_corruption")
-            .await
-            .0,
-        503
-    );
+    let path = "/readyz/data_corruption?exclude=data_corruption";
+    assert_eq!(server.get(path).await.0, 503);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn metrics_are_refreshed_and_in_text_format() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     server.get("/readyz").await;
     let response = server.request(Method::POST, "/metrics").await;
     assert_eq!(
@@ -494,23 +431,16 @@ async fn metrics_are_refreshed_and_in_text_format() {
         "etcd_server_has_leader 1",
         "etcd_server_healthcheck{type=\"readyz\",name=\"data_corruption\"} 1",
     ] {
-        assert!(
-            text.lines().any(|other| other == line),
-            "{line} in:\n{text}"
-        );
+        assert!(has_line(&text, line), "{line} in:\n{text}");
     }
     server.stop().await;
 }
 
 #[tokio::test]
 async fn unknown_paths_and_methods_are_rejected_as_in_go() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     for path in ["/", "/nothing", "/health/", "/v3/kv/range", "/metrics/x"] {
-        assert_eq!(
-            server.get(path).await,
-            (404, "404 page not found\n".into()),
-            "{path}"
-        );
+        server.assert_get(path, 404, "404 page not found\n").await;
     }
     for path in ["/health", "/version", "/livez", "/readyz/non_learner"] {
         let response = server.request(Method::POST, path).await;
@@ -524,12 +454,10 @@ async fn unknown_paths_and_methods_are_rejected_as_in_go() {
 
 #[tokio::test]
 async fn client_listener_allows_cors_requests() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     let response = server.request(Method::OPTIONS, "/any/path").await;
-    assert_eq!(
-        (response.status(), response.body()),
-        (StatusCode::OK, &Bytes::new())
-    );
+    assert_eq!(response.status(), StatusCode::OK);
+    assert!(response.body().is_empty());
     for path in ["/health", "/nothing"] {
         let response = server.request(Method::GET, path).await;
         assert_eq!(response.headers()["access-control-allow-origin"], "*");
@@ -544,7 +472,7 @@ async fn client_listener_allows_cors_requests() {
 /// [HT-18]
 #[tokio::test]
 async fn metrics_listener_serves_only_metrics_and_health() {
-    let server = start_metrics_listener().await;
+    let server = start(ListenerKind::Monitoring).await;
     for path in [
         "/metrics",
         "/health",
@@ -555,65 +483,41 @@ async fn metrics_listener_serves_only_metrics_and_health() {
         assert_eq!(server.get(path).await.0, 200, "{path}");
     }
     assert_eq!(server.get("/version").await.0, 404);
-    assert_eq!(
-        server.request(Method::OPTIONS, "/health").await.status(),
-        405
-    );
+    let response = server.request(Method::OPTIONS, "/health").await;
+    assert_eq!(response.status(), 405);
     let response = server.request(Method::GET, "/health").await;
-    assert!(
-        !response
-            .headers()
-            .contains_key("access-control-allow-origin")
-    );
+    assert_eq!(response.headers().get("access-control-allow-origin"), None);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn one_port_serves_grpc_and_http_over_http2() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     let mut client = server.health_client().await;
-    let response = with_timeout(client.check(check_request("")))
-        .await
-        .expect("serving");
+    let response = check(&mut client, "").await.expect("serving");
     assert_eq!(response.into_inner(), serving());
-    let status = with_timeout(client.check(check_request("other")))
-        .await
-        .expect_err("unknown");
-    assert_eq!(
-        (status.code(), status.message()),
-        (tonic::Code::NotFound, "unknown service")
-    );
+    let status = check(&mut client, "other").await.expect_err("unknown");
+    assert_eq!(status.code(), tonic::Code::NotFound);
+    assert_eq!(status.message(), "unknown service");
 
     let Http2Channel(mut sender) = Http2Channel::connect(server.address).await;
     let request = Request::get(format!("http://{}/version", server.address))
         .body(tonic::body::Body::empty())
         .expect("a request");
-    let response = with_timeout(sender.send_request(request))
-        .await
-        .expect("an answer");
+    let response = with_timeout(sender.send_request(request)).await.unwrap();
     assert_eq!(response.headers()["content-type"], "application/json");
     server.stop().await;
 }
 
 #[tokio::test]
 async fn calls_are_counted_by_method_code_message_and_byte() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     let mut client = server.health_client().await;
-    with_timeout(client.check(check_request("")))
-        .await
-        .expect("serving");
-    with_timeout(client.check(check_request("other")))
-        .await
-        .expect_err("unknown");
-    let mut stream = with_timeout(client.watch(check_request("")))
-        .await
-        .expect("a stream")
-        .into_inner();
-    while with_timeout(stream.message())
-        .await
-        .expect("a message")
-        .is_some()
-    {}
+    check(&mut client, "").await.expect("serving");
+    check(&mut client, "other").await.expect_err("unknown");
+    let response = with_timeout(client.watch(check_request(""))).await;
+    let mut stream = response.expect("a stream").into_inner();
+    while with_timeout(stream.message()).await.unwrap().is_some() {}
     drop(stream);
     let check = "grpc_method=\"Check\",grpc_service=\"grpc.health.v1.Health\",grpc_type=\"unary\"";
     let watch =
@@ -639,6 +543,10 @@ async fn calls_are_counted_by_method_code_message_and_byte() {
     server.stop().await;
 }
 
+fn has_line(text: &str, line: &str) -> bool {
+    text.lines().any(|other| other == line)
+}
+
 /// Waits until the metrics contain `lines`. Waiting is needed because a client may receive the response before the
 /// server has dropped and counted the call.
 async fn wait_for_lines(server: &TestServer, lines: &[String]) {
@@ -646,10 +554,7 @@ async fn wait_for_lines(server: &TestServer, lines: &[String]) {
     let all = async {
         loop {
             text = server.member.metrics.text();
-            if lines
-                .iter()
-                .all(|line| text.lines().any(|other| other == line))
-            {
+            if lines.iter().all(|line| has_line(&text, line)) {
                 return;
             }
             tokio::task::yield_now().await;
@@ -662,7 +567,7 @@ async fn wait_for_lines(server: &TestServer, lines: &[String]) {
 
 #[tokio::test]
 async fn abandoned_call_counts_as_canceled() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     let mut client = server.health_client().await;
     let call = tokio::spawn(async move { client.check(check_request("stuck")).await });
     with_timeout(server.entered.notified()).await;
@@ -675,7 +580,7 @@ async fn abandoned_call_counts_as_canceled() {
 
 #[tokio::test]
 async fn shutdown_closes_idle_connections_and_stuck_calls() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     let mut silent = TcpStream::connect(server.address).await.expect("connect");
     let mut client = server.health_client().await;
     let call = tokio::spawn(async move { client.check(check_request("stuck")).await });
@@ -694,7 +599,7 @@ async fn shutdown_closes_idle_connections_and_stuck_calls() {
 
 #[tokio::test]
 async fn server_survives_rejecting_oversized_headers() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     let mut stream = TcpStream::connect(server.address).await.expect("connect");
     let head = format!(
         "GET /version HTTP/1.1\r\nhost: h\r\nx: {}\r\n\r\n",
@@ -704,22 +609,17 @@ async fn server_survives_rejecting_oversized_headers() {
     let _ = with_timeout(stream.write_all(head.as_bytes())).await;
     let mut response = Vec::new();
     let _ = with_timeout(stream.read_to_end(&mut response)).await;
-    assert!(
-        !response.starts_with(b"HTTP/1.1 200"),
-        "{}",
-        String::from_utf8_lossy(&response)
-    );
+    let response = String::from_utf8_lossy(&response);
+    assert!(!response.starts_with("HTTP/1.1 200"), "{response}");
     assert_eq!(server.get("/livez").await.0, 200);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn garbage_input_does_not_affect_other_clients() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     let mut stream = TcpStream::connect(server.address).await.expect("connect");
-    with_timeout(stream.write_all(&[0xff; 64]))
-        .await
-        .expect("write");
+    with_timeout(stream.write_all(&[0xff; 64])).await.unwrap();
     let mut response = Vec::new();
     let _ = with_timeout(stream.read_to_end(&mut response)).await;
     assert_eq!(server.get("/livez").await.0, 200);
@@ -728,9 +628,9 @@ async fn garbage_input_does_not_affect_other_clients() {
 
 #[tokio::test]
 async fn message_larger_than_a_frame_is_received() {
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     let mut client = server.health_client().await;
-    let status = with_timeout(client.check(check_request(&"x".repeat(3 << 20))))
+    let status = check(&mut client, &"x".repeat(3 << 20))
         .await
         .expect_err("unknown");
     assert_eq!(status.code(), tonic::Code::NotFound, "{status}");
@@ -757,7 +657,7 @@ async fn burst_of_canceled_calls_keeps_connection_open() {
     const SETTINGS: u8 = 4;
     const PING: u8 = 6;
     const GO_AWAY: u8 = 7;
-    let server = start_client_listener(8).await;
+    let server = start_client_listener().await;
     let path = b"/grpc.health.v1.Health/Check";
     // The HPACK-encoded request head: method POST, scheme http, the path, and the content type.
     let mut head = vec![0x83, 0x86, 0x04, path.len() as u8];
@@ -773,19 +673,13 @@ async fn burst_of_canceled_calls_keeps_connection_open() {
     }
     sent.extend(frame(PING, 0, 0, b"12345678"));
     let mut stream = TcpStream::connect(server.address).await.expect("connect");
-    with_timeout(stream.write_all(&sent))
-        .await
-        .expect("written");
+    with_timeout(stream.write_all(&sent)).await.unwrap();
     loop {
         let mut head = [0; 9];
-        with_timeout(stream.read_exact(&mut head))
-            .await
-            .expect("a frame");
+        with_timeout(stream.read_exact(&mut head)).await.unwrap();
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
         let mut payload = vec![0; length as usize];
-        with_timeout(stream.read_exact(&mut payload))
-            .await
-            .expect("its payload");
+        with_timeout(stream.read_exact(&mut payload)).await.unwrap();
         match head[3] {
             GO_AWAY => panic!("{}", String::from_utf8_lossy(&payload)),
             PING if payload == b"12345678" => break,

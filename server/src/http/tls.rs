@@ -158,12 +158,8 @@ impl TlsSettings {
         if allowed.is_empty() && !self.client_auth {
             return Ok(None);
         }
-        let (_, parsed) = X509Certificate::from_der(leaf).map_err(|error| {
-            format!(
-                "cannot parse the certificate: \
-                                                                     {error}"
-            )
-        })?;
+        let (_, parsed) = X509Certificate::from_der(leaf)
+            .map_err(|error| format!("cannot parse the certificate: {error}"))?;
         // If there are several common names, the last one wins, as in etcd.
         let common_name = parsed.subject().iter_common_name().last();
         let common_name = common_name
@@ -253,17 +249,11 @@ impl TlsSettings {
             return Ok(all.to_vec());
         }
         // TLS 1.3 suites are not configurable, as in etcd.
-        let mut chosen: Vec<_> = all
-            .iter()
-            .copied()
-            .filter(|suite| suite.tls13().is_some())
-            .collect();
+        let mut chosen = all.to_vec();
+        chosen.retain(|suite| suite.tls13().is_some());
         let tls13_count = chosen.len();
-        chosen.extend(
-            self.cipher_suites
-                .iter()
-                .filter_map(|name| cipher_suite(name)),
-        );
+        let names = self.cipher_suites.iter();
+        chosen.extend(names.filter_map(|name| cipher_suite(name)));
         if chosen.len() == tls13_count && self.only_1_2 {
             return Err(TlsError::Settings(
                 "--cipher-suites has no suite that is supported for TLS 1.2".to_owned(),

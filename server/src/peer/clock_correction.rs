@@ -38,11 +38,8 @@ mod tests {
             (9_000, &[9_020, 9_030], 9_000),
             (9_000, &[20, 30], 0),
         ] {
-            assert_eq!(
-                next_correction(previous, offsets.to_vec()),
-                expected,
-                "{offsets:?}"
-            );
+            let correction = next_correction(previous, offsets.to_vec());
+            assert_eq!(correction, expected, "{offsets:?}");
         }
     }
 }

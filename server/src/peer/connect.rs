@@ -10,7 +10,7 @@ use certificates::CertVerifier;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::setsockopt;
-use nix::sys::socket::sockopt::{KeepAlive, TcpKeepIdle, TcpKeepInterval, TcpUserTimeout};
+use nix::sys::socket::sockopt::TcpUserTimeout;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 
 use super::BoxBody;
 use crate::config::{DiscoveryTls, ListenTls, PeerUrl};
-use crate::http::{Connection, dial, load_trusted_cas};
+use crate::http::{Connection, dial, load_trusted_cas, set_nodelay_and_keepalive};
 
 /// Idle time before the first TCP keepalive probe, and the interval between probes.
 pub(super) const KEEPALIVE_SECONDS: u32 = 15;
@@ -85,19 +85,16 @@ impl Dialer {
 /// Enables `TCP_NODELAY`, and sets the options that detect a dead host even while this member is only waiting for a
 /// response.
 pub(super) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    setsockopt(stream, KeepAlive, &true)?;
-    setsockopt(stream, TcpKeepIdle, &KEEPALIVE_SECONDS)?;
-    setsockopt(stream, TcpKeepInterval, &KEEPALIVE_SECONDS)?;
+    set_nodelay_and_keepalive(stream, KEEPALIVE_SECONDS)?;
     setsockopt(stream, TcpUserTimeout, &TCP_USER_TIMEOUT_MS)?;
     Ok(())
 }
 
 /// Why a connection failed.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}")]
+#[error("{message}")]
 pub(crate) struct DialError {
-    what: String,
+    message: String,
     pub(crate) reason: DialFailure,
     /// Whether an immediate retry would fail in the same way.
     pub(crate) is_permanent: bool,
@@ -137,18 +134,18 @@ impl DialError {
     }
 
     /// An error because one side rejects the other.
-    pub(super) fn rejected(what: String) -> DialError {
+    pub(super) fn rejected(message: String) -> DialError {
         DialError {
             reason: DialFailure::Rejected,
-            ..DialError::permanent(what)
+            ..DialError::permanent(message)
         }
     }
 
     /// An error that a retry does not fix.
-    pub(super) fn permanent(what: String) -> DialError {
+    pub(super) fn permanent(message: String) -> DialError {
         DialError {
             is_permanent: true,
-            ..DialError::from(what)
+            ..DialError::from(message)
         }
     }
 }
@@ -174,9 +171,9 @@ impl From<hyper::Error> for DialError {
 }
 
 impl From<String> for DialError {
-    fn from(what: String) -> DialError {
+    fn from(message: String) -> DialError {
         DialError {
-            what,
+            message,
             reason: DialFailure::Other,
             is_permanent: false,
         }

@@ -1,14 +1,13 @@
 //! Handles requests of other members: posted messages, snapshots and streams. Checks and responses are the same as in
 //! etcd, in the same order.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use consensus::{Envelope, EnvelopeKind, NodeId};
 use futures_util::FutureExt as _;
-use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::header::{ALLOW, CONNECTION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
@@ -23,7 +22,7 @@ use super::{
     SERVER_VERSION, TransportSettings, full_body,
 };
 use crate::config::ETCD_VERSION;
-use crate::http::{HalfClose, ListenerConfig, RequestBody, accept_all, redirect};
+use crate::http::{HalfClose, ListenerConfig, RequestBody, accept_all, plain_error, redirect};
 use crate::sys::clock;
 use crate::telemetry::logging::format_size;
 
@@ -49,7 +48,6 @@ pub(crate) async fn serve(
     transport: Transport,
     shutdown: impl Future<Output = ()>,
 ) {
-    let shared = transport.shared.clone();
     let slots = listener_config.slots.clone();
     let handle = move |request: Request<RequestBody>| {
         let is_stream = request.uri().path().starts_with("/raft/stream/");
@@ -59,7 +57,7 @@ pub(crate) async fn serve(
         // A follower that runs etcd keeps up to 1,024 idle connections for lease calls. When slots are scarce, such a
         // connection is closed after the response, so that raft connections still find a slot.
         let must_close = request.uri().path().starts_with("/leases") && slots.are_scarce();
-        route(shared.clone(), transport.clone(), request).map(move |mut response| {
+        route(transport.clone(), request).map(move |mut response| {
             if must_close {
                 response
                     .headers_mut()
@@ -71,38 +69,33 @@ pub(crate) async fn serve(
     accept_all(listener_config, shutdown, handle, None).await;
 }
 
-async fn route(
-    shared: Arc<TransportState>,
-    transport: Transport,
-    request: Request<RequestBody>,
-) -> Response<BoxBody> {
+async fn route(transport: Transport, request: Request<RequestBody>) -> Response<BoxBody> {
+    let shared = &transport.shared;
     if let Some(redirect) = redirect(request.uri()) {
         return redirect.map(full_body);
     }
     let path = request.uri().path();
-    let is_raft = ["/raft", "/raft/"].contains(&path)
-        || path.starts_with("/raft/stream/")
-        || path == "/raft/snapshot";
-    let (allowed, is_get) = match path {
-        _ if path.starts_with("/raft/stream/") => ("GET", true),
-        _ if is_raft => ("POST", false),
+    let allowed = match path {
+        _ if path.starts_with("/raft/stream/") => "GET",
+        "/raft" | "/raft/" | "/raft/snapshot" => "POST",
         "/raft/probing" => return handle_probe(),
-        _ => return handle_non_raft(&shared, request).await,
+        _ => return handle_non_raft(shared, request).await,
     };
-    if (request.method() == Method::GET) != is_get || !is_get && request.method() != Method::POST {
+    let is_get = allowed == "GET";
+    if request.method() != allowed {
         let mut response = error_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
         let allowed = HeaderValue::from_static(allowed);
         response.headers_mut().insert(ALLOW, allowed);
         return response;
     }
-    let mut response = match check_compatibility(&shared, request.headers()) {
+    let mut response = match check_compatibility(shared, request.headers()) {
         Err(why) => error_response(StatusCode::PRECONDITION_FAILED, why),
-        Ok(()) if is_get => handle_stream(&shared, &transport, &request),
+        Ok(()) if is_get => handle_stream(&transport, &request),
         Ok(()) => {
             register_remote(&transport, request.headers());
             match path {
-                "/raft/snapshot" => handle_snapshot(&shared, request).await,
-                _ => handle_message(&shared, request).await,
+                "/raft/snapshot" => handle_snapshot(shared, request).await,
+                _ => handle_message(shared, request).await,
             }
         }
     };
@@ -128,7 +121,7 @@ async fn handle_non_raft(
 }
 
 fn handle_probe() -> Response<BoxBody> {
-    let now = crate::sys::clock::rfc3339();
+    let now = clock::rfc3339();
     let mut response = Response::new(full_body(format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n")));
     // etcd sends this content type, too, although the body is JSON.
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -144,11 +137,10 @@ fn check_compatibility(shared: &TransportState, headers: &HeaderMap) -> Result<(
         return Err("incompatible version");
     }
     let cluster = format!("{:x}", shared.settings.cluster);
-    if header_value(headers, CLUSTER_ID) == Some(&cluster) {
-        Ok(())
-    } else {
-        Err("cluster ID mismatch")
+    if header_value(headers, CLUSTER_ID) != Some(&cluster) {
+        return Err("cluster ID mismatch");
     }
+    Ok(())
 }
 
 fn header_value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
@@ -169,11 +161,8 @@ fn register_remote(transport: &Transport, headers: &HeaderMap) {
     }
 }
 
-fn handle_stream(
-    shared: &Arc<TransportState>,
-    transport: &Transport,
-    request: &Request<RequestBody>,
-) -> Response<BoxBody> {
+fn handle_stream(transport: &Transport, request: &Request<RequestBody>) -> Response<BoxBody> {
+    let shared = &transport.shared;
     let path = request.uri().path();
     let known = [StreamKind::Appends, StreamKind::Messages];
     let Some((kind, from)) = known
@@ -189,7 +178,7 @@ fn handle_stream(
     if shared.handler.is_removed(from) {
         return error_response(StatusCode::GONE, "removed member");
     }
-    let Some(peer) = shared.find(from).filter(|peer| !peer.is_remote()) else {
+    let Some(peer) = shared.find(from).filter(|peer| !peer.is_remote) else {
         register_remote(transport, request.headers());
         return error_response(StatusCode::NOT_FOUND, "error sender not found");
     };
@@ -204,7 +193,7 @@ async fn handle_message(
     shared: &TransportState,
     request: Request<RequestBody>,
 ) -> Response<BoxBody> {
-    let bad = |what| error_response(StatusCode::BAD_REQUEST, what);
+    let bad = |text| error_response(StatusCode::BAD_REQUEST, text);
     if request.body().size_hint().lower() > POST_BYTES_MAX as u64 {
         return bad("error reading raft message");
     }
@@ -218,25 +207,18 @@ async fn handle_message(
         return bad("error unmarshalling raft message");
     };
     if let Some(peer) = shared.find(envelope.from()) {
-        shared
-            .settings
-            .metrics
-            .peers
-            .record_received(peer.id, length);
+        shared.metrics().record_received(peer.id, length);
     }
     if envelope.kind() == EnvelopeKind::Snapshot {
         // A snapshot must not be applied without its database, so a snapshot message is rejected on this route.
         return bad("wrong raft message type");
     }
-    if is_acceptable(shared, &envelope) {
-        shared.handler.step(vec![envelope]);
-        no_content()
-    } else {
-        error_response(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            "error processing raft message",
-        )
+    if !is_acceptable(shared, &envelope) {
+        let text = "error processing raft message";
+        return error_response(StatusCode::INTERNAL_SERVER_ERROR, text);
     }
+    shared.handler.step(vec![envelope]);
+    no_content()
 }
 
 fn is_acceptable(shared: &TransportState, envelope: &Envelope) -> bool {
@@ -253,8 +235,8 @@ async fn handle_snapshot(
     let (envelope, rest) = match read_snapshot_message(&mut body).await {
         Ok(read) => read,
         Err(why) => {
-            let what = format!("failed to decode raft message ({why})");
-            return error_response(StatusCode::BAD_REQUEST, &what);
+            let text = format!("failed to decode raft message ({why})");
+            return error_response(StatusCode::BAD_REQUEST, &text);
         }
     };
     let (EnvelopeKind::Snapshot, Some(index)) = (envelope.kind(), envelope.snapshot_index()) else {
@@ -262,8 +244,8 @@ async fn handle_snapshot(
     };
     let from = envelope.from();
     if !is_acceptable(shared, &envelope) {
-        let what = "failed to process raft message (it is not for this member)";
-        return error_response(StatusCode::INTERNAL_SERVER_ERROR, what);
+        let text = "failed to process raft message (it is not for this member)";
+        return error_response(StatusCode::INTERNAL_SERVER_ERROR, text);
     }
     tracing::info!(
         "remote-snapshot-sender-id" = %from,
@@ -302,8 +284,8 @@ async fn handle_snapshot(
                 error = %why,
                 "failed to save incoming database snapshot"
             );
-            let what = format!("failed to save KV snapshot ({why})");
-            error_response(StatusCode::INTERNAL_SERVER_ERROR, &what)
+            let text = format!("failed to save KV snapshot ({why})");
+            error_response(StatusCode::INTERNAL_SERVER_ERROR, &text)
         }
     }
 }
@@ -349,12 +331,8 @@ async fn store_database(
     let (disk, dir) = (settings.disk.clone(), settings.snapshot_dir.clone());
     let mut receiving = blocking(move || IncomingSnapshot::create(disk, &dir, number)).await?;
     let mut chunk = first;
-    loop {
-        let frame = match tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await? {
-            None => break,
-            Some(frame) => frame?,
-        };
-        chunk.extend_from_slice(&frame.into_data().unwrap_or_default());
+    while let Some(frame) = tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await? {
+        chunk.extend_from_slice(&frame?.into_data().unwrap_or_default());
         if chunk.len() >= CHUNK_BYTES {
             receiving = write_chunk(receiving, chunk.split().freeze()).await?;
         }
@@ -397,12 +375,6 @@ fn no_content() -> Response<BoxBody> {
 }
 
 /// An error in the format of Go's HTTP server.
-fn error_response(status: StatusCode, what: &str) -> Response<BoxBody> {
-    let mut response = Response::new(full_body(format!("{what}\n")));
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
-    headers.insert(CONTENT_TYPE, plain);
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    response
+fn error_response(status: StatusCode, text: &str) -> Response<BoxBody> {
+    plain_error(status, text).map(full_body)
 }

@@ -43,6 +43,7 @@ pub(crate) use connect::client_config;
 pub(crate) use listener::serve;
 
 use crate::config::ListenTls;
+use crate::http::{BoxBody, BoxError, full_body};
 use crate::telemetry::metrics::Metrics;
 
 /// Settings of the transport.
@@ -100,14 +101,3 @@ const PEER_URLS: &str = "x-peerurls";
 const RAFT_TO: &str = "x-raft-to";
 /// The minimum cluster version that this member supports.
 const MIN_CLUSTER: &str = "3.0.0";
-
-/// The error type of request and response bodies.
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
-/// A boxed request or response body.
-type BoxBody = http_body_util::combinators::UnsyncBoxBody<Bytes, BoxError>;
-
-fn full_body(bytes: impl Into<Bytes>) -> BoxBody {
-    use http_body_util::BodyExt;
-    let body = http_body_util::Full::new(bytes.into());
-    body.map_err(|never| match never {}).boxed_unsync()
-}

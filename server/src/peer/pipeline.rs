@@ -41,7 +41,7 @@ pub(super) async fn run_pipeline(
             let why = error.to_string();
             connection = None;
             tracing::debug!(peer = %peer.id, url, why, "cannot post a message");
-            shared.settings.metrics.peers.record_send_failure(peer.id);
+            shared.metrics().record_send_failure(peer.id);
             peer.mark_url_failed(&url);
             shared.handler.report_unreachable(peer.id);
         }
@@ -63,11 +63,7 @@ async fn post_one(
         _ => shared.dialer.connect(url).await?,
     };
     let body = envelope.encode();
-    shared
-        .settings
-        .metrics
-        .peers
-        .record_sent(envelope.to(), body.len());
+    shared.metrics().record_sent(envelope.to(), body.len());
     let request = with_raft_headers(shared, Request::post("/raft"), url)
         .header(CONTENT_TYPE, "application/protobuf")
         .body(full_body(body))

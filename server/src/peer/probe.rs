@@ -40,7 +40,7 @@ pub(super) async fn probe(shared: Arc<TransportState>, peer: Arc<Peer>) {
         if probe_result.round_trip < CLOCK_DIFFERENCE_MAX {
             shared.set_clock_offset(&peer, probe_result.clock_offset());
         }
-        let metrics = &shared.settings.metrics.peers;
+        let metrics = shared.metrics();
         metrics.record_round_trip(peer.id, probe_result.round_trip);
         let has_warned =
             last_warning.is_some_and(|at| clock::monotonic() - at < CLOCK_WARNING_INTERVAL);
@@ -88,10 +88,12 @@ pub(super) async fn probe_one(shared: &TransportState, url: &str) -> Option<Prob
     let body = Limited::new(response.into_body(), PROBE_BYTES_MAX);
     let peer_time = parse_probe_time(&body.collect().await.ok()?.to_bytes())?;
     // Assume that both directions take the same time.
+    let own_time = wall + round_trip / 2;
+    let ahead = peer_time.duration_since(own_time);
     Some(ProbeResult {
         round_trip,
-        clock_difference: difference(wall + round_trip / 2, peer_time),
-        is_ahead: peer_time > wall + round_trip / 2,
+        clock_difference: ahead.unwrap_or_else(|behind| behind.duration()),
+        is_ahead: peer_time > own_time,
     })
 }
 
@@ -106,11 +108,4 @@ fn parse_probe_time(response: &[u8]) -> Option<SystemTime> {
     let format = &time::format_description::well_known::Rfc3339;
     let now = time::OffsetDateTime::parse(&response.now, format).ok()?;
     Some(now.into())
-}
-
-fn difference(one: SystemTime, other: SystemTime) -> Duration {
-    match one.duration_since(other) {
-        Ok(later) => later,
-        Err(earlier) => earlier.duration(),
-    }
 }

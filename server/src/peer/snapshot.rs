@@ -93,7 +93,7 @@ impl SnapshotTransfer<'_> {
         SnapshotTransfer {
             shared,
             to,
-            inflight: Some(shared.settings.metrics.peers.start_snapshot_send(to)),
+            inflight: Some(shared.metrics().start_snapshot_send(to)),
             started: clock::monotonic(),
             success: false,
         }
@@ -103,7 +103,7 @@ impl SnapshotTransfer<'_> {
 impl Drop for SnapshotTransfer<'_> {
     fn drop(&mut self) {
         let took = clock::monotonic() - self.started;
-        let metrics = &self.shared.settings.metrics.peers;
+        let metrics = self.shared.metrics();
         metrics.record_snapshot_sent(self.to, self.success, took);
         drop(self.inflight.take());
         self.shared.handler.report_snapshot(self.to, self.success);
@@ -116,7 +116,7 @@ async fn post_snapshot(
     envelope: &Envelope,
     database: Committed,
 ) -> Result<(), String> {
-    let Ok(_permit) = shared.snapshots().try_acquire_owned() else {
+    let Ok(_permit) = shared.snapshots.try_acquire() else {
         return Err("too many snapshots are being sent".to_owned());
     };
     let connected = shared.dialer.connect(url).await;

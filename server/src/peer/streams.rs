@@ -82,8 +82,11 @@ impl OutboundStream {
     }
 
     /// Waits until the next dial attempt is due, or until the peer opens its stream, which shows that the peer is
-    /// reachable. Because of the early redial, this member counts a newly started peer as connected before that peer
-    /// reports readiness.
+    /// reachable.
+    ///
+    /// Membership changes count a peer as healthy only after it has been connected for five seconds (`HEALTHY_AFTER` in
+    /// `api/cluster.rs`). Without the early redial, that time would start up to `REDIAL_INTERVAL` after a new peer is
+    /// ready, and a client that waits exactly five seconds before the next change would be refused.
     pub(super) async fn wait_for_redial(&self, until: Instant) {
         tokio::select! {
             () = tokio::time::sleep_until(until) => {}
@@ -114,7 +117,7 @@ pub(super) fn write(shared: Arc<TransportState>, peer: &Arc<Peer>, kind: StreamK
         let shared = shared.clone();
         async move {
             let bytes = writer.next().await?;
-            shared.settings.metrics.peers.record_sent(id, bytes.len());
+            shared.metrics().record_sent(id, bytes.len());
             Some((Ok::<_, BoxError>(hyper::body::Frame::data(bytes)), writer))
         }
     });
@@ -226,9 +229,8 @@ async fn dial(
         StatusCode::OK => Ok(response.into_body()),
         StatusCode::GONE => {
             shared.handler.report_removed();
-            Err("the peer reports that this member was removed"
-                .to_owned()
-                .into())
+            let reason = "the peer reports that this member was removed";
+            Err(reason.to_owned().into())
         }
         // The peer is in another cluster or has an incompatible version.
         status @ StatusCode::PRECONDITION_FAILED => {
@@ -284,11 +286,7 @@ async fn receive_messages(
             Ok(Some(Err(error))) => return error.to_string(),
             Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
         };
-        shared
-            .settings
-            .metrics
-            .peers
-            .record_received(peer.id, bytes.len());
+        shared.metrics().record_received(peer.id, bytes.len());
         received.extend_from_slice(&bytes);
         let mut envelopes = Vec::new();
         let invalid = loop {
@@ -312,13 +310,9 @@ async fn receive_messages(
         };
         shared.handler.step(envelopes);
         if let Some(why) = invalid {
-            return report_malformed(shared, peer, why);
+            shared.metrics().record_malformed(peer.id);
+            tracing::warn!(peer = %peer.id, why, "received an invalid message on a stream; reconnecting");
+            return why;
         }
     }
-}
-
-fn report_malformed(shared: &TransportState, peer: &Peer, why: String) -> String {
-    shared.settings.metrics.peers.record_malformed(peer.id);
-    tracing::warn!(peer = %peer.id, why, "received an invalid message on a stream; reconnecting");
-    why
 }

@@ -1,5 +1,6 @@
 //! Tests two connected transports, and the responses to invalid requests.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,6 +9,8 @@ use bytes::{Bytes, BytesMut};
 use consensus::{ConfState, Envelope, EnvelopeKind, NodeId, SnapshotMark, write_length_prefixed};
 use http::{Request, Response};
 use http_body_util::BodyExt;
+use hyper::client::conn::http1::SendRequest;
+use storage::Store;
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 use storage::disk::simulated::SimulatedDisk;
@@ -32,23 +35,6 @@ struct RecordingHandler {
     removed: Mutex<Vec<NodeId>>,
     is_notified_of_removal: Mutex<bool>,
     changed: Notify,
-}
-
-impl RecordingHandler {
-    /// Waits until `condition` holds.
-    async fn wait_until(&self, what: &str, condition: impl Fn(&RecordingHandler) -> bool) {
-        let waiting = async {
-            loop {
-                let changed = self.changed.notified();
-                if condition(self) {
-                    return;
-                }
-                let _ = tokio::time::timeout(Duration::from_millis(100), changed).await;
-            }
-        };
-        let waited = tokio::time::timeout(TIMEOUT, waiting).await;
-        assert!(waited.is_ok(), "{what}");
-    }
 }
 
 impl TransportHandler for RecordingHandler {
@@ -84,7 +70,6 @@ impl TransportHandler for RecordingHandler {
 
 /// The peer endpoint of a member.
 struct TestPeer {
-    id: NodeId,
     url: String,
     transport: Transport,
     handler: Arc<RecordingHandler>,
@@ -143,7 +128,6 @@ impl TestPeer {
             let _ = stopped.wait_for(|stop| *stop).await;
         }));
         TestPeer {
-            id: NodeId(id),
             url,
             transport,
             handler,
@@ -153,9 +137,33 @@ impl TestPeer {
         }
     }
 
-    fn add_peer(&self, other: &TestPeer) {
-        self.transport
-            .add_peer(other.id, std::slice::from_ref(&other.url));
+    fn add_peer(&self, id: u64, url: &str) {
+        self.transport.add_peer(NodeId(id), &[url.to_owned()]);
+    }
+
+    /// Whether the stream from member `id` is open.
+    fn is_active(&self, id: u64) -> bool {
+        self.transport.active_for(NodeId(id)).is_some()
+    }
+
+    fn send_snapshot(&self, to: u64, store: &Store) {
+        let database = store.committed().clone();
+        self.transport.send_snapshot(snapshot_for(to), database);
+    }
+
+    /// Waits until `condition` holds; `expected` describes it for the failure message.
+    async fn wait_until(&self, expected: &str, condition: impl Fn(&RecordingHandler) -> bool) {
+        let waiting = async {
+            loop {
+                let changed = self.handler.changed.notified();
+                if condition(&self.handler) {
+                    return;
+                }
+                let _ = tokio::time::timeout(Duration::from_millis(100), changed).await;
+            }
+        };
+        let waited = tokio::time::timeout(TIMEOUT, waiting).await;
+        assert!(waited.is_ok(), "{expected}");
     }
 
     async fn shutdown(self) {
@@ -164,14 +172,30 @@ impl TestPeer {
         self.served.await.unwrap();
     }
 
-    async fn request(&self, request: Request<BoxBody>) -> (u16, String) {
+    async fn connect(&self) -> SendRequest<BoxBody> {
         let dialer = connect::Dialer::new(None, TIMEOUT);
-        let mut connection = dialer.connect(&self.url).await.unwrap();
-        let response = connection.send_request(request).await.unwrap();
-        let status = response.status().as_u16();
-        let body = response.into_body().collect().await.unwrap().to_bytes();
-        (status, String::from_utf8_lossy(&body).into_owned())
+        dialer.connect(&self.url).await.unwrap()
     }
+}
+
+/// A request such as `POST /raft`, with the headers that member 2 sends to member 1 if it runs etcd 3.5.30. `overrides`
+/// replaces headers; an empty value removes one.
+fn raft_request(line: &str, overrides: &[(&str, &str)], body: BoxBody) -> Request<BoxBody> {
+    let mut headers = BTreeMap::from([
+        ("host", "x"),
+        ("x-server-from", "2"),
+        ("x-server-version", "3.5.30"),
+        ("x-min-cluster-version", "3.0.0"),
+        ("x-etcd-cluster-id", "abc"),
+        ("x-raft-to", "1"),
+    ]);
+    headers.extend(overrides.iter().copied());
+    let (method, path) = line.split_once(' ').unwrap();
+    let mut request = Request::builder().method(method).uri(path);
+    for (name, value) in headers.into_iter().filter(|(_, value)| !value.is_empty()) {
+        request = request.header(name, value);
+    }
+    request.body(body).unwrap()
 }
 
 /// `MsgHeartbeat` as bytes, with `number` as its commit index, to tell messages apart.
@@ -199,12 +223,10 @@ async fn connected_pair() -> (TestPeer, TestPeer) {
 
 /// Connects both members and waits for their streams.
 async fn connect_pair(one: TestPeer, two: TestPeer) -> (TestPeer, TestPeer) {
-    one.add_peer(&two);
-    two.add_peer(&one);
-    for (peer, other) in [(&one, &two), (&two, &one)] {
-        let is_active = |_: &RecordingHandler| peer.transport.active_for(other.id).is_some();
-        peer.handler.wait_until("a stream", is_active).await;
-    }
+    one.add_peer(2, &two.url);
+    two.add_peer(1, &one.url);
+    one.wait_until("a stream opens", |_| one.is_active(2)).await;
+    two.wait_until("a stream opens", |_| two.is_active(1)).await;
     (one, two)
 }
 
@@ -216,16 +238,10 @@ async fn messages_of_each_kind_arrive_in_order() {
             .send(vec![append(1, 2, number), heartbeat(1, 2, number)]);
         two.transport.send(vec![heartbeat(2, 1, number)]);
     }
-    two.handler
-        .wait_until("all arrive", |handler| {
-            handler.stepped.lock().unwrap().len() == 198
-        })
-        .await;
-    one.handler
-        .wait_until("all arrive", |handler| {
-            handler.stepped.lock().unwrap().len() == 99
-        })
-        .await;
+    for (peer, count) in [(&two, 198), (&one, 99)] {
+        let arrived = |handler: &RecordingHandler| handler.stepped.lock().unwrap().len() == count;
+        peer.wait_until("all messages arrive", arrived).await;
+    }
     let stepped = two.handler.stepped.lock().unwrap().clone();
     let (appends, others): (Vec<_>, Vec<_>) = stepped
         .into_iter()
@@ -243,32 +259,24 @@ async fn restarted_peer_is_redialed() {
     let (one, two) = connected_pair().await;
     let address = two.url.trim_start_matches("http://").to_owned();
     two.shutdown().await;
-    one.handler
-        .wait_until("it is missed", |_| {
-            one.transport.active_for(NodeId(2)).is_none()
-        })
+    one.wait_until("it is inactive", |_| !one.is_active(2))
         .await;
-    one.handler
-        .wait_until("the loss is reported", |handler| {
-            // A message that is still queued on the broken stream is lost without a report.
-            one.transport.send(vec![heartbeat(1, 2, 1)]);
-            handler.unreachable.lock().unwrap().contains(&NodeId(2))
-        })
-        .await;
+    one.wait_until("the loss is reported", |handler| {
+        // A message that is still queued on the broken stream is lost without a report.
+        one.transport.send(vec![heartbeat(1, 2, 1)]);
+        handler.unreachable.lock().unwrap().contains(&NodeId(2))
+    })
+    .await;
 
     let back = TestPeer::start_on(2, TcpListener::bind(address).await.unwrap());
-    back.add_peer(&one);
-    one.handler
-        .wait_until("it is back", |_| {
-            one.transport.active_for(NodeId(2)).is_some()
-        })
-        .await;
+    back.add_peer(1, &one.url);
+    one.wait_until("it is active", |_| one.is_active(2)).await;
     let arrived = |handler: &RecordingHandler| {
         // Messages on the broken stream are lost; consensus sends them again, and so does this test.
         one.transport.send(vec![heartbeat(1, 2, 2)]);
         !handler.stepped.lock().unwrap().is_empty()
     };
-    back.handler.wait_until("a message arrives", arrived).await;
+    back.wait_until("a message arrives", arrived).await;
     one.shutdown().await;
     back.shutdown().await;
 }
@@ -279,11 +287,10 @@ async fn removed_member_is_notified() {
     let (one, two) = connected_pair().await;
     one.handler.removed.lock().unwrap().push(NodeId(2));
     one.transport.remove_peer(NodeId(2));
-    two.handler
-        .wait_until("it is notified", |handler| {
-            *handler.is_notified_of_removal.lock().unwrap()
-        })
-        .await;
+    two.wait_until("it is notified", |handler| {
+        *handler.is_notified_of_removal.lock().unwrap()
+    })
+    .await;
     assert!(!*one.handler.is_notified_of_removal.lock().unwrap());
     one.shutdown().await;
     two.shutdown().await;
@@ -293,179 +300,65 @@ async fn removed_member_is_notified() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_requests_get_same_responses_as_etcd() {
     let (one, two) = connected_pair().await;
-    let check = async |method: &str,
-                       path: &str,
-                       change: &[(&str, &str)],
-                       body: Bytes,
-                       expected: (u16, &str)| {
-        let mut request = Request::builder().method(method).uri(path);
-        let mut headers = vec![
-            ("host", "x"),
-            ("x-server-from", "2"),
-            ("x-server-version", "3.5.30"),
-            ("x-min-cluster-version", "3.0.0"),
-            ("x-etcd-cluster-id", "abc"),
-            ("x-raft-to", "1"),
-        ];
-        headers.retain(|(name, _)| !change.iter().any(|(changed, _)| changed == name));
-        for (name, value) in headers.into_iter().chain(change.iter().copied()) {
-            if !value.is_empty() {
-                request = request.header(name, value);
-            }
-        }
-        let (status, text) = one.request(request.body(full_body(body)).unwrap()).await;
-        assert_eq!(
-            (status, text.trim_end()),
-            expected,
-            "{method} {path} {change:?}"
-        );
+    let check = async |line: &str, overrides: &[(&str, &str)], body: &[u8], expected: &str| {
+        let request = raft_request(line, overrides, full_body(body.to_vec()));
+        let mut connection = one.connect().await;
+        let response = connection.send_request(request).await.unwrap();
+        let status = response.status().as_u16();
+        let body = response.into_body().collect().await.unwrap().to_bytes();
+        let found = format!("{status} {}", String::from_utf8_lossy(&body));
+        assert_eq!(found.trim_end(), expected, "{line} {overrides:?}");
     };
-    let nothing = Bytes::new();
-    let good = heartbeat(2, 1, 1).encode();
-    let wrong = heartbeat(2, 3, 1).encode();
-    let raft = "/raft";
-    check(
-        "GET",
-        raft,
-        &[],
-        nothing.clone(),
-        (405, "Method Not Allowed"),
-    )
-    .await;
-    check(
-        "POST",
-        raft,
-        &[("x-server-version", "2.3.0")],
-        good.clone(),
-        (412, "incompatible version"),
-    )
-    .await;
-    check(
-        "POST",
-        raft,
-        &[("x-server-version", "")],
-        good.clone(),
-        (412, "incompatible version"),
-    )
-    .await;
-    check(
-        "POST",
-        raft,
-        &[("x-min-cluster-version", "9.0.0")],
-        good.clone(),
-        (412, "incompatible version"),
-    )
-    .await;
-    check(
-        "POST",
-        raft,
-        &[("x-etcd-cluster-id", "abd")],
-        good.clone(),
-        (412, "cluster ID mismatch"),
-    )
-    .await;
-    check(
-        "POST",
-        raft,
-        &[],
-        Bytes::from_static(b"\xff\xff"),
-        (400, "error unmarshalling raft message"),
-    )
-    .await;
-    check(
-        "POST",
-        raft,
-        &[],
-        wrong,
-        (500, "error processing raft message"),
-    )
-    .await;
-    check("POST", raft, &[], good, (204, "")).await;
-    // Unlike Holdfast, etcd would accept this snapshot message without a database.
-    check(
-        "POST",
-        raft,
-        &[],
-        snapshot_for(1).encode(),
-        (400, "wrong raft message type"),
-    )
-    .await;
-    let stream = "/raft/stream/";
-    check(
-        "POST",
-        &format!("{stream}message/2"),
-        &[],
-        nothing.clone(),
-        (405, "Method Not Allowed"),
-    )
-    .await;
-    check(
-        "GET",
-        &format!("{stream}other/2"),
-        &[],
-        nothing.clone(),
-        (404, "invalid path"),
-    )
-    .await;
-    check(
-        "GET",
-        &format!("{stream}message/x"),
-        &[],
-        nothing.clone(),
-        (404, "invalid from"),
-    )
-    .await;
-    check(
-        "GET",
-        &format!("{stream}msgapp/7"),
-        &[],
-        nothing.clone(),
-        (404, "error sender not found"),
-    )
-    .await;
-    check(
-        "GET",
-        &format!("{stream}message/2"),
-        &[("x-raft-to", "5")],
-        nothing.clone(),
-        (412, "to field mismatch"),
-    )
-    .await;
-    let snapshot = "/raft/snapshot";
-    check(
-        "POST",
-        snapshot,
-        &[],
-        nothing.clone(),
-        (400, "failed to decode raft message (EOF)"),
-    )
-    .await;
+    let valid = heartbeat(2, 1, 1).encode();
+    for (header, expected) in [
+        (("x-server-version", "2.3.0"), "412 incompatible version"),
+        (("x-server-version", ""), "412 incompatible version"),
+        (
+            ("x-min-cluster-version", "9.0.0"),
+            "412 incompatible version",
+        ),
+        (("x-etcd-cluster-id", "abd"), "412 cluster ID mismatch"),
+    ] {
+        check("POST /raft", &[header], &valid, expected).await;
+    }
+    let malformed = Bytes::from_static(b"\xff\xff");
+    let misaddressed = heartbeat(2, 3, 1).encode();
+    for (body, expected) in [
+        (malformed, "400 error unmarshalling raft message"),
+        (misaddressed, "500 error processing raft message"),
+        (valid, "204"),
+        // Unlike Holdfast, etcd would accept this snapshot message without a database.
+        (snapshot_for(1).encode(), "400 wrong raft message type"),
+    ] {
+        check("POST /raft", &[], &body, expected).await;
+    }
+    for (line, expected) in [
+        ("GET /raft", "405 Method Not Allowed"),
+        ("POST /raft/stream/message/2", "405 Method Not Allowed"),
+        ("GET /raft/stream/other/2", "404 invalid path"),
+        ("GET /raft/stream/message/x", "404 invalid from"),
+        ("GET /raft/stream/msgapp/7", "404 error sender not found"),
+        (
+            "POST /raft/snapshot",
+            "400 failed to decode raft message (EOF)",
+        ),
+        ("GET /members", "200 /members"),
+    ] {
+        check(line, &[], b"", expected).await;
+    }
+    let (line, header) = ("GET /raft/stream/message/2", ("x-raft-to", "5"));
+    check(line, &[header], b"", "412 to field mismatch").await;
     let mut no_snapshot = BytesMut::new();
     write_length_prefixed(&heartbeat(2, 1, 1), &mut no_snapshot);
-    check(
-        "POST",
-        snapshot,
-        &[],
-        no_snapshot.freeze(),
-        (400, "wrong raft message type"),
-    )
-    .await;
-    check("GET", "/members", &[], nothing, (200, "/members")).await;
+    let expected = "400 wrong raft message type";
+    check("POST /raft/snapshot", &[], &no_snapshot, expected).await;
     let probe = Request::get("/raft/probing").header("host", "x");
-    let dialer = connect::Dialer::new(None, TIMEOUT);
-    let mut connection = dialer.connect(&one.url).await.unwrap();
+    let mut connection = one.connect().await;
     let probed = connection.send_request(probe.body(full_body(Bytes::new())).unwrap());
     let headers = probed.await.unwrap().headers().clone();
     assert_eq!(headers["content-type"], "text/plain; charset=utf-8");
     one.handler.removed.lock().unwrap().push(NodeId(7));
-    check(
-        "GET",
-        &format!("{stream}msgapp/7"),
-        &[],
-        Bytes::new(),
-        (410, "removed member"),
-    )
-    .await;
+    check("GET /raft/stream/msgapp/7", &[], b"", "410 removed member").await;
     one.shutdown().await;
     two.shutdown().await;
 }
@@ -474,61 +367,38 @@ async fn invalid_requests_get_same_responses_as_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_is_stored_before_its_message_is_stepped() {
     let (one, two) = connected_pair().await;
-    let source = tempfile::tempdir().unwrap();
-    let store = database(&source.path().join("db"));
+    let (_dir, store) = database();
     let envelope = snapshot_for(2);
-    one.transport
-        .send_snapshot(envelope.clone(), store.committed().clone());
-    one.handler
-        .wait_until("it is sent", |handler| {
-            handler
-                .snapshots
-                .lock()
-                .unwrap()
-                .contains(&(NodeId(2), true))
-        })
-        .await;
-    assert_eq!(
-        *two.handler.stepped.lock().unwrap(),
-        std::slice::from_ref(&envelope)
-    );
+    one.send_snapshot(2, &store);
+    one.wait_until("it is sent", |handler| {
+        let results = handler.snapshots.lock().unwrap();
+        results.contains(&(NodeId(2), true))
+    })
+    .await;
+    assert_eq!(*two.handler.stepped.lock().unwrap(), [snapshot_for(2)]);
     let received = two.dir.path().join("0000000000000009.snap.db");
     let size = std::fs::metadata(&received).unwrap().len();
     assert_eq!(size, store.committed().size());
-    storage::Store::open(Arc::new(RealDisk), &received).unwrap();
+    Store::open(Arc::new(RealDisk), &received).unwrap();
 
     // The connection fails in the middle.
     let mut head = BytesMut::new();
-    write_length_prefixed(
-        &envelope.with_snapshot(
-            &SnapshotMark {
-                index: consensus::Index(10),
-                ..snapshot_mark()
-            },
-            Bytes::new(),
-        ),
-        &mut head,
-    );
+    let mut mark = snapshot_mark();
+    mark.index = consensus::Index(10);
+    write_length_prefixed(&envelope.with_snapshot(&mark, Bytes::new()), &mut head);
     let chunks = futures_util::stream::iter([
         Ok(hyper::body::Frame::data(head.freeze())),
         Ok(hyper::body::Frame::data(Bytes::from(vec![7; 3 << 20]))),
         Err(BoxError::from("broken")),
     ]);
-    let request = Request::post("/raft/snapshot")
-        .header("host", "x")
-        .header("x-server-version", "3.5.30")
-        .header("x-min-cluster-version", "3.0.0")
-        .header("x-etcd-cluster-id", "abc")
-        .body(http_body_util::StreamBody::new(chunks).boxed_unsync())
-        .unwrap();
-    let dialer = connect::Dialer::new(None, TIMEOUT);
-    let mut connection = dialer.connect(&two.url).await.unwrap();
+    let body = http_body_util::StreamBody::new(chunks).boxed_unsync();
+    let request = raft_request("POST /raft/snapshot", &[], body);
+    let mut connection = two.connect().await;
     assert!(connection.send_request(request).await.is_err());
-    two.handler
-        .wait_until("nothing is left of it", |_| {
-            names(two.dir.path()) == ["0000000000000009.snap.db"]
-        })
-        .await;
+    two.wait_until("the partial file is removed", |_| {
+        names(two.dir.path()) == ["0000000000000009.snap.db"]
+    })
+    .await;
     assert_eq!(two.handler.stepped.lock().unwrap().len(), 1);
     one.shutdown().await;
     two.shutdown().await;
@@ -543,22 +413,19 @@ async fn full_disk_leaves_no_partial_snapshot() {
     let two = TestPeer::start_with(2, listener, TIMEOUT, Arc::new(disk.clone()));
     let (one, two) = connect_pair(TestPeer::start(1).await, two).await;
     member::create_dir_durably(&disk, two.dir.path()).unwrap();
-    let source = tempfile::tempdir().unwrap();
-    let store = database(&source.path().join("db"));
+    let (_dir, store) = database();
     for (has_space, expected) in [(false, &[][..]), (true, &["0000000000000009.snap.db"])] {
         if has_space {
             disk.resume();
         } else {
             disk.no_space_from(disk.writes() + 3);
         }
-        one.transport
-            .send_snapshot(snapshot_for(2), store.committed().clone());
+        one.send_snapshot(2, &store);
         let result = (NodeId(2), has_space);
-        one.handler
-            .wait_until("the result is reported", |handler| {
-                handler.snapshots.lock().unwrap().contains(&result)
-            })
-            .await;
+        one.wait_until("the result is reported", |handler| {
+            handler.snapshots.lock().unwrap().contains(&result)
+        })
+        .await;
         let names = disk.list(two.dir.path()).unwrap();
         assert_eq!(names, expected);
         let stepped = two.handler.stepped.lock().unwrap().len();
@@ -575,13 +442,12 @@ async fn snapshot_message_without_database_is_rejected() {
     let (one, two) = connected_pair().await;
     one.transport.send(vec![snapshot_for(2)]);
     let malformed = "etcd_network_peer_received_failures_total";
-    two.handler
-        .wait_until("it is refused", |_| {
-            let text = two.transport.shared.settings.metrics.text();
-            text.lines()
-                .any(|line| line.starts_with(malformed) && line.ends_with(" 1"))
-        })
-        .await;
+    two.wait_until("it is refused", |_| {
+        let text = two.transport.shared.settings.metrics.text();
+        text.lines()
+            .any(|line| line.starts_with(malformed) && line.ends_with(" 1"))
+    })
+    .await;
     assert!(two.handler.stepped.lock().unwrap().is_empty());
     one.shutdown().await;
     two.shutdown().await;
@@ -637,8 +503,7 @@ fn snapshot_for(to: u64) -> Envelope {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removing_peer_aborts_its_snapshot() {
     let one = TestPeer::start(1).await;
-    let source = tempfile::tempdir().unwrap();
-    let store = database(&source.path().join("db"));
+    let (_dir, store) = database();
     let metric = |line: &str| {
         let text = one.transport.shared.settings.metrics.text();
         text.lines().any(|found| found == line)
@@ -647,11 +512,9 @@ async fn removing_peer_aborts_its_snapshot() {
     let known = "etcd_network_known_peers{Local=\"1\",Remote=\"2\"}";
     for round in 1..=2 {
         let silent = SilentServer::start().await;
-        one.transport
-            .add_peer(NodeId(2), std::slice::from_ref(&silent.url));
+        one.add_peer(2, &silent.url);
         assert!(metric(&format!("{known} 1")));
-        one.transport
-            .send_snapshot(snapshot_for(2), store.committed().clone());
+        one.send_snapshot(2, &store);
         let mut stream = silent.accept_request("POST /raft/snapshot").await;
         assert!(metric(&format!("{inflight} 1")));
         match round {
@@ -661,20 +524,18 @@ async fn removing_peer_aborts_its_snapshot() {
             }
             _ => one.transport.stop(),
         }
-        one.handler
-            .wait_until("the failure is reported", |handler| {
-                *handler.snapshots.lock().unwrap() == vec![(NodeId(2), false); round]
-            })
-            .await;
+        one.wait_until("the failure is reported", |handler| {
+            *handler.snapshots.lock().unwrap() == vec![(NodeId(2), false); round]
+        })
+        .await;
         assert!(metric(&format!("{inflight} 0")));
         // Read the data that is still in flight, until the connection is closed.
         let mut rest = Vec::new();
         let ended = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut rest)).await;
-        assert!(ended.is_ok(), "the connection stays open");
+        assert!(ended.is_ok(), "the connection was not closed");
     }
     // No snapshot is started for a peer that was just removed.
-    one.transport
-        .send_snapshot(snapshot_for(2), store.committed().clone());
+    one.send_snapshot(2, &store);
     assert_eq!(one.handler.snapshots.lock().unwrap().len(), 2);
     one.shutdown().await;
 }
@@ -684,24 +545,19 @@ async fn removing_peer_aborts_its_snapshot() {
 async fn snapshot_to_stalled_receiver_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let one = TestPeer::start_with(1, listener, STALL_MAX, Arc::new(RealDisk));
-    let source = tempfile::tempdir().unwrap();
-    let store = database(&source.path().join("db"));
+    let (_dir, store) = database();
     let silent = SilentServer::start().await;
-    one.transport
-        .add_peer(NodeId(2), std::slice::from_ref(&silent.url));
+    one.add_peer(2, &silent.url);
     for reads in [false, true] {
-        one.transport
-            .send_snapshot(snapshot_for(2), store.committed().clone());
+        one.send_snapshot(2, &store);
         let mut stream = silent.accept_request("POST /raft/snapshot").await;
         if reads {
             let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
         }
-        one.handler
-            .wait_until("the failure is reported", |handler| {
-                *handler.snapshots.lock().unwrap()
-                    == vec![(NodeId(2), false); 1 + usize::from(reads)]
-            })
-            .await;
+        one.wait_until("the failure is reported", |handler| {
+            *handler.snapshots.lock().unwrap() == vec![(NodeId(2), false); 1 + usize::from(reads)]
+        })
+        .await;
     }
     one.shutdown().await;
 }
@@ -715,11 +571,9 @@ async fn peer_sockets_have_keepalive_and_user_timeout() {
     connect::set_socket_options(&stream).unwrap();
     assert!(getsockopt(&stream, sockopt::KeepAlive).unwrap());
     let idle = getsockopt(&stream, sockopt::TcpKeepIdle).unwrap();
-    let longest = getsockopt(&stream, sockopt::TcpUserTimeout).unwrap();
-    assert_eq!(
-        (idle, longest),
-        (connect::KEEPALIVE_SECONDS, connect::TCP_USER_TIMEOUT_MS)
-    );
+    let user_timeout = getsockopt(&stream, sockopt::TcpUserTimeout).unwrap();
+    assert_eq!(idle, connect::KEEPALIVE_SECONDS);
+    assert_eq!(user_timeout, connect::TCP_USER_TIMEOUT_MS);
 }
 
 /// If a peer stops reading, the messages to that peer must not be blocked forever.
@@ -730,18 +584,9 @@ async fn stream_closes_when_peer_stops_reading() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let dead_url = format!("http://{}", socket.local_addr().unwrap());
-    one.transport.add_peer(NodeId(2), &[dead_url]);
-    let dialer = connect::Dialer::new(None, TIMEOUT);
-    let mut connection = dialer.connect(&one.url).await.unwrap();
-    let request = Request::get("/raft/stream/message/2")
-        .header("host", "x")
-        .header("x-server-from", "2")
-        .header("x-server-version", "3.5.30")
-        .header("x-min-cluster-version", "3.0.0")
-        .header("x-etcd-cluster-id", "abc")
-        .header("x-raft-to", "1")
-        .body(full_body(Bytes::new()))
-        .unwrap();
+    one.add_peer(2, &dead_url);
+    let mut connection = one.connect().await;
+    let request = raft_request("GET /raft/stream/message/2", &[], full_body(Bytes::new()));
     let unread = connection.send_request(request).await.unwrap();
     assert_eq!(unread.status(), 200);
     // Send more data than any buffer can hold, as `MsgHeartbeat` messages with a context of one mebibyte.
@@ -751,12 +596,11 @@ async fn stream_closes_when_peer_stops_reading() {
     large.resize(large.len() + LENGTH as usize, 0);
     let large = Envelope::decode(large.into()).unwrap();
     one.transport.send(vec![large; 64]);
-    one.handler
-        .wait_until("messages sent by POST are reported as lost", |handler| {
-            one.transport.send(vec![heartbeat(1, 2, 1)]);
-            handler.unreachable.lock().unwrap().contains(&NodeId(2))
-        })
-        .await;
+    one.wait_until("messages sent by POST are reported as lost", |handler| {
+        one.transport.send(vec![heartbeat(1, 2, 1)]);
+        handler.unreachable.lock().unwrap().contains(&NodeId(2))
+    })
+    .await;
     drop(unread);
     one.shutdown().await;
 }
@@ -785,8 +629,10 @@ async fn probe_measures_clock_difference() {
     one.shutdown().await;
 }
 
-fn database(path: &Path) -> storage::Store {
-    let mut store = storage::Store::create(Arc::new(RealDisk), path).unwrap();
+/// A database of about 5 MB, in a temporary directory.
+fn database() -> (tempfile::TempDir, Store) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = Store::create(Arc::new(RealDisk), &dir.path().join("db")).unwrap();
     let mut batch = storage::Batch::new();
     batch.create_bucket("key");
     for number in 0..1000_u32 {
@@ -794,7 +640,7 @@ fn database(path: &Path) -> storage::Store {
         batch.put("key", key, Bytes::from(vec![1; 5000]));
     }
     store.commit(batch).unwrap();
-    store
+    (dir, store)
 }
 
 fn names(dir: &Path) -> Vec<String> {

@@ -15,10 +15,10 @@ use super::clock_correction::next_correction;
 use super::connect::Dialer;
 use super::snapshot::{self, SNAPSHOTS_MAX};
 use super::streams::{self, OutboundStream, StreamKind};
-use super::{TransportHandler, TransportSettings};
-use super::{pipeline, probe};
+use super::{TransportHandler, TransportSettings, pipeline, probe};
 use crate::sys::clock;
 use crate::telemetry::logging::json_list;
+use crate::telemetry::metrics::PeerMetrics;
 
 /// Maximum number of messages queued for POST requests; etcd's value.
 const PIPELINE_QUEUE_MAX: usize = 64;
@@ -39,7 +39,8 @@ pub(super) struct TransportState {
     pub(super) dialer: Dialer,
     runtime: Handle,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
-    snapshots: Arc<Semaphore>,
+    /// Limits how many snapshots are sent concurrently.
+    pub(super) snapshots: Semaphore,
     /// Milliseconds to add to this member's clock.
     clock_correction: AtomicI64,
 }
@@ -59,7 +60,7 @@ pub(super) struct Peer {
     tasks: Mutex<Option<Vec<AbortHandle>>>,
     /// Whether the peer is not yet a member according to the local log. This member sends messages to such a peer, but
     /// opens no streams to it.
-    is_remote: bool,
+    pub(super) is_remote: bool,
     /// Milliseconds by which the peer's clock is ahead of this member's; 0 if unknown.
     clock_offset: AtomicI64,
 }
@@ -84,7 +85,7 @@ impl Transport {
             dialer,
             runtime,
             peers: Mutex::default(),
-            snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+            snapshots: Semaphore::new(SNAPSHOTS_MAX),
             clock_correction: AtomicI64::new(0),
         });
         shared.set_known(shared.settings.id, true);
@@ -113,7 +114,7 @@ impl Transport {
         // Release the lock: the handler may query the members.
         drop(peers);
         for id in lost {
-            self.shared.settings.metrics.peers.record_send_failure(id);
+            self.shared.metrics().record_send_failure(id);
             self.shared.handler.report_unreachable(id);
         }
     }
@@ -123,11 +124,8 @@ impl Transport {
         let Some(peer) = self.shared.find(envelope.to()) else {
             return;
         };
-        let shared = self.shared.clone();
-        peer.spawn(
-            &self.shared,
-            snapshot::send_snapshot(shared, peer.clone(), envelope, database),
-        );
+        let task = snapshot::send_snapshot(self.shared.clone(), peer.clone(), envelope, database);
+        peer.spawn(&self.shared, task);
     }
 
     /// Adds a member.
@@ -137,18 +135,11 @@ impl Transport {
             return;
         }
         let peer = self.shared.new_peer(id, peer_urls, false);
-        peer.spawn(
-            &self.shared,
-            streams::read(self.shared.clone(), peer.clone(), StreamKind::Appends),
-        );
-        peer.spawn(
-            &self.shared,
-            streams::read(self.shared.clone(), peer.clone(), StreamKind::Messages),
-        );
-        peer.spawn(
-            &self.shared,
-            probe::probe(self.shared.clone(), peer.clone()),
-        );
+        let shared = &self.shared;
+        for kind in [StreamKind::Appends, StreamKind::Messages] {
+            peer.spawn(shared, streams::read(shared.clone(), peer.clone(), kind));
+        }
+        peer.spawn(shared, probe::probe(shared.clone(), peer.clone()));
         let remote = peers.insert(id, peer);
         drop(peers);
         if let Some(remote) = remote {
@@ -176,7 +167,7 @@ impl Transport {
     /// Changes the URLs of a member.
     pub(crate) fn update_peer(&self, id: NodeId, peer_urls: &[String]) {
         if let Some(peer) = self.shared.peers().get(&id) {
-            *peer.urls() = UrlPicker {
+            *lock(&peer.urls) = UrlPicker {
                 all: peer_urls.to_vec(),
                 picked: 0,
             };
@@ -207,17 +198,15 @@ impl Transport {
     /// How long a member's messages have been arriving without interruption.
     pub(crate) fn active_for(&self, id: NodeId) -> Option<Duration> {
         let peers = self.shared.peers();
-        let since = *peers.get(&id)?.active_since();
+        let since = *lock(&peers.get(&id)?.active_since);
         since.map(|since| clock::monotonic() - since)
     }
 
     /// The Unix time according to this member's clock, corrected to the majority's time if the two differ.
     pub(crate) fn cluster_time(&self) -> Duration {
         let correction = self.shared.clock_correction.load(Ordering::Relaxed);
-        let (own, by) = (
-            clock::since_unix_epoch(),
-            Duration::from_millis(correction.unsigned_abs()),
-        );
+        let own = clock::since_unix_epoch();
+        let by = Duration::from_millis(correction.unsigned_abs());
         if correction < 0 {
             own.saturating_sub(by)
         } else {
@@ -235,9 +224,8 @@ impl Transport {
 }
 
 impl TransportState {
-    /// The semaphore that limits how many snapshots are sent concurrently.
-    pub(super) fn snapshots(&self) -> Arc<Semaphore> {
-        self.snapshots.clone()
+    pub(super) fn metrics(&self) -> &PeerMetrics {
+        &self.settings.metrics.peers
     }
 
     /// Records by how many milliseconds the clock of a peer is ahead.
@@ -283,22 +271,19 @@ impl TransportState {
         });
         let queue = Arc::new(tokio::sync::Mutex::new(queue));
         for _ in 0..PIPELINE_CONNECTIONS {
-            peer.spawn(
-                self,
-                pipeline::run_pipeline(self.clone(), peer.clone(), queue.clone()),
-            );
+            let task = pipeline::run_pipeline(self.clone(), peer.clone(), queue.clone());
+            peer.spawn(self, task);
         }
         peer
     }
 
     fn set_known(&self, id: NodeId, is_known: bool) {
-        let metrics = &self.settings.metrics.peers;
-        metrics.set_known(self.settings.id, id, is_known);
+        self.metrics().set_known(self.settings.id, id, is_known);
     }
 
     /// Records whether messages of a peer are arriving.
     pub(super) fn set_active(&self, peer: &Peer, is_active: bool, why: &str) {
-        let mut since = peer.active_since();
+        let mut since = lock(&peer.active_since);
         if since.is_some() == is_active {
             return;
         }
@@ -313,15 +298,12 @@ impl TransportState {
                 "peer became inactive (message send to peer failed)"
             );
         }
-        self.settings
-            .metrics
-            .peers
+        self.metrics()
             .set_active(self.settings.id, peer.id, is_active);
     }
 
     fn peers(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<Peer>>> {
-        // A panic cannot leave the map inconsistent, so a poisoned lock can be used.
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.peers)
     }
 }
 
@@ -351,32 +333,23 @@ impl Peer {
         }
     }
 
-    /// Whether the peer is not yet a member according to the local log.
-    pub(super) fn is_remote(&self) -> bool {
-        self.is_remote
-    }
-
     /// The URL for the next attempt.
     pub(super) fn url(&self) -> Option<String> {
-        let urls = self.urls();
+        let urls = lock(&self.urls);
         urls.all.get(urls.picked).cloned()
     }
 
     /// Switches to the next URL after `url` failed.
     pub(super) fn mark_url_failed(&self, url: &str) {
-        let mut urls = self.urls();
-        if urls
-            .all
-            .get(urls.picked)
-            .is_some_and(|picked| picked == url)
-        {
+        let mut urls = lock(&self.urls);
+        if urls.all.get(urls.picked).map(String::as_str) == Some(url) {
             urls.picked = (urls.picked + 1) % urls.all.len();
         }
     }
 
     /// Runs a task until it completes or the peer is removed.
     fn spawn(&self, shared: &TransportState, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = self.tasks();
+        let mut tasks = lock(&self.tasks);
         if let Some(tasks) = &mut *tasks {
             tasks.retain(|task| !task.is_finished());
             tasks.push(shared.runtime.spawn(task).abort_handle());
@@ -386,23 +359,14 @@ impl Peer {
     fn stop(&self) {
         self.appends.close();
         self.messages.close();
-        let tasks = self.tasks().take();
+        let tasks = lock(&self.tasks).take();
         for task in tasks.into_iter().flatten() {
             task.abort();
         }
     }
+}
 
-    fn tasks(&self) -> MutexGuard<'_, Option<Vec<AbortHandle>>> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn urls(&self) -> MutexGuard<'_, UrlPicker> {
-        self.urls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn active_since(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.active_since
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // A panic cannot leave these values inconsistent, so a poisoned lock can be used.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

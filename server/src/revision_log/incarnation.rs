@@ -139,7 +139,7 @@ mod tests {
         first.record(&stamp(8, true), 5);
         first.flush();
         assert_eq!(open(5).get(), Some(7));
-        assert_eq!(open(3).get(), None, "the file is of a longer log");
+        assert_eq!(open(3).get(), None, "the file belongs to a longer log");
 
         Incarnation::end(&disk, Path::new("/"), 6).unwrap();
         let forced = open(6);

@@ -176,7 +176,7 @@ impl<R: Record> RecordTable<R> {
         if newest.is_none_or(|part| part.records >= self.records_max) {
             self.rotate()?;
         }
-        let part = self.parts.last_mut().expect("a file was begun");
+        let part = self.parts.last_mut().expect("`rotate` creates a file");
         let offset = part.records * R::BYTES as u64;
         part.file.write_at(&record.encode(), offset)?;
         part.records += 1;

@@ -99,9 +99,12 @@ impl RevisionTimes {
     /// Buffers the timestamp record of applied entries until the next flush.
     pub(super) fn record(&self, record: TimeRecord) {
         let mut unwritten = lock(&self.unwritten);
-        match unwritten.last().and_then(|last| last.merged(record)) {
-            Some(merged) => *unwritten.last_mut().expect("it was joined") = merged,
-            None => unwritten.push(record),
+        if let Some(last) = unwritten.last_mut()
+            && let Some(merged) = last.merged(record)
+        {
+            *last = merged;
+        } else {
+            unwritten.push(record);
         }
     }
 
@@ -150,8 +153,7 @@ impl RevisionTimes {
             timeline.interrupt();
         }
         let next = match timeline.locate(second, now) {
-            Ok(records) => {
-                let Range { start, end } = records;
+            Ok(Range { start, end }) => {
                 let is_later =
                     |record: &Option<TimeRecord>| record.is_none_or(|it| it.time.second >= second);
                 table.get(table.find_first_in(start as u64..end as u64, is_later)?)?

@@ -95,9 +95,8 @@ pub(super) async fn listen_to_peers(
     {
         let shutdown_signal = listeners.shutdown_signal();
         let transport = member.transport().clone();
-        listeners
-            .tasks
-            .spawn(peer::serve(listening, transport, shutdown_signal));
+        let served = peer::serve(listening, transport, shutdown_signal);
+        listeners.tasks.spawn(served);
         tracing::info!(address = urls, "serving peer traffic");
     }
     Ok(())
@@ -123,18 +122,18 @@ pub(super) async fn listen_and_publish(
     let separate_pages: Arc<dyn StatusProvider> = Arc::new(pages.for_separate_listeners(config));
     let pages: Arc<dyn StatusProvider> = Arc::new(pages);
     let http_urls = &config.listen_client_http_urls;
-    let of_clients = if http_urls.is_empty() {
+    let client_protocols = if http_urls.is_empty() {
         Protocols::All
     } else {
         Protocols::Grpc
     };
     let mut client_listeners = Vec::new();
-    for (urls, serves) in [
-        (&config.listen_client_urls, of_clients),
+    for (urls, protocols) in [
+        (&config.listen_client_urls, client_protocols),
         (http_urls, Protocols::Http),
     ] {
         let sockets = open_sockets(urls, &options, notify).await?.into_iter();
-        client_listeners.extend(sockets.map(|socket| (socket, serves)));
+        client_listeners.extend(sockets.map(|socket| (socket, protocols)));
     }
     let options = SocketOptions {
         slots: budget.metrics.clone(),
@@ -164,13 +163,13 @@ pub(super) async fn listen_and_publish(
         let compared = corruption::check_at_start(member).await;
         compared.map_err(ServeError::Corrupt)?;
     }
-    for (Socket { listening, urls }, serves) in client_listeners {
+    for (Socket { listening, urls }, protocols) in client_listeners {
         let api = {
             let _entered = runtimes.calls.enter();
             Api::new(member.clone())
         };
         let policy = HttpPolicy {
-            protocols: serves,
+            protocols,
             origins: config.cors.clone(),
             hosts: config.host_whitelist.clone(),
             gateway: config.enable_grpc_gateway,
@@ -181,7 +180,7 @@ pub(super) async fn listen_and_publish(
             listening,
             api.clone(),
             Some(api.unary()),
-            match serves {
+            match protocols {
                 Protocols::Http => separate_pages.clone(),
                 Protocols::All | Protocols::Grpc => pages.clone(),
             },
@@ -189,7 +188,7 @@ pub(super) async fn listen_and_publish(
             shutdown_signal,
         );
         listeners.tasks.spawn_on(served, &runtimes.listeners);
-        let traffic = serves.name();
+        let traffic = protocols.name();
         if urls.contains("https://") || urls.contains("unixs://") {
             tracing::info!(traffic, address = urls, "serving client traffic securely");
         }
@@ -201,11 +200,8 @@ pub(super) async fn listen_and_publish(
             );
         }
     }
-    let addresses: Vec<&str> = config
-        .listen_client_urls
-        .iter()
-        .map(|url| url.as_str())
-        .collect();
+    let urls = config.listen_client_urls.iter();
+    let addresses: Vec<&str> = urls.map(|url| url.as_str()).collect();
     notify.ready(&format!("serving clients on {}", addresses.join(", ")));
     tracing::info!("ready to serve client requests");
     Ok(())

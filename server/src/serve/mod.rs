@@ -26,8 +26,7 @@ use crate::sys::service_notify::ServiceNotify;
 use crate::tasks::{
     auto_compaction, change_times, cluster_version, corruption, lease_expiry, nospace_disarm,
 };
-use crate::telemetry::logging;
-use crate::telemetry::logging::format_size;
+use crate::telemetry::logging::{self, format_size};
 use crate::telemetry::metrics::Metrics;
 use crate::threads::failure::NodeFailure;
 
@@ -166,12 +165,9 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
     metrics.server.set_member_id(identity.member.0);
     report_features(&config, &metrics);
     defragment_at_start(&config, node.member());
-    metrics.server.quota_backend_bytes.set(
-        node.member()
-            .limits()
-            .quota
-            .map_or(-1, |quota| i64::try_from(quota).unwrap_or(i64::MAX)),
-    );
+    let quota = node.member().limits().quota;
+    let quota = quota.map_or(-1, |quota| i64::try_from(quota).unwrap_or(i64::MAX));
+    metrics.server.quota_backend_bytes.set(quota);
     tracing::info!(
         "local-member-id" = %identity.member,
         "cluster-id" = format!("{:x}", identity.cluster.0),

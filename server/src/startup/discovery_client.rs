@@ -36,15 +36,14 @@ impl DiscoveryClient<'_> {
     /// Tries the endpoints in order until one responds.
     fn try_endpoints<T>(
         &self,
-        ask: impl AsyncFn(DiscoveryConnection) -> Result<T, Status>,
+        send: impl AsyncFn(DiscoveryConnection) -> Result<T, Status>,
     ) -> Result<T, String> {
         let mut failures = Vec::new();
         for endpoint in &self.discovery.endpoints {
             let result = self.runtime.block_on(async {
                 let connection = self.connect(endpoint).await?;
-                ask(connection)
-                    .await
-                    .map_err(|status| status_message(&status))
+                let response = send(connection).await;
+                response.map_err(|status| status_message(&status))
             });
             match result {
                 Ok(response) => return Ok(response),
@@ -75,11 +74,8 @@ impl DiscoveryClient<'_> {
             });
             let mut service = AuthClient::new(connection.channel.clone());
             let response = service.authenticate(request).await;
-            let token = response
-                .map_err(|status| status_message(&status))?
-                .into_inner()
-                .token;
-            connection.token = token.parse().ok();
+            let response = response.map_err(|status| status_message(&status))?;
+            connection.token = response.into_inner().token.parse().ok();
         }
         Ok(connection)
     }

@@ -133,23 +133,13 @@ mod tests {
             fs::create_dir_all(&dir).unwrap();
             dir
         };
-        fs::write(
-            dir("proc/sys/kernel").join("osrelease"),
-            format!("{release}\n"),
-        )
-        .unwrap();
-        fs::write(
-            dir("proc/fs/ext4/vdb1").join("fc_info"),
-            statistics(commits),
-        )
-        .unwrap();
+        let write = |parent, name, text: String| fs::write(dir(parent).join(name), text).unwrap();
+        write("proc/sys/kernel", "osrelease", format!("{release}\n"));
+        write("proc/fs/ext4/vdb1", "fc_info", statistics(commits));
         let device = fs::metadata(path).unwrap().st_dev();
         let link = format!("{}:{}", major(device), minor(device));
-        symlink(
-            "../../devices/virtual/block/vdb/vdb1",
-            dir("sys/dev/block").join(link),
-        )
-        .unwrap();
+        let target = "../../devices/virtual/block/vdb/vdb1";
+        symlink(target, dir("sys/dev/block").join(link)).unwrap();
         root
     }
 
@@ -169,16 +159,8 @@ mod tests {
         ] {
             assert!(advice_given.contains(part), "{advice_given}");
         }
-        assert_eq!(
-            advice_for("5.10.0-8-amd64", "0"),
-            None,
-            "the feature is off"
-        );
-        assert_eq!(
-            advice_for("6.1.0-10-amd64", "3"),
-            None,
-            "the kernel is fixed"
-        );
+        assert_eq!(advice_for("5.10.0-8-amd64", "0"), None, "feature is off");
+        assert_eq!(advice_for("6.1.0-10-amd64", "3"), None, "kernel is fixed");
 
         let root = fake_root(path.path(), "5.10.0", "3");
         fs::remove_dir_all(root.path().join("sys")).unwrap();

@@ -1,12 +1,12 @@
 //! Queries of a starting member: to other members over HTTP, and to DNS.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
-use state_machine::Member;
 use tokio::runtime::Runtime;
 
 use crate::config::identity::ClusterId;
@@ -45,10 +45,7 @@ impl NetworkQuerier {
     fn get(&self, url: &str, path: &str, timeout: Duration) -> Result<PeerReply, QueryError> {
         let client = PeerClient::new(self.tls.clone(), None, timeout);
         let result = self.runtime.block_on(client.get(url, path, timeout));
-        let failed = |what: String| QueryError {
-            target: format!("{url}{path}"),
-            reason: what,
-        };
+        let failed = |reason: String| query_error(format!("{url}{path}"), reason);
         let (head, body) = result.map_err(failed)?.into_parts();
         if !head.status.is_success() {
             return Err(failed(format!("the member returned {}", head.status)));
@@ -69,20 +66,14 @@ impl ClusterQuerier for NetworkQuerier {
 
     fn members(&self, url: &str, timeout: Duration) -> Result<RemoteMembers, QueryError> {
         let response = self.get(url, "/members", timeout)?;
-        let parsed = (|| {
-            let cluster = response.cluster.as_deref().unwrap_or_default();
-            let cluster = u64::from_str_radix(cluster, 16)
-                .map_err(|_| format!("invalid cluster id {cluster:?}"))?;
-            let members: Vec<Member> =
-                serde_json::from_slice(&response.body).map_err(|error| error.to_string())?;
-            Ok(RemoteMembers {
-                cluster: ClusterId(cluster),
-                members,
-            })
-        })();
-        parsed.map_err(|what: String| QueryError {
-            target: format!("{url}/members"),
-            reason: what,
+        let failed = |reason: String| query_error(format!("{url}/members"), reason);
+        let cluster = response.cluster.as_deref().unwrap_or_default();
+        let cluster = u64::from_str_radix(cluster, 16)
+            .map_err(|_| failed(format!("invalid cluster id {cluster:?}")))?;
+        let members = serde_json::from_slice(&response.body);
+        Ok(RemoteMembers {
+            cluster: ClusterId(cluster),
+            members: members.map_err(|error| failed(error.to_string()))?,
         })
     }
 
@@ -95,10 +86,7 @@ impl ClusterQuerier for NetworkQuerier {
         let response = self.get(url, "/version", VERSION_TIMEOUT)?;
         match serde_json::from_slice::<Versions>(&response.body) {
             Ok(versions) => Ok(versions.etcdcluster),
-            Err(error) => Err(QueryError {
-                target: format!("{url}/version"),
-                reason: error.to_string(),
-            }),
+            Err(error) => Err(query_error(format!("{url}/version"), error)),
         }
     }
 
@@ -122,12 +110,8 @@ impl ClusterQuerier for NetworkQuerier {
                 }
             }
         };
-        self.runtime
-            .block_on(resolving)
-            .map_err(|error| QueryError {
-                target: host.to_owned(),
-                reason: error.to_string(),
-            })
+        let resolved = self.runtime.block_on(resolving);
+        resolved.map_err(|error| query_error(host, error))
     }
 
     fn srv(&self, name: &str) -> Result<Vec<SrvRecord>, QueryError> {
@@ -148,12 +132,15 @@ impl ClusterQuerier for NetworkQuerier {
             });
             Ok::<_, hickory_resolver::net::NetError>(records.collect())
         };
-        self.runtime
-            .block_on(lookup_future)
-            .map_err(|error| QueryError {
-                target: name.to_owned(),
-                reason: error.to_string(),
-            })
+        let records = self.runtime.block_on(lookup_future);
+        records.map_err(|error| query_error(name, error))
+    }
+}
+
+fn query_error(target: impl Display, reason: impl Display) -> QueryError {
+    QueryError {
+        target: target.to_string(),
+        reason: reason.to_string(),
     }
 }
 

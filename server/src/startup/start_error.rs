@@ -30,13 +30,13 @@ impl StartError {
 }
 
 impl From<StorageError> for StartError {
-    fn from(fault: StorageError) -> StartError {
-        DataDirError::Storage(fault).into()
+    fn from(error: StorageError) -> StartError {
+        DataDirError::Storage(error).into()
     }
 }
 
 impl From<ConfigError> for StartError {
-    fn from(refusal: ConfigError) -> StartError {
-        StartError::Setting(refusal.to_string())
+    fn from(error: ConfigError) -> StartError {
+        StartError::Setting(error.to_string())
     }
 }

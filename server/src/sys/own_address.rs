@@ -84,15 +84,8 @@ mod tests {
         let check = |routes: &str, expected: Option<&str>| {
             assert_eq!(default_ipv6_interface(routes).as_deref(), expected);
         };
-        check(
-            &format!(
-                "{}{}{}",
-                route("40", "eth1"),
-                route("00", "eth0"),
-                route("00", "lo")
-            ),
-            Some("eth0"),
-        );
+        let routes = [route("40", "eth1"), route("00", "eth0"), route("00", "lo")];
+        check(&routes.concat(), Some("eth0"));
         check(&route("00", "lo"), None);
     }
 }

@@ -100,7 +100,10 @@ fn next_job(queue: &Mutex<Queue>) -> Option<Job> {
         queue.spare_workers += 1;
         return None;
     };
-    let jobs = queue.jobs.get_mut(&client).expect("it has a turn");
+    let jobs = queue
+        .jobs
+        .get_mut(&client)
+        .expect("a client in `round_robin` has jobs");
     let job = jobs.pop_front();
     if jobs.is_empty() {
         queue.jobs.remove(&client);

@@ -176,19 +176,14 @@ mod tests {
     #[test]
     fn watchdog_applies_only_to_matching_pid() {
         let interval = |usec, pid| watchdog_interval(usec, pid, 7);
-        assert_eq!(
-            interval(Some("2000000"), None),
-            Some(Duration::from_secs(2))
-        );
-        assert_eq!(
-            interval(Some("2000000"), Some("7")),
-            Some(Duration::from_secs(2))
-        );
+        let two_seconds = Some(Duration::from_secs(2));
+        assert_eq!(interval(Some("2000000"), None), two_seconds);
+        assert_eq!(interval(Some("2000000"), Some("7")), two_seconds);
         assert_eq!(interval(Some("2000000"), Some("8")), None);
         assert_eq!(interval(Some("0"), None), None);
         assert_eq!(interval(Some("soon"), None), None);
         assert_eq!(interval(None, Some("7")), None);
-        let notify = ServiceNotify::connect(None, Some(Duration::from_secs(2))).expect("no socket");
+        let notify = ServiceNotify::connect(None, two_seconds).expect("no socket");
         assert_eq!(
             notify.watchdog_ping_interval(),
             Some(Duration::from_secs(1))

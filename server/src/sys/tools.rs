@@ -1,29 +1,18 @@
 //! The names of the command-line tools. `commands` runs them.
 
-/// A command-line tool.
+/// A command-line tool; `name_and_summary` has its name and purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tool {
-    /// `holdfast snapshot`
     Snapshot,
-    /// `holdfast history`
     History,
-    /// `holdfast diff`
     Diff,
-    /// `holdfast undo`
     Undo,
-    /// `holdfast du`
     DiskUsage,
-    /// `holdfast level`
     Level,
-    /// `holdfast check`
     Check,
-    /// `holdfast defrag`
     Defrag,
-    /// `holdfast hashkv`
     HashKv,
-    /// `holdfast inspect`
     Inspect,
-    /// `holdfast settings`
     Settings,
 }
 

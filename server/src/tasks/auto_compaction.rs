@@ -179,7 +179,7 @@ mod tests {
         let mut history = RevisionSamples::new(Duration::from_secs(60 * 60));
         for sample in 0..30 {
             let due = history.sample(minutes(6 * sample), Revision(7));
-            assert_eq!(due.is_some(), sample >= 10, "look {sample}");
+            assert_eq!(due.is_some(), sample >= 10, "sample {sample}");
         }
         history.record_compaction(minutes(180), Revision(7));
         assert_eq!(history.sample(minutes(250), Revision(7)), None);

@@ -46,10 +46,8 @@ impl LocalMember {
             return Ok(own);
         }
         let state = self.state();
-        let others = state
-            .members
-            .iter()
-            .filter(|it| it.id != self.identity.member);
+        let members = state.members.iter();
+        let others = members.filter(|it| it.id != self.identity.member);
         let requests = others.map(|other| self.get(&other.peer_urls, REVISION_ROUTE, second));
         let responses = join_all(requests).await;
         let mut bounds = Vec::from_iter(own.is_lower_bound.then_some(own.revision));
@@ -114,10 +112,8 @@ impl LocalMember {
     pub(crate) fn revision_a_minute_ago(&self) -> Option<Revision> {
         let now = self.transport.cluster_time().as_secs();
         let newest = self.state().view.revision().0;
-        let found = self
-            .revision_log
-            .times
-            .revision_at(now.saturating_sub(60), now, newest);
+        let times = &self.revision_log.times;
+        let found = times.revision_at(now.saturating_sub(60), now, newest);
         match found.ok()? {
             RevisionAt::Exact(revision) | RevisionAt::AtLeast(revision) => Some(Revision(revision)),
             RevisionAt::Unknown(_) => None,
@@ -149,11 +145,8 @@ impl LocalMember {
     /// Fetches the timestamps of the entries that a snapshot has replaced. Returns whether any member had them.
     async fn import_times(&self, index: u64, revision: i64) -> bool {
         let state = self.state();
-        for other in state
-            .members
-            .iter()
-            .filter(|it| it.id != self.identity.member)
-        {
+        let members = state.members.iter();
+        for other in members.filter(|it| it.id != self.identity.member) {
             if let PeerResponse::Body(body) = self.get(&other.peer_urls, TIMES_ROUTE, index).await {
                 let revision_log = self.revision_log.clone();
                 match run_blocking(move || revision_log.times.import(&body, index, revision)).await

@@ -139,19 +139,13 @@ fn rejection_reason(
             format_major_minor(target)
         ));
     }
-    if let Some(unresponsive) = versions
-        .iter()
-        .find(|server| server.major_minor().is_none())
-    {
+    if let Some(unresponsive) = versions.iter().find(|it| it.major_minor().is_none()) {
         return Some(format!(
             "member {} does not report its version; start it, or remove it from the cluster",
             name(unresponsive)
         ));
     }
-    if let Some(old) = versions
-        .iter()
-        .find(|server| server.major_minor() < Some(target))
-    {
+    if let Some(old) = versions.iter().find(|it| it.major_minor() < Some(target)) {
         return Some(format!(
             "member {} runs version {}, which does not support level {}; upgrade it first",
             name(old),
@@ -204,10 +198,7 @@ async fn lower_version(member: &LocalMember, version: Version, target: Version) 
 async fn advance_downgrade(member: &LocalMember, version: Version, target: Version) {
     lower_version(member, version, target).await;
     let versions = server_versions(member).await;
-    if !versions
-        .iter()
-        .all(|server| server.major_minor() == Some(target))
-    {
+    if !versions.iter().all(|it| it.major_minor() == Some(target)) {
         return;
     }
     let request = InternalRaftRequest {
@@ -272,17 +263,12 @@ async fn server_version(
     struct Versions {
         etcdserver: String,
     }
+    let client = member.peer_client();
     for url in &server.peer_urls {
-        match member
-            .peer_client()
-            .get(url, "/version", VERSION_TIMEOUT)
-            .await
-        {
+        match client.get(url, "/version", VERSION_TIMEOUT).await {
             Ok(response) => {
-                let is_holdfast = response
-                    .headers()
-                    .get(SERVER)
-                    .is_some_and(is_holdfast_header);
+                let header = response.headers().get(SERVER);
+                let is_holdfast = header.is_some_and(is_holdfast_header);
                 if let Ok(versions) = serde_json::from_slice::<Versions>(response.body()) {
                     return Some((versions.etcdserver, is_holdfast));
                 }

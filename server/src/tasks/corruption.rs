@@ -197,17 +197,11 @@ fn minority(hashes: &[(MemberId, u32)], members: usize) -> Vec<MemberId> {
     if groups.len() < 2 {
         return Vec::new();
     }
-    let majority = groups
-        .iter()
-        .find(|(_, count)| **count > members / 2)
-        .map(|(hash, _)| *hash);
-    match majority {
-        None => vec![MemberId(0)],
-        Some(majority) => {
-            let others = hashes.iter().filter(|(_, hash)| *hash != majority);
-            others.map(|(id, _)| *id).collect()
-        }
-    }
+    let Some((majority, _)) = groups.iter().find(|(_, count)| **count > members / 2) else {
+        return vec![MemberId(0)];
+    };
+    let others = hashes.iter().filter(|(_, hash)| hash != majority);
+    others.map(|(id, _)| *id).collect()
 }
 
 /// The hashes of all other members that respond, at `revision`.

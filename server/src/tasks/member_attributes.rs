@@ -18,11 +18,8 @@ use crate::handle::local_member::LocalMember;
 pub(crate) enum ClusterUpdate {
     /// The name and the client URLs of a member.
     Attributes {
-        /// The member's id.
         id: MemberId,
-        /// The member's name.
         name: String,
-        /// The member's client URLs.
         client_urls: Vec<String>,
     },
     /// The cluster version, `X.Y.0`.

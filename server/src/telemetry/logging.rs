@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use time::OffsetDateTime;
@@ -31,17 +31,11 @@ const OWN_CRATES: [&str; 5] = ["holdfast", "consensus", "state_machine", "mvcc",
 /// Why the log could not be started.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogError {
-    /// Logging is already initialized.
     #[error("logging is already initialized")]
     AlreadyStarted,
     /// An output cannot be opened.
     #[error("--log-outputs: cannot write the log to {}: {source}", path.display())]
-    Output {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    Output { path: PathBuf, source: io::Error },
 }
 
 /// Starts the log of this process: every line goes to each of `outputs`.
@@ -116,11 +110,8 @@ fn targets(level: LogLevel) -> Targets {
         LogLevel::Warn => (LevelFilter::WARN, LevelFilter::WARN),
         LogLevel::Error => (LevelFilter::ERROR, LevelFilter::ERROR),
     };
-    OWN_CRATES
-        .iter()
-        .fold(Targets::new().with_default(libraries), |targets, name| {
-            targets.with_target(*name, own)
-        })
+    let targets = Targets::new().with_default(libraries);
+    targets.with_targets(OWN_CRATES.map(|name| (name, own)))
 }
 
 /// Writes each event as a line to `target`.
@@ -133,10 +124,7 @@ struct LineLayer<W> {
 impl<W: Write + 'static, S: Subscriber> Layer<S> for LineLayer<W> {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let line = self.line(event, clock::since_unix_epoch());
-        let mut target = self
-            .target
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
         // If the log cannot be written, there is nowhere to report it.
         let _ = target.write_all(line.as_bytes());
     }
@@ -182,19 +170,16 @@ fn level_name(level: Level) -> &'static str {
 /// Writes an event as `{"level":"info","ts":"…","caller":"file.rs:1","msg":"…",fields}`, with the keys in this order.
 fn write_json(line: &mut String, event: &Event<'_>, now: Duration) -> fmt::Result {
     let metadata = event.metadata();
-    let mut parts = EventFields::of(event, as_json);
-    write!(
-        line,
-        "{{\"level\":\"{}\",\"ts\":\"",
-        level_name(*metadata.level())
-    )?;
+    let parts = EventFields::of(event, as_json);
+    let level = level_name(*metadata.level());
+    write!(line, "{{\"level\":\"{level}\",\"ts\":\"")?;
     write_time(line, now)?;
     line.push('"');
     if let (Some(file), Some(number)) = (metadata.file(), metadata.line()) {
         let caller = format!("{}:{number}", short_path(file));
         write!(line, ",\"caller\":{}", json_text(&caller))?;
     }
-    write!(line, ",\"msg\":{}", json_text(&parts.take_message()))?;
+    write!(line, ",\"msg\":{}", json_text(&parts.message))?;
     for (name, value) in parts.fields {
         write!(line, ",{}:{value}", json_text(&name))?;
     }
@@ -204,12 +189,12 @@ fn write_json(line: &mut String, event: &Event<'_>, now: Duration) -> fmt::Resul
 
 /// Writes an event as `2026-01-01T00:00:00.000000Z info msg key=value`. The time is omitted if `now` is `None`.
 fn write_text(line: &mut String, event: &Event<'_>, now: Option<Duration>) -> fmt::Result {
-    let mut parts = EventFields::of(event, as_text);
+    let parts = EventFields::of(event, as_text);
     if let Some(now) = now {
         write_time(line, now)?;
         write!(line, " {:5} ", level_name(*event.metadata().level()))?;
     }
-    line.push_str(&escape_controls(&parts.take_message()));
+    line.push_str(&escape_controls(&parts.message));
     for (name, value) in parts.fields {
         write!(line, " {name}={value}")?;
     }
@@ -247,10 +232,6 @@ impl EventFields {
         parts
     }
 
-    fn take_message(&mut self) -> String {
-        std::mem::take(&mut self.message)
-    }
-
     fn push(&mut self, field: &Field, value: &FieldValue<'_>) {
         let text = (self.format_value)(value);
         self.fields.push((Cow::Borrowed(field.name()), text));
@@ -281,11 +262,7 @@ impl Visit for EventFields {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        if field.name() == "message" {
-            self.message = format!("{value:?}");
-        } else {
-            self.push(field, &FieldValue::Text(&format!("{value:?}")));
-        }
+        self.record_str(field, &format!("{value:?}"));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
@@ -449,12 +426,8 @@ mod tests {
         assert_eq!(value["ok"], true);
         assert_eq!(value["ratio"], 0.5);
         assert_eq!(value["path"], "a\"b\nc");
-        assert!(
-            value["caller"]
-                .as_str()
-                .expect("text")
-                .starts_with("telemetry/logging.rs:")
-        );
+        let caller = value["caller"].as_str().expect("a string");
+        assert!(caller.starts_with("telemetry/logging.rs:"));
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(crate) fn format_message(name: &str, message: &impl Message) -> String {
 
 fn format_encoded(name: &str, data: &[u8]) -> String {
     let mut text = String::new();
-    let descriptor = methods::message(name).expect("a message of ours");
+    let descriptor = methods::message(name).expect("the message is in the descriptors");
     match DynamicMessage::decode(descriptor, data) {
         Ok(message) => write_fields(&mut text, &message).expect("writing to a String succeeds"),
         Err(error) => return format!("unreadable: {error}"),

@@ -14,7 +14,7 @@ use crate::rpc::range_encoding::RangeEncoding;
 use crate::rpc::wire;
 use crate::sys::clock;
 use crate::telemetry::logging;
-use crate::telemetry::request_format as shown;
+use crate::telemetry::request_format::{format_entry, format_message};
 use crate::telemetry::trace::{Stage, Trace, TracedRequest};
 
 /// Logs an entry that was slow to apply.
@@ -24,25 +24,25 @@ pub(crate) fn log_apply(
     entry: &Entry,
     applied: Option<&AppliedEntry>,
 ) {
-    let refusal = applied.and_then(|applied| applied.result.as_ref().err());
+    let error = applied.and_then(|applied| applied.result.as_ref().err());
     let size = applied.and_then(wire::response_size);
     tracing::warn!(
-            took = ?took,
-            "expected-duration" = ?expected,
-            prefix = "",
-            request = entry_text(entry),
-    response = size.map(|size| format!("size:{size}")).unwrap_or_default(),
-            error = refusal.map(|refusal| format!("{refusal:?}")),
-            index = entry.index.0,
-            "apply request took too long"
-        );
+        took = ?took,
+        "expected-duration" = ?expected,
+        prefix = "",
+        request = entry_text(entry),
+        response = size.map(|size| format!("size:{size}")).unwrap_or_default(),
+        error = error.map(|error| format!("{error:?}")),
+        index = entry.index.0,
+        "apply request took too long"
+    );
 }
 
 /// Formats the content of an entry for the log. The entry need not be a request of the v3 API.
 fn entry_text(entry: &Entry) -> String {
     match entry.kind {
         EntryKind::Normal if Command::is_v2_request(&entry.data) => "v2_request".to_owned(),
-        EntryKind::Normal => shown::format_entry(&entry.data),
+        EntryKind::Normal => format_entry(&entry.data),
         EntryKind::ConfigurationChange => match ConfigurationChange::decode(&entry.data) {
             Ok(ConfigurationChange { kind, node_id, .. }) => {
                 format!("conf_change:<type:{kind:?} member:{node_id}>")
@@ -64,7 +64,7 @@ pub(crate) fn log_range(
         let (count, size) = (response.records().len(), response.encoded_len());
         format!("range_response_count:{count} size:{size}")
     });
-    let request = shown::format_message("etcdserverpb.RangeRequest", request);
+    let request = format_message("etcdserverpb.RangeRequest", request);
     log_read(took, expected, "read-only range ", &request, response);
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn log_txn(
         let counts = counts.collect::<Vec<_>>().join(" ");
         format!("responses:<{counts}> size:{}", response.encoded_len())
     });
-    let request = shown::format_message("etcdserverpb.TxnRequest", request);
+    let request = format_message("etcdserverpb.TxnRequest", request);
     log_read(took, expected, "read-only txn ", &request, response);
 }
 
@@ -189,7 +189,7 @@ impl RequestStats {
                 count: 1,
                 bytes: size(put),
                 response_count: 0,
-                content: shown::format_message("etcdserverpb.PutRequest", put),
+                content: format_message("etcdserverpb.PutRequest", put),
             };
         }
         if let Some(delete) = &entry.delete_range {
@@ -197,12 +197,12 @@ impl RequestStats {
                 count: 0,
                 bytes: size(delete),
                 response_count: outcome,
-                content: shown::format_message("etcdserverpb.DeleteRangeRequest", delete),
+                content: format_message("etcdserverpb.DeleteRangeRequest", delete),
             };
         }
         match &entry.txn {
             Some(txn) => RequestStats::txn(txn, outcome),
-            None => RequestStats::other(shown::format_entry(data)),
+            None => RequestStats::other(format_entry(data)),
         }
     }
 
@@ -211,7 +211,7 @@ impl RequestStats {
             count: 0,
             bytes: size(range),
             response_count: count,
-            content: shown::format_message("etcdserverpb.RangeRequest", range),
+            content: format_message("etcdserverpb.RangeRequest", range),
         }
     }
 
@@ -225,7 +225,7 @@ impl RequestStats {
             count: i64::try_from(operations.len()).unwrap_or(i64::MAX),
             bytes: operations.iter().map(size).sum(),
             response_count: 0,
-            content: shown::format_message("etcdserverpb.TxnRequest", txn),
+            content: format_message("etcdserverpb.TxnRequest", txn),
         }
     }
 
@@ -262,13 +262,8 @@ mod tests {
         let trace = Trace::new(clock::monotonic());
         trace.record_request(|| request);
         trace.record_result(outcome);
-        let request = RequestStats::from_trace(&trace);
-        (
-            request.count,
-            request.bytes,
-            request.response_count,
-            request.content,
-        )
+        let got = RequestStats::from_trace(&trace);
+        (got.count, got.bytes, got.response_count, got.content)
     }
 
     #[test]

@@ -131,7 +131,6 @@ pub(crate) struct ApplyChannels {
     pub watches: Arc<WatchHub>,
     /// The valid auth tokens.
     pub tokens: Arc<TokenProvider>,
-    /// The member's metrics.
     pub metrics: Arc<Metrics>,
     /// Records the time and author of each revision.
     pub(crate) revision_log: Arc<RevisionLog>,
@@ -219,11 +218,8 @@ impl ApplyThread {
             self.space_return.next_due(now)
         };
         let vacuum_wait = vacuum_due.map(|due| due.saturating_duration_since(now));
-        [wait, vacuum_wait]
-            .into_iter()
-            .flatten()
-            .min()
-            .unwrap_or(IDLE_TIMEOUT)
+        let shortest = wait.into_iter().chain(vacuum_wait).min();
+        shortest.unwrap_or(IDLE_TIMEOUT)
     }
 
     /// Takes the queued inputs, applies them, publishes the state and responds. Returns false when the thread must
@@ -455,10 +451,8 @@ impl ApplyThread {
     }
 
     fn publish(&mut self) {
-        self.metrics
-            .server
-            .proposals_applied
-            .set(self.apply_loop.applied().index);
+        let applied = self.apply_loop.applied().index;
+        self.metrics.server.proposals_applied.set(applied);
         self.views
             .publish(AppliedState::from_machine(self.apply_loop.machine_mut()));
     }
@@ -532,15 +526,11 @@ impl ApplyThread {
         let is_out_of_space = alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
         self.space_return.set_out_of_space(is_out_of_space);
         let committed = machine.store().committed();
-        if let Some((vacuum, pages)) = self
-            .space_return
-            .take_due_pass(clock::monotonic(), committed)
-        {
+        let now = clock::monotonic();
+        if let Some((vacuum, pages)) = self.space_return.take_due_pass(now, committed) {
             let moved_before = vacuum.moved_pages();
-            self.start(
-                CommitJob::Vacuum(vacuum, pages),
-                RunningJob::Vacuum { moved_before },
-            );
+            let job = CommitJob::Vacuum(vacuum, pages);
+            self.start(job, RunningJob::Vacuum { moved_before });
         }
     }
 

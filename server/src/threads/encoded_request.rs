@@ -68,7 +68,7 @@ impl<R: RaftRequestField> From<&R> for EncodedRequest {
 
 impl From<InternalRaftRequest> for EncodedRequest {
     fn from(request: InternalRaftRequest) -> EncodedRequest {
-        debug_assert!(request.header.is_none(), "it is added here");
+        debug_assert!(request.header.is_none(), "`with_header` adds the header");
         EncodedRequest(request.encode_to_vec())
     }
 }

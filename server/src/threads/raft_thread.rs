@@ -350,8 +350,7 @@ impl RaftThread {
     fn publish(&self, status: &Status, before: Option<NodeId>) {
         let (id, term) = (status.id, status.term.0);
         match (before, status.leader) {
-            (before, leader) if before == leader => {}
-            (Some(before), Some(leader)) => {
+            (Some(before), Some(leader)) if before != leader => {
                 tracing::info!(
                     "raft.node: {id} changed leader from {before} to {leader} at term {term}"
                 );
@@ -362,7 +361,7 @@ impl RaftThread {
             (Some(before), None) => {
                 tracing::warn!("raft.node: {id} lost leader {before} at term {term}");
             }
-            (None, None) => {}
+            _ => {}
         }
         if status.leader.is_some() && before != status.leader {
             self.metrics.server.leader_changes_seen.inc();

@@ -154,11 +154,10 @@ impl RequestTracker {
             auth_revision: caller.map_or(0, |caller| caller.auth_revision),
         };
         let data = Bytes::from(request.with_header(&header));
-        if data.len() <= self.size_max {
-            Ok((id, data))
-        } else {
-            Err(SubmitError::TooLarge)
+        if data.len() > self.size_max {
+            return Err(SubmitError::TooLarge);
         }
+        Ok((id, data))
     }
 
     /// Prepares a request for [`RequestTracker::submit_all`].
@@ -429,10 +428,8 @@ impl PendingRequest<'_> {
     /// Waits until this member has applied the request, or until the request times out.
     pub(crate) async fn wait(self) -> Result<AppliedEntry, SubmitError> {
         let timeout = self.guard.requests.timeout;
-        match tokio::time::timeout(timeout, self.wait_without_timeout()).await {
-            Ok(result) => result,
-            Err(_) => Err(SubmitError::TimedOut),
-        }
+        let result = tokio::time::timeout(timeout, self.wait_without_timeout()).await;
+        result.unwrap_or(Err(SubmitError::TimedOut))
     }
 
     /// Waits until this member has applied the request, without a timeout.
@@ -496,16 +493,9 @@ mod tests {
 
     fn requests(length: usize, timeout: Duration) -> (RequestTracker, RaftReceiver) {
         let (sender, receiver) = raft_queue(length);
-        (
-            RequestTracker::new(
-                sender,
-                first_request_id(0xABCDE, 12),
-                timeout,
-                100,
-                Arc::default(),
-            ),
-            receiver,
-        )
+        let first_id = first_request_id(0xABCDE, 12);
+        let tracker = RequestTracker::new(sender, first_id, timeout, 100, Arc::default());
+        (tracker, receiver)
     }
 
     #[tokio::test]
@@ -513,7 +503,7 @@ mod tests {
         let (requests, mut raft) = requests(8, Duration::from_secs(60));
         let respond = async {
             let RaftInput::Propose(proposal) = raft.try_recv().expect("proposed") else {
-                panic!("another input");
+                panic!("expected a proposal");
             };
             let applied = AppliedEntry {
                 id: proposal.id,
@@ -549,7 +539,7 @@ mod tests {
             None,
         ] = [(); 3].map(|()| raft.try_recv())
         else {
-            panic!("not one reader for each group");
+            panic!("expected one ReadIndex request per batch");
         };
         drop(given_up);
         first.send(Index(7)).expect("the others wait");

@@ -238,7 +238,7 @@ impl VacuumScheduler {
                 self.vacuum = Some((Vacuum::new(committed, false), now));
                 return;
             }
-            let defrag = self.defrag.take().expect("it was just checked");
+            let defrag = self.defrag.take().expect("a Defragment run is in progress");
             for waiting in defrag.waiting {
                 // The caller may have stopped waiting, so a send error is ignored.
                 let _ = waiting.send(());

@@ -1,6 +1,7 @@
 //! The state that readers see. It is an immutable view of the newest applied state, and is replaced as a whole after
 //! each batch of entries.
 
+use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -122,11 +123,8 @@ impl Views {
     pub(crate) fn publish(&self, state: AppliedState) {
         let applied = state.applied.index;
         self.latest.store(Arc::new(state));
-        self.progress.send_if_modified(|before| {
-            let is_new = before.applied != applied;
-            before.applied = applied;
-            is_new
-        });
+        self.progress
+            .send_if_modified(|before| replace(&mut before.applied, applied) != applied);
     }
 }
 
@@ -206,11 +204,8 @@ impl ConsensusState {
         self.vote.store(vote, Ordering::Release);
         let leader = status.leader.map_or(0, |id| id.0);
         self.leader.store(leader, Ordering::Release);
-        self.leaders.send_if_modified(|before| {
-            let has_changed = *before != leader;
-            *before = leader;
-            has_changed
-        });
+        self.leaders
+            .send_if_modified(|before| replace(before, leader) != leader);
     }
 }
 

@@ -96,11 +96,11 @@ pub(crate) fn conf_change() -> ConfigurationChange {
 
 /// A database with some keys, made at `path`.
 pub(crate) fn database(path: &Path) -> Vec<u8> {
-    let mut store = Store::create(Arc::new(RealDisk), path).expect("made");
+    let mut store = Store::create(Arc::new(RealDisk), path).expect("created");
     let mut machine = StateMachine::open(store.committed().clone(), SETTINGS).expect("empty");
     for (index, request) in (1..).zip(requests().into_iter().cycle().take(40)) {
         let position = state_machine::LogPosition { index, term: 1 };
-        machine.apply(position, &request.into()).expect("sound");
+        machine.apply(position, &request.into()).expect("valid");
     }
     store.commit(machine.take_batch()).expect("committed");
     drop(store);
@@ -122,7 +122,7 @@ pub(crate) fn log(dir: &Path) -> Vec<(String, Vec<u8>)> {
         cluster_id: wal::ClusterId(2),
     };
     let disk = Arc::new(RealDisk);
-    let mut log = wal::Log::create(disk, dir, metadata, &[], LOG_OPTIONS).expect("made");
+    let mut log = wal::Log::create(disk, dir, metadata, &[], LOG_OPTIONS).expect("created");
     for (index, data) in (1..80).zip(requests().into_iter().cycle()) {
         let entry = wal::Entry {
             kind: wal::EntryKind::Normal,
@@ -176,7 +176,7 @@ fn snapshot_at(index: u64) -> RaftSnapshot {
 
 /// Two raft snapshots, made in `dir`, with their names.
 pub(crate) fn snapshots(dir: &Path) -> Vec<(String, Vec<u8>)> {
-    fs::create_dir_all(dir).expect("made");
+    fs::create_dir_all(dir).expect("created");
     for index in [9, 12] {
         snapshot_at(index).save(&RealDisk, dir).expect("saved");
     }
@@ -288,7 +288,7 @@ pub(crate) fn append_streams() -> Vec<Vec<u8>> {
     let mut writer = AppendWriter::default();
     for (index, count) in [(5, 3), (8, 2), (10, 1), (7, 2)] {
         let message = append(index, count).encode_to_vec();
-        let envelope = Envelope::decode(message.into()).expect("sound");
+        let envelope = Envelope::decode(message.into()).expect("valid");
         writer.write(&envelope, &mut stream);
         AppendWriter::write_heartbeat(&mut stream);
     }
@@ -299,7 +299,7 @@ pub(crate) fn append_streams() -> Vec<Vec<u8>> {
 pub(crate) fn message_streams(snapshot: &[u8]) -> Vec<Vec<u8>> {
     let mut stream = BytesMut::new();
     for message in peer_messages(snapshot) {
-        let envelope = Envelope::decode(message.into()).expect("sound");
+        let envelope = Envelope::decode(message.into()).expect("valid");
         write_length_prefixed(&envelope, &mut stream);
         write_length_prefixed_heartbeat(&mut stream);
     }

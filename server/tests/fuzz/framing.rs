@@ -54,7 +54,7 @@ pub(crate) fn unframe_log(mut segment: &[u8]) -> Vec<u8> {
         if size == 0 {
             return records;
         }
-        let record = LogRecord::decode(take(&mut segment, size)).expect("a sound record");
+        let record = LogRecord::decode(take(&mut segment, size)).expect("a valid record");
         take(&mut segment, size.wrapping_neg() % 8);
         let data = record.data().to_vec();
         records.push(record.kind() as u8);
@@ -89,7 +89,7 @@ pub(crate) fn frame_log(mut records: &[u8], crc: &mut u32) -> Vec<u8> {
 
 /// The content of a raft snapshot's file.
 pub(crate) fn unframe_snapshot(file: &[u8]) -> Vec<u8> {
-    let frame = SnapshotFrame::decode(file).expect("a sound file");
+    let frame = SnapshotFrame::decode(file).expect("a valid file");
     frame.data.unwrap_or_default()
 }
 
@@ -150,7 +150,7 @@ pub(crate) fn unpack_dir(
 ) -> bool {
     let mut has_dirs = false;
     let _ = fs::remove_dir_all(dir);
-    fs::create_dir_all(dir).expect("made");
+    fs::create_dir_all(dir).expect("created");
     while let [kind, name_length, ..] = packed {
         take(&mut packed, 2);
         let size = read_le(take(&mut packed, 2));

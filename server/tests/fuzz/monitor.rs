@@ -50,13 +50,13 @@ pub(crate) fn monitored<T>(
         before.saturating_add(ALLOCATION_BYTES_MAX),
         Ordering::Relaxed,
     );
-    *CURRENT_INPUT.lock().expect("no panic holds it") = Some(CurrentInput {
+    *CURRENT_INPUT.lock().expect("not poisoned") = Some(CurrentInput {
         target,
         seed,
         started: Instant::now(),
     });
     let result = read();
-    *CURRENT_INPUT.lock().expect("no panic holds it") = None;
+    *CURRENT_INPUT.lock().expect("not poisoned") = None;
     LIMIT.store(usize::MAX, Ordering::Relaxed);
     let peak = PEAK.load(Ordering::Relaxed);
     (result, peak.saturating_sub(before))
@@ -67,7 +67,7 @@ pub(crate) fn start_watchdog() {
     thread::spawn(|| {
         loop {
             thread::sleep(Duration::from_secs(1));
-            let current = *CURRENT_INPUT.lock().expect("no panic holds it");
+            let current = *CURRENT_INPUT.lock().expect("not poisoned");
             if let Some(current) =
                 current.filter(|current| current.started.elapsed() > HANG_TIMEOUT)
             {

@@ -185,7 +185,7 @@ fn peer_messages(scratch: &ScratchDir) -> Vec<FuzzTarget> {
                     return false;
                 };
                 let encoded = envelope.encode();
-                let again = Envelope::decode(encoded.clone()).expect("our own form");
+                let again = Envelope::decode(encoded.clone()).expect("a round trip");
                 assert_eq!(again.encode(), encoded);
                 step(envelope)
             },
@@ -239,7 +239,7 @@ fn step(envelope: Envelope) -> bool {
         seed: 0,
         applied: Index(4),
     };
-    let mut node = Node::new(&options, initial).expect("sound");
+    let mut node = Node::new(&options, initial).expect("valid");
     let is_accepted = node.step(envelope).is_ok();
     while let Some(work) = node.next_work() {
         node.persisted(work.number);
@@ -316,6 +316,17 @@ fn texts(scratch: &ScratchDir) -> Vec<FuzzTarget> {
     ]
 }
 
+/// A corpus of one directory: `files`, each converted by `content`, and some files that the decoder must ignore.
+fn pack_corpus(
+    files: &[(String, Vec<u8>)],
+    content: fn(&[u8]) -> Vec<u8>,
+    unrelated: [(&str, &str); 3],
+) -> Vec<Vec<u8>> {
+    let files = files.iter().map(|(name, file)| (&name[..], content(file)));
+    let unrelated = unrelated.map(|(name, text)| (name, text.into()));
+    vec![pack_dir(files.chain(unrelated))]
+}
+
 fn raft_snapshots(scratch: &ScratchDir) -> Vec<FuzzTarget> {
     let corpus = corpus::snapshots(&scratch.path("s-snap"));
     let in_dir = |frame: fn(&[u8]) -> Vec<u8>| {
@@ -325,18 +336,12 @@ fn raft_snapshots(scratch: &ScratchDir) -> Vec<FuzzTarget> {
             read_snapshots(&dir, has_dirs)
         }
     };
-    let pack = |content: fn(&[u8]) -> Vec<u8>| {
-        let odd = [
-            "db",
-            "1-1.snap",
-            "tmp-0000000000000001-0000000000000009.snap",
-        ];
-        let odd = odd.map(|name| (name, b"database".to_vec()));
-        let files = corpus
-            .iter()
-            .map(|(name, file)| (name.as_str(), content(file)));
-        vec![pack_dir(files.chain(odd))]
-    };
+    let unrelated = [
+        "db",
+        "1-1.snap",
+        "tmp-0000000000000001-0000000000000009.snap",
+    ];
+    let pack = |content| pack_corpus(&corpus, content, unrelated.map(|name| (name, "database")));
     vec![
         FuzzTarget::new(
             "a directory of raft snapshots",
@@ -380,7 +385,7 @@ fn read_snapshots(dir: &Path, has_dirs: bool) -> bool {
         return false;
     }
     let name: RaftSnapshotName = snapshot.name();
-    let saved = raft_snapshot::load(&RealDisk, dir, name).expect("our own form");
+    let saved = raft_snapshot::load(&RealDisk, dir, name).expect("a round trip");
     assert_eq!(saved, snapshot);
     true
 }
@@ -397,25 +402,19 @@ fn ignore_dir_error<T>(result: Result<T, StorageError>, has_dirs: bool) -> Optio
 fn logs(scratch: &ScratchDir) -> Vec<FuzzTarget> {
     let corpus = corpus::log(&scratch.path("s-wal"));
     let segment = corpus[0].1.clone();
-    let pack = |content: fn(&[u8]) -> Vec<u8>| {
-        let odd = [
-            "0.tmp",
-            "x.wal",
-            "0000000000000000-0000000000000000.wal.broken",
-        ];
-        let odd = odd.map(|name| (name, b"odd".to_vec()));
-        let files = corpus
-            .iter()
-            .map(|(name, file)| (name.as_str(), content(file)));
-        vec![pack_dir(files.chain(odd))]
-    };
+    let unrelated = [
+        "0.tmp",
+        "x.wal",
+        "0000000000000000-0000000000000000.wal.broken",
+    ];
+    let pack = |content| pack_corpus(&corpus, content, unrelated.map(|name| (name, "odd")));
     let raw = scratch.path("f-wal");
     let framed = raw.clone();
     let alone = raw.clone();
     vec![
         FuzzTarget::new("a segment of the log", vec![segment], move |bytes| {
             let _ = fs::remove_dir_all(&alone);
-            fs::create_dir_all(&alone).expect("made");
+            fs::create_dir_all(&alone).expect("created");
             let file = alone.join("0000000000000000-0000000000000000.wal");
             fs::write(file, bytes).expect("written");
             read_log(&alone, false)

@@ -7,10 +7,9 @@ use prost_reflect::{
 };
 use serde_json::Value;
 
+use crate::http::PREFIX_BYTES;
 use crate::rpc::methods;
 
-/// The gRPC message prefix: a flag and the length.
-const PREFIX_BYTES: usize = 5;
 /// Maximum number of JSON values in a request, including nested values. A value takes as little as two bytes of JSON,
 /// but a hundred times as much memory once parsed. The largest transaction that the server accepts has fewer than half
 /// this many values.
@@ -188,13 +187,11 @@ mod tests {
     #[test]
     fn json_parsing_is_as_lenient_as_etcd() {
         let read = frame(r#"{"key":"Zm9v","value":"_-8","lease":"7","prev_kv":true,"x":[1]} {"#);
-        let read = read.expect("good");
-        assert_eq!(
-            (&read.key[..], &read.value[..]),
-            (&b"foo"[..], &b"\xff\xef"[..])
-        );
+        let read = read.expect("valid JSON");
+        assert_eq!(read.key[..], *b"foo");
+        assert_eq!(read.value[..], *b"\xff\xef");
         assert_eq!((read.lease, read.prev_kv), (7, true));
-        let read = frame(r#"{"lease":-8,"prevKv":true,"value":null}"#).expect("good");
+        let read = frame(r#"{"lease":-8,"prevKv":true,"value":null}"#).expect("valid JSON");
         assert_eq!((read.lease, read.prev_kv), (-8, true));
         assert_eq!(frame("").expect("empty"), Default::default());
         assert_eq!(frame("  {} ").expect("empty"), Default::default());
@@ -221,23 +218,17 @@ mod tests {
             assert_eq!(error, "the request has more than 200000 values");
         }
         let text = format!(r#"{{"name":"\"{}"}}"#, ",[{".repeat(VALUES_MAX));
-        let lock = method("etcdserverpb.Auth", "UserGet").input();
-        to_frame(text.as_bytes(), true, &lock).expect("a text is one value");
+        let user_get = method("etcdserverpb.Auth", "UserGet").input();
+        to_frame(text.as_bytes(), true, &user_get).expect("a string is one value");
     }
 
     #[test]
     fn stream_is_split_into_json_values() {
         let stream = br#"{"key":"YQ=="}{"key":"Yg=="}"#;
-        let (_, consumed) = to_frame(stream, false, &put())
-            .expect("good")
-            .expect("complete");
-        assert_eq!(consumed, 14);
-        assert!(
-            to_frame(&stream[..10], false, &put())
-                .expect("so far")
-                .is_none()
-        );
-        assert!(to_frame(b"  ", false, &put()).expect("so far").is_none());
+        let consumed = |json: &[u8]| to_frame(json, false, &put()).unwrap().map(|(_, len)| len);
+        assert_eq!(consumed(stream), Some(14));
+        assert_eq!(consumed(&stream[..10]), None);
+        assert_eq!(consumed(b"  "), None);
     }
 
     /// [HT-1]

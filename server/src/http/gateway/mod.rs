@@ -13,10 +13,9 @@ use http::header::{
     AUTHORIZATION, CONTENT_TYPE, HeaderName, SEC_WEBSOCKET_PROTOCOL, UPGRADE, WWW_AUTHENTICATE,
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
+use http_body_util::{BodyExt, LengthLimitError, Limited, StreamBody};
 use hyper::body::{Body, Frame};
-use prost_reflect::MethodDescriptor;
+use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
 use tokio_stream::StreamExt;
@@ -24,11 +23,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 use tower_service::Service;
 
-use super::BoxError;
 use super::call_metrics::{self, BodySource, CallBody};
 use super::client_certificate::ClientCertificate;
 use super::endpoints::StatusProvider;
 use super::request_body::RequestBody;
+use super::{BoxBody, BoxError, full_body};
 use crate::rpc::methods;
 use messages::FrameDecoder;
 
@@ -79,9 +78,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const TIMEOUT_MESSAGE: &str = "timed out while receiving the request";
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
-/// The body of a response.
-pub(super) type GatewayBody = UnsyncBoxBody<Bytes, BoxError>;
-
 /// Whether a path belongs to the gateway.
 pub(super) fn is_gateway_path(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
@@ -103,7 +99,7 @@ pub(super) async fn serve<G, B>(
     grpc: G,
     provider: &dyn StatusProvider,
     mut request: Request<RequestBody>,
-) -> Response<GatewayBody>
+) -> Response<BoxBody>
 where
     G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible> + Send + 'static,
     G::Future: Send,
@@ -117,8 +113,7 @@ where
             return *response;
         }
     };
-    let upgrades = websocket::is_upgrade_request(request.headers());
-    if upgrades {
+    if websocket::is_upgrade_request(request.headers()) {
         let upgrade = hyper::upgrade::on(&mut request);
         let (head, _) = request.into_parts();
         let call = GatewayCall::new(&head, method);
@@ -140,14 +135,7 @@ where
     match messages::to_frame(&json, true, &call.method.input()) {
         Ok(frame) => {
             let (frame, _) = frame.expect("the JSON is complete");
-            call.execute(
-                grpc,
-                provider,
-                Full::new(frame)
-                    .map_err(|never| match never {})
-                    .boxed_unsync(),
-            )
-            .await
+            call.execute(grpc, provider, full_body(frame)).await
         }
         Err(text) => error_response(&Status::invalid_argument(text), StatusCode::BAD_REQUEST),
     }
@@ -156,12 +144,12 @@ where
 /// Reads and discards a request body. Some clients report a broken connection if the response arrives before they have
 /// finished sending the request.
 pub(super) async fn drain(body: RequestBody) {
-    let rest = http_body_util::Limited::new(body, DRAINED_BYTES_MAX).collect();
+    let rest = Limited::new(body, DRAINED_BYTES_MAX).collect();
     drop(tokio::time::timeout(DRAIN_TIMEOUT, rest).await);
 }
 
 /// The response to a request whose task has panicked or was aborted.
-pub(super) fn task_failure_response(_: JoinError) -> Response<GatewayBody> {
+pub(super) fn task_failure_response(_: JoinError) -> Response<BoxBody> {
     let status = Status::internal("the request has failed; see the server's log");
     error_response(&status, StatusCode::INTERNAL_SERVER_ERROR)
 }
@@ -171,12 +159,10 @@ async fn read_body(body: RequestBody, bytes_max: usize) -> Result<Bytes, Status>
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
     }
-    let reading = http_body_util::Limited::new(body, bytes_max).collect();
+    let reading = Limited::new(body, bytes_max).collect();
     match tokio::time::timeout(call_metrics::MESSAGE_TIMEOUT, reading).await {
         Ok(Ok(read)) => Ok(read.to_bytes()),
-        Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => {
-            Err(too_large(bytes_max))
-        }
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(bytes_max)),
         Ok(Err(error)) => Err(Status::invalid_argument(error.to_string())),
         Err(_) => Err(Status::deadline_exceeded(TIMEOUT_MESSAGE)),
     }
@@ -186,7 +172,7 @@ async fn read_body(body: RequestBody, bytes_max: usize) -> Result<Bytes, Status>
 fn resolve_method(
     request: &Request<RequestBody>,
     provider: &dyn StatusProvider,
-) -> Result<MethodDescriptor, Box<Response<GatewayBody>>> {
+) -> Result<MethodDescriptor, Box<Response<BoxBody>>> {
     if provider.is_auth_enabled() && has_common_name(request) {
         let text = "CommonName of client sending a request against gateway will be ignored and not \
                     used as expected";
@@ -198,10 +184,7 @@ fn resolve_method(
     })?;
     if request.method() != Method::POST && !websocket::is_upgrade_request(request.headers()) {
         let status = Status::unimplemented("Method Not Allowed");
-        return Err(Box::new(error_response(
-            &status,
-            StatusCode::NOT_IMPLEMENTED,
-        )));
+        return Err(error_response(&status, StatusCode::NOT_IMPLEMENTED).into());
     }
     Ok(found.descriptor().clone())
 }
@@ -224,14 +207,19 @@ struct PreparedCall {
 }
 
 impl PreparedCall {
-    async fn send<G, B>(self, mut grpc: G) -> Response<call_metrics::CallResponse<B>>
+    async fn send<G, B>(self, mut grpc: G) -> ResponseReader<B>
     where
         G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible>,
         B: Body<Data = Bytes> + Unpin,
     {
         let Ok(()) = std::future::poll_fn(|context| grpc.poll_ready(context)).await;
         let Ok(response) = self.started.traced(grpc.call(self.request)).await;
-        self.started.wrap_response(response)
+        let (head, body) = self.started.wrap_response(response).into_parts();
+        ResponseReader {
+            body,
+            frames: FrameDecoder::default(),
+            early_status: error_status(&head.headers),
+        }
     }
 }
 
@@ -255,34 +243,13 @@ impl GatewayCall {
         }
     }
 
-    /// Calls the service and returns its response.
-    async fn send<G, B>(
-        &self,
-        grpc: G,
-        provider: &dyn StatusProvider,
-        body: UnsyncBoxBody<Bytes, BoxError>,
-    ) -> Response<call_metrics::CallResponse<B>>
-    where
-        G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible>,
-        B: Body<Data = Bytes> + Unpin,
-    {
-        self.prepare(provider, body).send(grpc).await
-    }
-
     /// Creates the call and starts counting it.
-    fn prepare(
-        &self,
-        provider: &dyn StatusProvider,
-        body: UnsyncBoxBody<Bytes, BoxError>,
-    ) -> PreparedCall {
-        let path = format!(
-            "/{}/{}",
-            self.method.parent_service().full_name(),
-            self.method.name()
-        );
+    fn prepare(&self, provider: &dyn StatusProvider, body: BoxBody) -> PreparedCall {
+        let service = self.method.parent_service();
+        let path = format!("/{}/{}", service.full_name(), self.method.name());
         let mut request = Request::new(BodySource::Gateway(body));
         *request.method_mut() = Method::POST;
-        *request.uri_mut() = path.parse().expect("names make a path");
+        *request.uri_mut() = path.parse().expect("method names are valid in a path");
         *request.headers_mut() = self.metadata.clone();
         let content_type = HeaderValue::from_static("application/grpc");
         request.headers_mut().insert(CONTENT_TYPE, content_type);
@@ -294,8 +261,8 @@ impl GatewayCall {
         self,
         grpc: G,
         provider: &dyn StatusProvider,
-        body: UnsyncBoxBody<Bytes, BoxError>,
-    ) -> Response<GatewayBody>
+        body: BoxBody,
+    ) -> Response<BoxBody>
     where
         G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible> + Send + 'static,
         G::Future: Send,
@@ -303,7 +270,7 @@ impl GatewayCall {
         B::Error: Into<BoxError> + Send + Sync,
     {
         let started = async {
-            let mut responses = ResponseReader::new(self.send(grpc, provider, body).await);
+            let mut responses = self.prepare(provider, body).send(grpc).await;
             let first = responses.next().await;
             (responses, first)
         };
@@ -329,13 +296,7 @@ impl GatewayCall {
             Err(status) if is_stream => {
                 let code = http_status(status.code());
                 let line = [error_line(&status), b"\n".to_vec()].concat();
-                json_response(
-                    code,
-                    Full::new(Bytes::from(line))
-                        .map_err(|never| match never {})
-                        .boxed_unsync(),
-                    Some(&status),
-                )
+                json_response(code, full_body(line), Some(&status))
             }
             Err(status) => error_response(&status, http_status(status.code())),
             Ok(json) if is_stream => {
@@ -350,8 +311,7 @@ impl GatewayCall {
             }
             Ok(json) => {
                 let permit = responses.body.permit();
-                let json = Full::new(permit.attach_to(json.into()));
-                let json = json.map_err(|never| match never {}).boxed_unsync();
+                let json = full_body(permit.attach_to(json.into()));
                 let mut response = json_response(StatusCode::OK, json, None);
                 response.extensions_mut().insert(permit);
                 response
@@ -372,15 +332,6 @@ impl<B: Body<Data = Bytes> + Unpin> ResponseReader<B>
 where
     B::Error: Into<BoxError>,
 {
-    fn new(response: Response<call_metrics::CallResponse<B>>) -> ResponseReader<B> {
-        let (head, body) = response.into_parts();
-        ResponseReader {
-            body,
-            frames: FrameDecoder::default(),
-            early_status: error_status(&head.headers),
-        }
-    }
-
     async fn next(&mut self) -> Option<Result<Bytes, Status>> {
         if let Some(status) = self.early_status.take() {
             return Some(Err(status));
@@ -413,7 +364,7 @@ fn error_status(headers: &HeaderMap) -> Option<Status> {
 /// Sends all remaining messages as lines of a stream.
 async fn send_lines<B: Body<Data = Bytes> + Unpin>(
     mut responses: ResponseReader<B>,
-    kind: prost_reflect::MessageDescriptor,
+    kind: MessageDescriptor,
     lines: mpsc::Sender<Bytes>,
 ) where
     B::Error: Into<BoxError>,
@@ -456,7 +407,7 @@ fn error_json(status: &Status) -> Vec<u8> {
 async fn translate_all(
     mut body: RequestBody,
     bytes_max: usize,
-    kind: prost_reflect::MessageDescriptor,
+    kind: MessageDescriptor,
     frames: mpsc::Sender<Result<Bytes, Status>>,
 ) {
     let mut json = BytesMut::new();
@@ -496,10 +447,8 @@ async fn next_chunk(body: &mut RequestBody, is_between: bool) -> Result<Option<B
     let next = if is_between {
         body.frame().await
     } else {
-        match tokio::time::timeout(call_metrics::MESSAGE_TIMEOUT, body.frame()).await {
-            Ok(next) => next,
-            Err(_) => return Err(Status::deadline_exceeded(TIMEOUT_MESSAGE)),
-        }
+        let next = tokio::time::timeout(call_metrics::MESSAGE_TIMEOUT, body.frame()).await;
+        next.map_err(|_| Status::deadline_exceeded(TIMEOUT_MESSAGE))?
     };
     match next {
         Some(Ok(frame)) => Ok(Some(frame.into_data().unwrap_or_default())),
@@ -517,22 +466,18 @@ fn is_blank(json: &[u8]) -> bool {
     json.iter().all(u8::is_ascii_whitespace)
 }
 
-fn request_body(frames: mpsc::Receiver<Result<Bytes, Status>>) -> UnsyncBoxBody<Bytes, BoxError> {
+fn request_body(frames: mpsc::Receiver<Result<Bytes, Status>>) -> BoxBody {
     let frames = ReceiverStream::new(frames);
     let frames = frames.map(|frame| frame.map(Frame::data).map_err(Into::into));
     BodyExt::boxed_unsync(StreamBody::new(frames))
 }
 
-fn stream_body(chunks: mpsc::Receiver<Bytes>) -> UnsyncBoxBody<Bytes, BoxError> {
+fn stream_body(chunks: mpsc::Receiver<Bytes>) -> BoxBody {
     let frames = ReceiverStream::new(chunks).map(|chunk| Ok(Frame::data(chunk)));
     BodyExt::boxed_unsync(StreamBody::new(frames))
 }
 
-fn json_response(
-    status: StatusCode,
-    body: GatewayBody,
-    error: Option<&Status>,
-) -> Response<GatewayBody> {
+fn json_response(status: StatusCode, body: BoxBody, error: Option<&Status>) -> Response<BoxBody> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -548,18 +493,12 @@ fn json_response(
     response
 }
 
-fn error_response(status: &Status, code: StatusCode) -> Response<GatewayBody> {
-    let body = Full::new(Bytes::from(error_json(status)));
-    json_response(
-        code,
-        body.map_err(|never| match never {}).boxed_unsync(),
-        Some(status),
-    )
+fn error_response(status: &Status, code: StatusCode) -> Response<BoxBody> {
+    json_response(code, full_body(error_json(status)), Some(status))
 }
 
-fn text_response(code: StatusCode, text: &str) -> Response<GatewayBody> {
-    let body = Full::new(Bytes::from(format!("{text}\n")));
-    let mut response = Response::new(body.map_err(|never| match never {}).boxed_unsync());
+fn text_response(code: StatusCode, text: &str) -> Response<BoxBody> {
+    let mut response = Response::new(full_body(format!("{text}\n")));
     *response.status_mut() = code;
     let content_type = HeaderValue::from_static("text/plain; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, content_type);
@@ -640,9 +579,9 @@ mod tests {
             headers.insert(name, HeaderValue::from_static(value));
         }
         let forwarded = metadata(&headers);
-        assert_eq!(forwarded.get("authorization").expect("told"), "Bearer t");
-        assert_eq!(forwarded.get("hasleader").expect("told"), "true");
-        assert_eq!(forwarded.get("grpcgateway-accept").expect("told"), "*/*");
+        assert_eq!(forwarded["authorization"], "Bearer t");
+        assert_eq!(forwarded["hasleader"], "true");
+        assert_eq!(forwarded["grpcgateway-accept"], "*/*");
         assert_eq!(forwarded.len(), 3);
         let of = |text: &str| call_metrics::parse_timeout(text.as_bytes());
         assert_eq!(of("5S"), Some(Duration::from_secs(5)));

@@ -6,7 +6,6 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use http::header::{CONNECTION, COOKIE, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Empty};
 use hyper::body::Body;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -19,8 +18,8 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tower_service::Service;
 
 use super::{
-    BUFFERED_REQUESTS_MAX, BUFFERED_RESPONSES_MAX, BoxError, CallBody, GatewayBody, GatewayCall,
-    SEC_WEBSOCKET_PROTOCOL, StatusProvider, UPGRADE, messages, send_lines, stream_body,
+    BUFFERED_REQUESTS_MAX, BUFFERED_RESPONSES_MAX, BoxBody, BoxError, CallBody, GatewayCall,
+    SEC_WEBSOCKET_PROTOCOL, StatusProvider, UPGRADE, full_body, messages, send_lines, stream_body,
     text_response,
 };
 
@@ -56,7 +55,7 @@ pub(super) async fn serve<G, B>(
     call: GatewayCall,
     head: &http::request::Parts,
     upgrade: OnUpgrade,
-) -> Response<GatewayBody>
+) -> Response<BoxBody>
 where
     G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible> + Send + 'static,
     G::Future: Send,
@@ -64,10 +63,8 @@ where
     B::Error: Into<BoxError> + Send + Sync,
 {
     let Some(key) = head.headers.get(SEC_WEBSOCKET_KEY) else {
-        return text_response(
-            StatusCode::BAD_REQUEST,
-            "the header Sec-WebSocket-Key is missing",
-        );
+        let text = "the header Sec-WebSocket-Key is missing";
+        return text_response(StatusCode::BAD_REQUEST, text);
     };
     let accept = derive_accept_key(key.as_bytes());
     let bytes_max = Some(super::JSON_BYTES_PER_BYTE * provider.call_limits().message_bytes);
@@ -88,11 +85,10 @@ where
         // receive the first message.
         let (sender, lines) = mpsc::channel(BUFFERED_RESPONSES_MAX);
         let output = method.output();
-        let responses = async move { super::ResponseReader::new(prepared.send(grpc).await) };
-        tokio::spawn(async move { send_lines(responses.await, output, sender).await });
+        tokio::spawn(async move { send_lines(prepared.send(grpc).await, output, sender).await });
         relay_messages(socket, &method, lines, requests).await;
     });
-    let mut response = Response::new(Empty::new().map_err(|never| match never {}).boxed_unsync());
+    let mut response = Response::new(full_body(Bytes::new()));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
@@ -119,36 +115,34 @@ async fn relay_messages<S>(
     let mut requests = Some(requests);
     loop {
         let line: Option<Bytes> = tokio::select! {
-                    line = lines.recv() => line,
-                    message = socket.next() => match message {
-                        Some(Ok(Message::Text(text))) => {
-                            match messages::to_frame(text.as_bytes(), true, &input) {
-                                Ok(frame) => {
-                                    let (frame, _) = frame.expect("the JSON is complete");
-                                    // For a method with a single request, drop the sender after that request, because
-                                    // the service waits for the end of the stream.
-                                    let sender = if method.is_client_streaming() {
-        requests.clone()
-        } else {
-        requests.take()
-        };
-                                    if let Some(sender) = sender
-                                        && sender.send(frame).await.is_err()
-                                    {
-                                        return;
-                                    }
-                                    continue;
-                                }
-                                Err(text) => {
-                                    let status = tonic::Status::invalid_argument(text);
-                                    Some(super::error_line(&status).into())
-                                }
+            line = lines.recv() => line,
+            message = socket.next() => match message {
+                Some(Ok(Message::Text(text))) => {
+                    match messages::to_frame(text.as_bytes(), true, &input) {
+                        Ok(frame) => {
+                            let (frame, _) = frame.expect("the JSON is complete");
+                            if let Some(sender) = &requests
+                                && sender.send(frame).await.is_err()
+                            {
+                                return;
                             }
+                            // For a method with a single request, drop the sender after that request, because the
+                            // service waits for the end of the stream.
+                            if !method.is_client_streaming() {
+                                requests = None;
+                            }
+                            continue;
                         }
-                        Some(Ok(Message::Close(_)) | Err(_)) | None => return,
-                        Some(Ok(_)) => continue,
-                    },
-                };
+                        Err(text) => {
+                            let status = tonic::Status::invalid_argument(text);
+                            Some(super::error_line(&status).into())
+                        }
+                    }
+                }
+                Some(Ok(Message::Close(_)) | Err(_)) | None => return,
+                Some(Ok(_)) => continue,
+            },
+        };
         let Some(line) = line else {
             // Closing fails if the client has already disconnected, which is harmless.
             let _ = socket.close(None).await;

@@ -36,7 +36,7 @@ struct Shared(Mutex<BodyState>);
 struct BodyState {
     chunks: VecDeque<Bytes>,
     end: Option<BodyEnd>,
-    /// The receiver has been dropped.
+    /// The [`StreamBody`] has been dropped.
     is_dropped: bool,
     reader: Option<Waker>,
 }
@@ -52,6 +52,15 @@ impl Shared {
     fn lock(&self) -> MutexGuard<'_, BodyState> {
         // The state is consistent between any two calls, so a poisoned lock is safe to use.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Releases the lock, then wakes the task that waits for the body.
+fn wake_reader(mut state: MutexGuard<'_, BodyState>) {
+    let reader = state.reader.take();
+    drop(state);
+    if let Some(reader) = reader {
+        reader.wake();
     }
 }
 
@@ -92,11 +101,7 @@ impl BodySender {
         if end_stream {
             state.end = Some(BodyEnd::Complete);
         }
-        let reader = state.reader.take();
-        drop(state);
-        if let Some(reader) = reader {
-            reader.wake();
-        }
+        wake_reader(state);
     }
 }
 
@@ -104,11 +109,7 @@ impl Drop for BodySender {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
         state.end.get_or_insert(BodyEnd::Canceled);
-        let reader = state.reader.take();
-        drop(state);
-        if let Some(reader) = reader {
-            reader.wake();
-        }
+        wake_reader(state);
     }
 }
 

@@ -256,12 +256,14 @@ impl InlineStream {
         } else {
             &self.input
         };
+        let incomplete = || {
+            if self.is_input_closed && !input.is_empty() {
+                return Err(Status::internal("the stream ends within a message"));
+            }
+            Ok(None)
+        };
         let Some([is_compressed, length @ ..]) = input.first_chunk::<PREFIX_BYTES>() else {
-            return if self.is_input_closed && !input.is_empty() {
-                Err(Status::internal("the stream ends within a message"))
-            } else {
-                Ok(None)
-            };
+            return incomplete();
         };
         let length = u32::from_be_bytes(*length) as usize;
         if *is_compressed != 0 {
@@ -274,11 +276,7 @@ impl InlineStream {
             return Err(Status::resource_exhausted(text));
         }
         if input.len() < PREFIX_BYTES + length {
-            return if self.is_input_closed {
-                Err(Status::internal("the stream ends within a message"))
-            } else {
-                Ok(None)
-            };
+            return incomplete();
         }
         if self.input.is_empty() {
             self.new_input.advance(PREFIX_BYTES);
@@ -323,10 +321,7 @@ impl InlineStream {
         self.discard_input(connection);
         let mut trailers = http::HeaderMap::new();
         if status.add_header(&mut trailers).is_err() {
-            trailers.insert(
-                "grpc-status",
-                http::HeaderValue::from(tonic::Code::Unknown as i32),
-            );
+            trailers.insert("grpc-status", (tonic::Code::Unknown as i32).into());
         }
         connection.send_trailers(self.stream, fields(&trailers));
         self.call.end(status.code() as u32);
@@ -441,14 +436,11 @@ mod tests {
         };
         let method =
             crate::rpc::methods::find("/etcdserverpb.Lease/LeaseKeepAlive").expect("a method");
-        let call = StreamCall::start(
-            method,
-            None,
-            &CallOrigin {
-                provider: Arc::new(FakeMember::default()),
-                remote: None,
-            },
-        );
+        let origin = CallOrigin {
+            provider: Arc::new(FakeMember::default()),
+            remote: None,
+        };
+        let call = StreamCall::start(method, None, &origin);
         let mut inline_stream =
             InlineStream::start(setup, call, (1, &mailbox), &mut connection, Arc::default());
         let mut messages = Vec::new();
@@ -461,7 +453,7 @@ mod tests {
         let read = BytesMut::from(first_part).split().freeze();
         inline_stream.receive(read.clone(), false);
         assert!(!inline_stream.drive(&mut connection));
-        assert!(read.is_unique(), "a part of a message keeps what was read");
+        assert!(read.is_unique(), "a partial message pins the read buffer");
         inline_stream.receive(Bytes::copy_from_slice(rest), true);
         let mut rounds = 0;
         while !inline_stream.drive(&mut connection) {

@@ -268,11 +268,10 @@ where
             self.poll_unary_calls(context);
             // Backpressure: stop reading from a client that does not read its responses.
             let may_read = self.connection.output().remaining() <= READ_PAUSE_BYTES;
-            let has_read = match self.read(may_read, context) {
+            let has_read = match self.read(may_read, context)? {
                 Poll::Pending => false,
-                Poll::Ready(Ok(0)) => return Poll::Ready(Ok(())),
-                Poll::Ready(Ok(_)) => true,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Ready(0) => return Poll::Ready(Ok(())),
+                Poll::Ready(_) => true,
             };
             if has_read {
                 self.handle_input(context);
@@ -308,12 +307,9 @@ where
                 Command::Head(stream, parts, end_stream) => {
                     let status = parts.status.as_u16();
                     self.rapid_resets = 0;
-                    self.connection.send_headers(
-                        stream,
-                        status,
-                        fields(&parts.headers),
-                        end_stream,
-                    );
+                    let headers = fields(&parts.headers);
+                    self.connection
+                        .send_headers(stream, status, headers, end_stream);
                     self.remove_if_ended(stream, end_stream);
                 }
                 Command::Data(stream, bytes, end_stream) => {
@@ -541,15 +537,15 @@ where
             self.connection.go_away(ErrorCode::EnhanceYourCalm);
             self.has_failed = true;
         }
-        match self.unary.clone() {
-            None => events
-                .drain(..)
-                .for_each(|event| self.handle_event(event, context)),
-            Some(unary) => unary.service.with_batch(&mut || {
-                events
-                    .drain(..)
-                    .for_each(|event| self.handle_event(event, context));
-            }),
+        let unary = self.unary.clone();
+        let mut handle_events = || {
+            for event in events.drain(..) {
+                self.handle_event(event, context);
+            }
+        };
+        match unary {
+            None => handle_events(),
+            Some(unary) => unary.service.with_batch(&mut handle_events),
         }
         self.events = events;
         self.stash_newest();
@@ -763,17 +759,13 @@ where
                 yield_to_others(context);
                 return Ok(Poll::Pending);
             }
-            match poll_write_buf(Pin::new(&mut self.stream), context, output) {
+            match poll_write_buf(Pin::new(&mut self.stream), context, output)? {
                 Poll::Pending => return Ok(Poll::Pending),
-                Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
-                Poll::Ready(Ok(bytes)) => self.written += bytes,
-                Poll::Ready(Err(error)) => return Err(error),
+                Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(bytes) => self.written += bytes,
             }
         }
-        match Pin::new(&mut self.stream).poll_flush(context) {
-            Poll::Pending => Ok(Poll::Pending),
-            Poll::Ready(flushed) => flushed.map(Poll::Ready),
-        }
+        Ok(Pin::new(&mut self.stream).poll_flush(context)?)
     }
 
     fn free_buffers(&mut self) {
@@ -842,45 +834,39 @@ where
     }
 
     fn next_deadline(&mut self) -> Option<Instant> {
-        let late = self
-            .partial_calls
-            .values()
-            .map(|partial| partial.since)
-            .min();
-        let late = late.map(|since| since + PARTIAL_MESSAGE_TIMEOUT);
+        let oldest = self.partial_calls.values().map(|call| call.since).min();
+        let partial = oldest.map(|since| since + PARTIAL_MESSAGE_TIMEOUT);
         let keepalive = &self.keepalive;
-        let silent = match keepalive.ping_sent {
+        let ping = match keepalive.ping_sent {
             _ if keepalive.interval.is_zero() => None,
             Some(ping_sent) => Some(ping_sent + keepalive.timeout),
             None => Some(keepalive.last_read + keepalive.interval),
         };
-        let overdue = self
-            .unary_handler
-            .as_ref()
-            .and_then(|unary_handler| unary_handler.next_deadline());
-        let deadline = self.deadlines.next(&self.connection);
-        let times = late.into_iter().chain(silent).chain(deadline);
-        times.chain(overdue.map(Instant::from_std)).min()
+        let handler = self.unary_handler.as_ref();
+        let proposal = handler.and_then(|handler| handler.next_deadline());
+        let call = self.deadlines.next(&self.connection);
+        let deadlines = [partial, ping, call, proposal.map(Instant::from_std)];
+        deadlines.into_iter().flatten().min()
     }
 }
 
 /// Removes requests that the client opened and reset within the same read, so that they cause no work. Returns the
 /// number of removed requests.
 fn drop_reset_requests(events: &mut Vec<Event>) -> usize {
-    let gone: Vec<StreamId> = events
+    let reset: Vec<StreamId> = events
         .iter()
         .filter_map(|event| match event {
             Event::Reset(stream) => Some(*stream),
             _ => None,
         })
         .collect();
-    if gone.is_empty() {
+    if reset.is_empty() {
         return 0;
     }
-    let gone: HashSet<StreamId> = gone.into_iter().collect();
+    let reset: HashSet<StreamId> = reset.into_iter().collect();
     let before = events.len();
     events.retain(|event| match event {
-        Event::Request { stream, .. } => !gone.contains(stream),
+        Event::Request { stream, .. } => !reset.contains(stream),
         _ => true,
     });
     before - events.len()

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http::{HeaderValue, Response, header};
-use hyper::body::{Body, Frame};
+use hyper::body::Body;
 use tokio::sync::Semaphore;
 use transport::{ErrorCode, StreamId};
 
@@ -56,11 +56,8 @@ async fn forward<B>(
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     if !is_call {
         if let Some(length @ 1..) = body.size_hint().exact() {
-            let length = parts
-                .headers
-                .entry(header::CONTENT_LENGTH)
-                .or_insert(length.into());
-            debug_assert!(!length.is_empty(), "a number has digits");
+            let entry = parts.headers.entry(header::CONTENT_LENGTH);
+            entry.or_insert(length.into());
         }
         let now = httpdate::fmt_http_date(clock::wall());
         let date = HeaderValue::try_from(now).expect("a date is text");
@@ -71,10 +68,11 @@ async fn forward<B>(
     let capacity = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
     let mut body = pin!(body);
     while !end_stream {
-        let next = poll_fn(|context| body.as_mut().poll_frame(context).map(erase_error)).await;
+        // The error is dropped at once, because its type need not be `Send`.
+        let next = poll_fn(|context| body.as_mut().poll_frame(context).map_err(drop)).await;
         let frame = match next {
             Some(Ok(frame)) => frame,
-            Some(Err(BodyError)) => {
+            Some(Err(())) => {
                 return mailbox.send(Command::Reset(stream, ErrorCode::Internal));
             }
             None => return mailbox.send(Command::Data(stream, Bytes::new(), true)),
@@ -94,7 +92,7 @@ async fn forward<B>(
                 };
                 let size = bytes.len().min(QUEUED_BYTES_MAX) as u32;
                 let permit = capacity.clone().acquire_many_owned(size).await;
-                let permit = permit.expect("nobody closes it");
+                let permit = permit.expect("the semaphore is never closed");
                 let bytes = Bytes::from_owner(BytesWithPermit { bytes, permit });
                 end_stream = body.is_end_stream();
                 mailbox.send(Command::Data(stream, bytes, end_stream));
@@ -105,15 +103,6 @@ async fn forward<B>(
             }
         }
     }
-}
-
-/// The service could not complete the body.
-struct BodyError;
-
-fn erase_error<E>(
-    next: Option<Result<Frame<Bytes>, E>>,
-) -> Option<Result<Frame<Bytes>, BodyError>> {
-    next.map(|frame| frame.map_err(|_| BodyError))
 }
 
 #[cfg(test)]

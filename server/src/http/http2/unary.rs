@@ -127,7 +127,7 @@ impl UnaryResponse {
     pub(crate) fn with_prefix(length: usize, capacity: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(PREFIX_BYTES + capacity);
         bytes.put_u8(0);
-        bytes.put_u32(u32::try_from(length).expect("checked when it got its memory"));
+        bytes.put_u32(u32::try_from(length).expect("checked when its memory was reserved"));
         bytes
     }
 
@@ -209,9 +209,7 @@ impl FastPath {
         let call = UnaryCall::start(call, client_version(head), &self.origin, received);
         Some((reply, call))
     }
-}
 
-impl FastPath {
     /// Opens a streaming call; `None` if the service declines the fast path.
     pub(super) fn open_stream(
         &self,

@@ -34,15 +34,10 @@ pub(super) fn handle(
         "/page.css" => ("text/css; charset=utf-8", include_str!("page.css").into()),
         "/peers" => {
             // As in the gateway, ids are sent as strings, because JavaScript numbers have only 53 bits of precision.
-            let ids: Vec<String> = member
-                .connected_peers()
-                .iter()
-                .map(u64::to_string)
-                .collect();
-            (
-                "application/json",
-                serde_json::json!({ "connected": ids }).to_string().into(),
-            )
+            let peers = member.connected_peers();
+            let ids: Vec<String> = peers.iter().map(u64::to_string).collect();
+            let json = serde_json::json!({ "connected": ids });
+            ("application/json", json.to_string().into())
         }
         _ => return None,
     };

@@ -31,11 +31,8 @@ fn record(times: &RevisionTimes, entries: &[(u64, u64)]) {
 /// The timestamps of revisions 2 to `last`; 0 where unknown.
 fn seconds(times: &RevisionTimes, last: i64) -> Vec<u64> {
     let second = |revision| {
-        times
-            .time_of(revision)
-            .unwrap()
-            .value
-            .map_or(0, |it| it.second)
+        let time = times.time_of(revision).unwrap().value;
+        time.map_or(0, |it| it.second)
     };
     (2..=last).map(second).collect()
 }
@@ -68,10 +65,8 @@ fn timestamps_imported_from_a_peer_fill_the_gap_left_by_a_snapshot() {
         (7, 16),
         (8, 18),
     ];
-    let (leader, times) = (
-        open(&SimulatedDisk::new(), 1),
-        open(&SimulatedDisk::new(), 1),
-    );
+    let leader = open(&SimulatedDisk::new(), 1);
+    let times = open(&SimulatedDisk::new(), 1);
     record(&leader, &entries[..3]);
     record(&times, &entries[..2]);
     let gap = RevisionAt::Unknown(LocateError::Gap);

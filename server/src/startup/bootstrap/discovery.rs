@@ -226,13 +226,11 @@ mod tests {
 
         fn fail(&self) -> Result<(), String> {
             let mut failures = self.failures.borrow_mut();
-            match *failures {
-                0 => Ok(()),
-                _ => {
-                    *failures -= 1;
-                    Err("no response".to_owned())
-                }
+            if *failures == 0 {
+                return Ok(());
             }
+            *failures -= 1;
+            Err("no response".to_owned())
         }
 
         fn register_other(&self) {

@@ -53,12 +53,8 @@ pub(crate) fn plan_single_member(
     if !members.voters.contains(&own) {
         changes.push(make_voter(own, members.learners.contains(&own)));
     }
-    let mut others: Vec<NodeId> = members
-        .voters
-        .into_iter()
-        .chain(members.learners)
-        .filter(|id| *id != own)
-        .collect();
+    let mut others = [members.voters, members.learners].concat();
+    others.retain(|id| *id != own);
     others.sort_unstable();
     changes.extend(others.into_iter().map(removal));
 
@@ -97,10 +93,9 @@ fn members_after<'a>(
         learners.retain(|learner| *learner != id);
         match change.kind {
             ConfigurationChangeKind::RemoveNode => voters.retain(|voter| *voter != id),
-            // A voter cannot become a learner, so this change was rejected when it was applied.
-            ConfigurationChangeKind::AddLearnerNode if voters.contains(&id) => {}
-            ConfigurationChangeKind::AddLearnerNode => learners.push(id),
+            // The member is a voter already. A change that makes it a learner was rejected when it was applied.
             _ if voters.contains(&id) => {}
+            ConfigurationChangeKind::AddLearnerNode => learners.push(id),
             _ => voters.push(id),
         }
     }

@@ -58,14 +58,9 @@ fn find_index(
     listed: &[InitialMember],
     querier: &dyn ClusterQuerier,
 ) -> Result<usize, Option<QueryError>> {
-    let urls: Result<Vec<PeerUrl>, _> = member
-        .peer_urls
-        .iter()
-        .map(|url| PeerUrl::to_advertise(url))
-        .collect();
-    let Ok(mut urls) = urls else {
-        return Err(None);
-    };
+    let urls = member.peer_urls.iter();
+    let urls: Result<Vec<_>, _> = urls.map(|url| PeerUrl::to_advertise(url)).collect();
+    let mut urls = urls.map_err(|_| None)?;
     urls.sort();
     if let Some(index) = listed.iter().position(|listed| listed.peer_urls == urls) {
         return Ok(index);

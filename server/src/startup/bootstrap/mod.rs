@@ -147,10 +147,8 @@ fn create_cluster(
         .iter()
         .find_map(|url| querier.members(url, NEW_CLUSTER_TIMEOUT).ok());
     if response.is_some_and(|remote| has_served_clients(identity.member, &remote.members)) {
-        return Err(StartError::Setting(already_bootstrapped(
-            identity.member,
-            &config.data_dir,
-        )));
+        let reason = already_bootstrapped(identity.member, &config.data_dir);
+        return Err(StartError::Setting(reason));
     }
     Ok(BootstrapState {
         identity,
@@ -195,13 +193,10 @@ fn join(
     // 1. Get the members from the first other member that responds.
     let mut failures = Vec::new();
     let remote = others_urls(listed, own).iter().find_map(|url| {
-        match querier.members(url, RUNNING_CLUSTER_TIMEOUT) {
-            Ok(remote) => Some(remote),
-            Err(error) => {
-                failures.push(error.to_string());
-                None
-            }
-        }
+        let response = querier.members(url, RUNNING_CLUSTER_TIMEOUT);
+        response
+            .map_err(|error| failures.push(error.to_string()))
+            .ok()
     });
     let Some(remote) = remote else {
         return Err(StartError::Cluster(join::unreachable_message(&failures)));
@@ -225,10 +220,8 @@ fn join(
     }
 
     // 3. Check the versions of the others.
-    let remotes: Vec<Member> = members
-        .into_iter()
-        .filter(|other| other.id != member)
-        .collect();
+    let mut remotes = members;
+    remotes.retain(|other| other.id != member);
     join::check_versions(&remotes, querier).map_err(StartError::Cluster)?;
     Ok(BootstrapState {
         identity: NodeIdentity { cluster, member },

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
-use state_machine::Members;
+use state_machine::{MemberChange, Members, decode_member_change};
 
 use super::join::{Downgrade, are_compatible};
 use super::*;
@@ -104,17 +104,25 @@ fn flags(flags: &[&str]) -> Config {
     }
 }
 
-fn member(id: u64, urls: &[&str], client_url: &str) -> Member {
+/// A member without a name; an empty `client_url` means none.
+pub(crate) fn member(id: u64, urls: &[&str], client_url: &str) -> Member {
     Member {
         id: MemberId(id),
         peer_urls: urls.iter().map(|url| (*url).to_owned()).collect(),
         learner: false,
         name: String::new(),
-        client_urls: Some(client_url.to_owned())
-            .filter(|url| !url.is_empty())
-            .into_iter()
-            .collect(),
+        client_urls: Vec::from_iter((!client_url.is_empty()).then(|| client_url.to_owned())),
     }
+}
+
+#[track_caller]
+pub(crate) fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "{text}");
+}
+
+#[track_caller]
+fn assert_starts_with(text: &str, prefix: &str) {
+    assert!(text.starts_with(prefix), "{text}");
 }
 
 const URLS: [&str; 3] = [
@@ -191,12 +199,10 @@ fn already_bootstrapped_member_is_rejected() {
     };
     let served = with(member(own, &[URLS[0]], "http://c"));
     let error = bootstrap(&config(&[]), &served).unwrap_err().to_string();
-    assert!(
-        error.starts_with(
-            "member 78436d2942672020 has already been bootstrapped, but /data does not contain its \
-             data"
-        ),
-        "{error}"
+    assert_starts_with(
+        &error,
+        "member 78436d2942672020 has already been bootstrapped, but /data does not contain its \
+             data",
     );
     assert_eq!(*served.queried.borrow(), [URLS[1], URLS[2]]);
 
@@ -212,49 +218,31 @@ fn already_bootstrapped_member_is_rejected() {
 
 #[test]
 fn initial_cluster_must_match_own_urls_or_addresses() {
-    let refusal =
-        |arguments: &[&str], querier: &FakeQuerier| match bootstrap(&flags(arguments), querier)
-            .unwrap_err()
-        {
-            StartError::Setting(text) => text,
-            other => panic!("{other}"),
-        };
+    let refusal = |config: &Config, querier| match bootstrap(config, querier).unwrap_err() {
+        StartError::Setting(text) => text,
+        other => panic!("{other}"),
+    };
     let fake = FakeQuerier {
         addresses: BTreeMap::from([("a.b", "10.0.0.1"), ("c.d", "10.0.0.2")]),
         ..FakeQuerier::default()
     };
-    let text = refusal(&["--name=x", "--initial-cluster=a=http://a.b:1"], &fake);
-    assert!(text.starts_with("couldn't find local name \"x\""), "{text}");
+    let unlisted = flags(&["--name=x", "--initial-cluster=a=http://a.b:1"]);
+    let text = refusal(&unlisted, &fake);
+    assert_starts_with(&text, "couldn't find local name \"x\"");
     let with = |listed: &str, advertised: &str| {
-        [
-            "--name=x".to_owned(),
-            format!("--initial-cluster=x={listed}"),
-            format!("--initial-advertise-peer-urls={advertised}"),
-        ]
+        let listed = format!("--initial-cluster=x={listed}");
+        let advertised = format!("--initial-advertise-peer-urls={advertised}");
+        flags(&["--name=x", &listed, &advertised])
     };
-    let arguments = with("http://a.b:1", "http://10.0.0.1:1");
-    bootstrap(&flags(&arguments.each_ref().map(String::as_str)), &fake).unwrap();
-    for (listed, advertised, expected) in [
-        (
-            "http://a.b:1",
-            "http://c.d:1",
-            "--initial-cluster has http://a.b:1 but missing",
-        ),
-        (
-            "http://a.b:1",
-            "http://a.b:2",
-            "--initial-cluster has http://a.b:1 but missing",
-        ),
-        (
-            "http://a.b:1",
-            "https://a.b:1",
-            "--initial-cluster has http://a.b:1 but missing",
-        ),
-        ("http://a.b:1", "http://e.f:1", "e.f: no answer"),
+    bootstrap(&with("http://a.b:1", "http://10.0.0.1:1"), &fake).unwrap();
+    let missing = "--initial-cluster has http://a.b:1 but missing";
+    for (advertised, expected) in [
+        ("http://c.d:1", missing),
+        ("http://a.b:2", missing),
+        ("https://a.b:1", missing),
+        ("http://e.f:1", "e.f: no answer"),
     ] {
-        let arguments = with(listed, advertised);
-        let text = refusal(&arguments.each_ref().map(String::as_str), &fake);
-        assert!(text.contains(expected), "{text}");
+        assert_contains(&refusal(&with("http://a.b:1", advertised), &fake), expected);
     }
 }
 
@@ -288,13 +276,8 @@ fn join_takes_member_and_cluster_id_from_peers() {
         let remote = running(member(7, &[own_url], ""));
         let others = [remote.members[0].clone(), remote.members[2].clone()];
         let state = join_with(remote, VERSIONS).unwrap();
-        assert_eq!(
-            state.identity,
-            NodeIdentity {
-                cluster: ClusterId(0xabc),
-                member: MemberId(7)
-            }
-        );
+        assert_eq!(state.identity.cluster, ClusterId(0xabc));
+        assert_eq!(state.identity.member, MemberId(7));
         assert_eq!(state.entries, []);
         assert_eq!(state.remotes, others);
     }
@@ -304,7 +287,7 @@ fn join_takes_member_and_cluster_id_from_peers() {
 fn join_fails_when_member_lists_differ() {
     let check = |remote: RemoteMembers, expected: &str| {
         let text = join_with(remote, VERSIONS).unwrap_err();
-        assert!(text.contains(expected), "{text}");
+        assert_contains(&text, expected);
     };
     let mut few = running(member(7, &[URLS[0]], ""));
     few.members.pop();
@@ -342,12 +325,10 @@ fn join_fails_when_member_lists_differ() {
     learners.members[1].learner = true;
     check(learners, "membership: too many learner members in cluster");
     let text = try_join(&FakeQuerier::default()).unwrap_err();
-    assert!(
-        text.starts_with(
-            "cannot fetch cluster info from peer urls: could not retrieve cluster information from the \
-             given URLs (http://127.0.0.1:31002: no answer; http://127.0.0.1:31003: no answer)"
-        ),
-        "{text}"
+    assert_starts_with(
+        &text,
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the \
+             given URLs (http://127.0.0.1:31002: no answer; http://127.0.0.1:31003: no answer)",
     );
 }
 
@@ -370,24 +351,13 @@ fn join_requires_compatible_cluster_version() {
         (&["not_decided"], false, false),
         (&[], false, false),
     ] {
-        assert_eq!(
-            compatible(versions, Downgrade::Off),
-            normally,
-            "{versions:?}"
-        );
-        assert_eq!(
-            compatible(versions, Downgrade::Enabled),
-            downgrading,
-            "{versions:?}"
-        );
+        let found = [Downgrade::Off, Downgrade::Enabled].map(|it| compatible(versions, it));
+        assert_eq!(found, [normally, downgrading], "{versions:?}");
     }
 
     let remote = || running(member(7, &[URLS[0]], ""));
     let text = join_with(remote(), &[]).unwrap_err();
-    assert!(
-        text.starts_with("incompatible with current running cluster"),
-        "{text}"
-    );
+    assert_starts_with(&text, "incompatible with current running cluster");
     let mut fake = FakeQuerier {
         members: BTreeMap::from([(URLS[1], remote())]),
         versions: BTreeMap::from([(URLS[1], "3.8.0")]),
@@ -401,11 +371,7 @@ fn join_requires_compatible_cluster_version() {
     fake.queried.borrow_mut().clear();
     try_join(&fake).unwrap();
     let queried = fake.queried.borrow();
-    assert!(
-        !queried
-            .iter()
-            .any(|queried| queried.starts_with("downgrade"))
-    );
+    assert!(!queried.iter().any(|query| query.starts_with("downgrade")));
 }
 
 fn record(host: &str, port: u16) -> SrvRecord {
@@ -426,11 +392,7 @@ fn members_are_discovered_from_srv_records() {
         ]),
         srv: BTreeMap::from([(
             "_etcd-server-ssl-east._tcp.x",
-            vec![
-                record("c.x", 2380),
-                record("a.x", 2380),
-                record("b.x", 2380),
-            ],
+            ["c.x", "a.x", "b.x"].map(|host| record(host, 2380)).into(),
         )]),
         ..FakeQuerier::default()
     };
@@ -477,26 +439,19 @@ fn srv_records_must_list_own_member_and_scheme() {
     };
     with("http", vec![record("a.x", 1), record("b.x", 1)]).unwrap();
     let text = with("https", vec![record("a.x", 1)]).unwrap_err();
-    assert!(
-        text.contains(
-            "_etcd-server._tcp.x: http://a.x:1 is this member, which advertises https://"
-        ),
-        "{text}"
+    assert_contains(
+        &text,
+        "_etcd-server._tcp.x: http://a.x:1 is this member, which advertises https://",
     );
-    assert!(
-        text.starts_with(
-            "error setting up initial cluster: error querying DNS SRV records: \
-                          _etcd-server-ssl._tcp.x: "
-        ),
-        "{text}"
+    assert_starts_with(
+        &text,
+        "error setting up initial cluster: error querying DNS SRV records: \
+                          _etcd-server-ssl._tcp.x: ",
     );
     let text = with("http", vec![record("b.x", 1)]).unwrap_err();
-    assert!(
-        text.starts_with("couldn't find local name \"me\""),
-        "{text}"
-    );
+    assert_starts_with(&text, "couldn't find local name \"me\"");
     let text = with("http", vec![record("a.x", 1), record("unknown.x", 1)]).unwrap_err();
-    assert!(text.contains("unknown.x: no answer"), "{text}");
+    assert_contains(&text, "unknown.x: no answer");
 }
 
 fn change(index: u64, kind: ConfigurationChangeKind, id: u64) -> Entry {
@@ -562,15 +517,12 @@ fn force_new_cluster_leaves_self_as_only_voter() {
                 assert_eq!(entry.term.0, 4);
                 let change = ConfigurationChange::decode(&entry.data).unwrap();
                 assert_eq!(change.id, 0);
-                let context = change
-                    .context
-                    .map(|bytes| String::from_utf8(bytes.to_vec()).unwrap());
-                (change.kind, change.node_id.0, context)
+                (change.kind, change.node_id.0, change.context)
             })
             .collect();
         let expected: Vec<_> = expected
             .iter()
-            .map(|(kind, id, context)| (*kind, *id, context.map(str::to_owned)))
+            .map(|(kind, id, context)| (*kind, *id, context.map(|it| it.to_owned().into())))
             .collect();
         assert_eq!(appended, expected);
         let indexes: Vec<u64> = plan.appended.iter().map(|entry| entry.index.0).collect();
@@ -579,62 +531,29 @@ fn force_new_cluster_leaves_self_as_only_voter() {
         assert_eq!((plan.hard_state.term.0, plan.hard_state.vote), (4, 3));
         assert_eq!(plan.hard_state.commit.0, last);
     };
+    let remove = |id| (RemoveNode, id, None);
+    let add_self = |context| (AddNode, 5, Some(context));
     // The others are removed in the order of their ids.
-    check(
-        forced((&[3, 5, 9], &[2]), &[], 10),
-        10,
-        &[
-            (RemoveNode, 2, None),
-            (RemoveNode, 3, None),
-            (RemoveNode, 9, None),
-        ],
-    );
+    let plan = forced((&[3, 5, 9], &[2]), &[], 10);
+    check(plan, 10, &[remove(2), remove(3), remove(9)]);
     // Uncommitted entries are dropped.
     let changes = [(AddNode, 7), (RemoveNode, 3), (UpdateNode, 8), (AddNode, 1)];
-    check(
-        forced((&[3, 5], &[]), &changes, 13),
-        13,
-        &[(RemoveNode, 7, None)],
-    );
+    check(forced((&[3, 5], &[]), &changes, 13), 13, &[remove(7)]);
     // A learner, or a member that is not in the log, becomes a voter first.
-    check(
-        forced((&[3], &[5]), &[], 10),
-        10,
-        &[
-            (
-                AddNode,
-                5,
-                Some(r#"{"id":5,"peerURLs":null,"isPromote":true}"#),
-            ),
-            (RemoveNode, 3, None),
-        ],
-    );
-    check(
-        forced((&[3], &[]), &[(AddLearnerNode, 4)], 11),
-        11,
-        &[
-            (
-                AddNode,
-                5,
-                Some(r#"{"id":5,"peerURLs":["http://localhost:2380"]}"#),
-            ),
-            (RemoveNode, 3, None),
-            (RemoveNode, 4, None),
-        ],
-    );
+    let promote = add_self(r#"{"id":5,"peerURLs":null,"isPromote":true}"#);
+    check(forced((&[3], &[5]), &[], 10), 10, &[promote, remove(3)]);
+    let add = add_self(r#"{"id":5,"peerURLs":["http://localhost:2380"]}"#);
+    let plan = forced((&[3], &[]), &[(AddLearnerNode, 4)], 11);
+    check(plan, 11, &[add, remove(3), remove(4)]);
     // If the member is already the only member, nothing is appended. Applied entries count as committed.
     check(forced((&[5], &[]), &[], 9), 10, &[]);
 }
 
 #[test]
 fn state_machine_accepts_the_conf_changes_that_force_new_cluster_writes() {
-    let promotion =
-        state_machine::decode_member_change(0, 5, br#"{"id":5,"peerURLs":null,"isPromote":true}"#);
-    assert_eq!(
-        promotion,
-        Ok(state_machine::MemberChange::Promote(MemberId(5)))
-    );
+    let promotion = decode_member_change(0, 5, br#"{"id":5,"peerURLs":null,"isPromote":true}"#);
+    assert_eq!(promotion, Ok(MemberChange::Promote(MemberId(5))));
     let context = br#"{"id":5,"peerURLs":["http://localhost:2380"]}"#;
-    let addition = state_machine::decode_member_change(0, 5, context).unwrap();
+    let addition = decode_member_change(0, 5, context).unwrap();
     assert_eq!(Members::default().check(&addition), Ok(()));
 }

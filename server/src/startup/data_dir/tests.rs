@@ -14,7 +14,7 @@ use storage::raft_snapshot::RaftSnapshot;
 use storage::wal::{Index, NodeId, Record, Term};
 
 use super::*;
-use crate::startup::bootstrap::tests::{FakeQuerier, config};
+use crate::startup::bootstrap::tests::{FakeQuerier, assert_contains, config, member};
 
 const EXISTING: &str = "--initial-cluster-state=existing";
 const FORCE: &str = "--force-new-cluster";
@@ -36,11 +36,10 @@ fn reopen_on(disk: &SimulatedDisk, flags: &[&str]) -> Result<OpenedDataDir, Star
     open_on(disk, flags, &FakeQuerier::unresponsive())
 }
 
-fn start_error(opened: Result<OpenedDataDir, StartError>) -> String {
-    match opened {
-        Ok(_) => panic!("it starts"),
-        Err(error) => error.to_string(),
-    }
+#[track_caller]
+fn assert_start_fails(disk: &SimulatedDisk, flags: &[&str], expected: &str) {
+    let error = reopen_on(disk, flags).err().expect("the start fails");
+    assert_contains(&error.to_string(), expected);
 }
 
 /// A disk with the data directory of one member of a three-member cluster, stopped right after its creation.
@@ -69,8 +68,8 @@ fn apply_to(opened: &mut OpenedDataDir, last: u64) {
                 let change = ConfigurationChange::decode(&entry.data).unwrap();
                 let context = change.context.unwrap_or_default();
                 let change = decode_member_change(change.kind as i32, change.node_id.0, &context);
-                opened
-                    .machine
+                let machine = &mut opened.machine;
+                machine
                     .apply_member_change(position, change.unwrap())
                     .unwrap();
             }
@@ -105,6 +104,13 @@ fn put(index: u64, term: u64) -> wal::Entry {
     }
 }
 
+/// Appends to the log of a stopped member.
+fn append_to_log(disk: &SimulatedDisk, entries: &[wal::Entry], state: Option<&wal::HardState>) {
+    let mut opened = reopen_on(disk, &[]).unwrap();
+    opened.log.append(entries, state).unwrap();
+    opened.log.sync().unwrap();
+}
+
 fn state(commit: u64) -> wal::HardState {
     wal::HardState {
         term: Term(2),
@@ -116,11 +122,8 @@ fn state(commit: u64) -> wal::HardState {
 /// A member whose log has ten entries: three add the members, the rest are puts. The commit index is 8.
 fn member_with_entries() -> SimulatedDisk {
     let disk = new_member();
-    let mut opened = reopen_on(&disk, &[]).unwrap();
     let entries: Vec<wal::Entry> = (4..=10).map(|index| put(index, 2)).collect();
-    opened.log.append(&entries, Some(&state(8))).unwrap();
-    opened.log.sync().unwrap();
-    drop(opened);
+    append_to_log(&disk, &entries, Some(&state(8)));
     disk
 }
 
@@ -238,13 +241,7 @@ fn restart_after_killed_startup_makes_dir_durable() {
 fn joined_member_can_restart_before_it_has_applied_the_entry_that_adds_it() {
     let disk = SimulatedDisk::new();
     let mut opened = open_on(&disk, &[EXISTING], &FakeQuerier::running_cluster()).unwrap();
-    let first = Member {
-        id: MemberId(2),
-        peer_urls: vec!["http://127.0.0.1:31002".to_owned()],
-        learner: false,
-        name: String::new(),
-        client_urls: Vec::new(),
-    };
+    let first = member(2, &["http://127.0.0.1:31002"], "");
     let entries: Vec<wal::Entry> = bootstrap::bootstrap_entries(vec![first])
         .iter()
         .map(to_wal_entry)
@@ -265,22 +262,13 @@ fn database_of_another_cluster_is_rejected() {
     let disk = member_with_entries();
     let mut opened = reopen_on(&disk, &[]).unwrap();
     let position = LogPosition { index: 5, term: 2 };
-    let change = MemberChange::Add(Member {
-        id: MemberId(99),
-        peer_urls: vec!["http://x:1".to_owned()],
-        learner: false,
-        name: String::new(),
-        client_urls: Vec::new(),
-    });
-    opened
-        .machine
-        .apply_member_change(position, change)
-        .unwrap();
+    let change = MemberChange::Add(member(99, &["http://x:1"], ""));
+    let machine = &mut opened.machine;
+    machine.apply_member_change(position, change).unwrap();
     let batch = opened.machine.take_batch();
     opened.store.commit(batch).unwrap();
     drop(opened);
-    let text = start_error(reopen_on(&disk, &[]));
-    assert!(text.contains("they belong to different clusters"), "{text}");
+    assert_start_fails(&disk, &[], "they belong to different clusters");
 }
 
 #[test]
@@ -305,14 +293,10 @@ fn data_dir_of_newer_version_is_rejected_and_unmodified() {
                 bytes
             };
             let before = database();
-            let opened = reopen_on(&disk, &[]);
-            assert_eq!(opened.is_ok(), is_known, "{found}");
-            if !is_known {
-                let message = start_error(opened);
-                assert!(
-                    message.contains(&format!("its version is {found}")),
-                    "{message}"
-                );
+            if is_known {
+                reopen_on(&disk, &[]).expect(found);
+            } else {
+                assert_start_fails(&disk, &[], &format!("its version is {found}"));
                 assert!(database() == before, "{found}");
             }
         }
@@ -323,18 +307,14 @@ fn data_dir_of_newer_version_is_rejected_and_unmodified() {
 fn undecodable_log_entries_are_rejected() {
     let check = |kind: wal::EntryKind, data: &'static [u8], expected: &str| {
         let disk = new_member();
-        let mut opened = reopen_on(&disk, &[]).unwrap();
         let entry = wal::Entry {
             kind,
             term: Term(1),
             index: Index(4),
             data: Bytes::from_static(data),
         };
-        opened.log.append(&[entry], None).unwrap();
-        opened.log.sync().unwrap();
-        drop(opened);
-        let text = start_error(reopen_on(&disk, &[]));
-        assert!(text.contains(expected), "{text}");
+        append_to_log(&disk, &[entry], None);
+        assert_start_fails(&disk, &[], expected);
     };
     let entry = "entry 4 of the log: ";
     check(wal::EntryKind::Normal, &[0x0a], entry);
@@ -347,13 +327,7 @@ fn undecodable_log_entries_are_rejected() {
 fn force_new_cluster_keeps_self_and_committed_entries() {
     let disk = member_with_entries();
     let opened = reopen_on(&disk, &[FORCE]).unwrap();
-    let kinds: Vec<(u64, EntryKind)> = opened
-        .initial
-        .entries
-        .iter()
-        .map(|entry| (entry.index.0, entry.kind))
-        .collect();
-    assert_eq!(kinds.len(), 10);
+    assert_eq!(opened.initial.entries.len(), 10);
     let removals: Vec<u64> = opened.initial.entries[8..]
         .iter()
         .map(|entry| {
@@ -379,12 +353,8 @@ fn force_new_cluster_keeps_self_and_committed_entries() {
     // `--force-new-cluster`.
     let mut opened = opened;
     apply_to(&mut opened, 10);
-    let members: Vec<u64> = opened
-        .machine
-        .members()
-        .iter()
-        .map(|member| member.id.0)
-        .collect();
+    let members = opened.machine.members();
+    let members: Vec<u64> = members.iter().map(|member| member.id.0).collect();
     assert_eq!(members, [OWN]);
     let initial = opened.initial.clone();
     drop(opened);
@@ -418,7 +388,6 @@ fn force_new_cluster_is_crash_safe() {
 #[test]
 fn removed_member_cannot_force_new_cluster() {
     let disk = new_member();
-    let mut opened = reopen_on(&disk, &[]).unwrap();
     let removal = ConfigurationChange {
         id: 0,
         kind: consensus::ConfigurationChangeKind::RemoveNode,
@@ -430,12 +399,9 @@ fn removed_member_cannot_force_new_cluster() {
         data: removal.encode(),
         ..put(4, 2)
     };
-    opened.log.append(&[entry], Some(&state(4))).unwrap();
-    opened.log.sync().unwrap();
-    drop(opened);
+    append_to_log(&disk, &[entry], Some(&state(4)));
     apply_and_stop(&disk, 4);
-    let text = start_error(reopen_on(&disk, &[FORCE]));
-    assert!(text.contains("was removed from its cluster"), "{text}");
+    assert_start_fails(&disk, &[FORCE], "was removed from its cluster");
     // Without the flag, the member starts, and learns of its removal from the other members.
     reopen_on(&disk, &[]).unwrap();
 }
@@ -464,8 +430,7 @@ fn member_receiving_snapshot(step: InstallStep) -> SimulatedDisk {
         InstallStep::Unfinished => "tmp123".to_owned(),
         _ => member::snapshot_db_name(Index(50)),
     });
-    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let mut store = Store::create(shared, &received).unwrap();
+    let mut store = Store::create(Arc::new(disk.clone()), &received).unwrap();
     let mut machine =
         StateMachine::open(store.committed().clone(), settings(&config(&[]))).unwrap();
     for entry in &opened.initial.entries[..3] {
@@ -605,25 +570,22 @@ fn damaged_received_database_does_not_replace_local_one() {
     let file = disk.open(&received, OpenMode::Write).unwrap();
     file.set_size(100).unwrap();
     drop(file);
-    let text = start_error(reopen_on(&disk, &[]));
-    assert!(text.contains("0000000000000032.snap.db"), "{text}");
+    assert_start_fails(&disk, &[], "0000000000000032.snap.db");
     let (own, _lock) = storage::open_read_only(&disk, &paths().db).unwrap();
     assert_eq!(read_position(&own).unwrap().index, 8);
 
     // A database that is missing, or older than its name says, is rejected as well.
     let disk = member_receiving_snapshot(InstallStep::Commit);
     disk.remove(&received).unwrap();
-    let text = start_error(reopen_on(&disk, &[]));
-    assert!(
-        text.contains("holds entries up to 8, but the log starts after snapshot 50"),
-        "{text}"
+    assert_start_fails(
+        &disk,
+        &[],
+        "holds entries up to 8, but the log starts after snapshot 50",
     );
     let disk = member_receiving_snapshot(InstallStep::Commit);
     disk.remove(&received).unwrap();
-    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    drop(Store::create(shared, &received).unwrap());
-    let text = start_error(reopen_on(&disk, &[]));
-    assert!(text.contains("holds entries up to 0"), "{text}");
+    drop(Store::create(Arc::new(disk.clone()), &received).unwrap());
+    assert_start_fails(&disk, &[], "holds entries up to 0");
 }
 
 #[test]
@@ -662,21 +624,17 @@ fn stale_and_partial_received_databases_are_removed() {
 fn restored_multi_member_dir_opens() {
     let disk = SimulatedDisk::new();
     let bootstrapped = bootstrap::bootstrap(&config(&[]), &FakeQuerier::unresponsive()).unwrap();
-    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     for dir in ["/data", "/data/member", "/data/member/snap"] {
         disk.create_dir(Path::new(dir)).unwrap();
     }
     let members = bootstrap::first_members(&config(&[]).initial_cluster, "tok1");
     let cluster = state_machine::NewCluster::new(members);
-    let mut store = Store::create(shared, &paths().db).unwrap();
+    let mut store = Store::create(Arc::new(disk.clone()), &paths().db).unwrap();
     let batch = cluster.changes(store.committed()).unwrap();
     store.commit(batch).unwrap();
     drop(store);
-    let voters: Vec<NodeId> = cluster
-        .members()
-        .iter()
-        .map(|member| NodeId(member.id.0))
-        .collect();
+    let members = cluster.members();
+    let voters: Vec<NodeId> = members.iter().map(|member| NodeId(member.id.0)).collect();
     let snapshot = RaftSnapshot {
         index: Index(3),
         term: Term(1),
@@ -702,14 +660,8 @@ fn restored_multi_member_dir_opens() {
         node_id: NodeId(bootstrapped.identity.member.0),
         cluster_id: wal::ClusterId(bootstrapped.identity.cluster.0),
     };
-    wal::Log::create_files(
-        &disk,
-        &paths().wal,
-        metadata,
-        &records,
-        wal::Options::default(),
-    )
-    .unwrap();
+    let options = wal::Options::default();
+    wal::Log::create_files(&disk, &paths().wal, metadata, &records, options).unwrap();
 
     let opened = reopen_on(&disk, &[]).unwrap();
     assert_eq!(opened.identity, bootstrapped.identity);
@@ -724,12 +676,8 @@ fn restored_multi_member_dir_opens() {
 /// [LE-1]
 #[test]
 fn minimum_lease_ttl_outlasts_an_election() {
-    let of = |heartbeat, election| {
-        ttl_min(
-            Duration::from_millis(heartbeat),
-            Duration::from_millis(election),
-        )
-    };
+    let millis = Duration::from_millis;
+    let of = |heartbeat, election| ttl_min(millis(heartbeat), millis(election));
     assert_eq!(of(100, 1000), 2);
     assert_eq!(of(20, 200), 1);
     assert_eq!(of(300, 1000), 2);

@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use super::catalog::{Labels, register};
+use super::catalog::{Labels, RegistryExt};
 use super::sharded::Counter;
 use crate::config::MetricsDetail;
 use crate::rpc::methods::{self, RpcMethod, StreamingMode};
@@ -101,15 +101,20 @@ impl CallMetrics {
 
 impl GrpcMetrics {
     pub(super) fn new(registry: &mut Registry, detail: MetricsDetail) -> GrpcMetrics {
-        let started = family(registry, "started", "RPCs started on the server");
-        let received = family(registry, "msg_received", "Messages received from clients");
-        let sent = family(registry, "msg_sent", "Messages sent to clients");
-        let handled = family(registry, "handled", "RPCs completed on the server, by code");
+        let started =
+            registry.family::<Counter>("grpc_server_started", "RPCs started on the server");
+        let received = registry
+            .family::<Counter>("grpc_server_msg_received", "Messages received from clients");
+        let sent = registry.family::<Counter>("grpc_server_msg_sent", "Messages sent to clients");
+        let handled = registry.family::<Counter>(
+            "grpc_server_handled",
+            "RPCs completed on the server, by code",
+        );
         let handling = (detail == MetricsDetail::Extensive).then(|| {
             let buckets: fn() -> Histogram = || Histogram::new(HANDLING_BUCKETS);
             let name = "grpc_server_handling_seconds";
             let help = "Time until RPCs were completed on the server";
-            register(registry, name, help, Family::new_with_constructor(buckets))
+            registry.add(name, help, Family::new_with_constructor(buckets))
         });
         let mut calls: Vec<&RpcMethod> = methods::all().collect();
         calls.sort_unstable_by_key(|call| call.number);
@@ -137,12 +142,8 @@ impl GrpcMetrics {
             Arc::new(metrics)
         };
         let methods = calls.into_iter().map(call_metrics).collect();
-        let clients = Family::<Labels, Counter>::default();
-        registry.register(
-            "etcd_server_client_requests",
-            "Client requests by kind and client version",
-            clients.clone(),
-        );
+        let help = "Client requests by kind and client version";
+        let clients = registry.family("etcd_server_client_requests", help);
         GrpcMetrics {
             methods,
             clients,
@@ -181,17 +182,9 @@ impl GrpcMetrics {
             ("type", kind.to_owned()),
             ("client_api_version", version.to_owned()),
         ];
-        (
-            version.to_owned(),
-            self.clients.get_or_create_owned(&labels),
-        )
+        let counter = self.clients.get_or_create_owned(&labels);
+        (version.to_owned(), counter)
     }
-}
-
-fn family(registry: &mut Registry, name: &str, help: &str) -> Family<Labels, Counter> {
-    let family = Family::default();
-    registry.register(format!("grpc_server_{name}"), help, family.clone());
-    family
 }
 
 #[cfg(test)]
@@ -228,15 +221,11 @@ mod tests {
         let line = |line: &str| assert!(text.lines().any(|l| l == line), "{line} in {text}");
         let put = "grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"";
         line(&format!("grpc_server_started_total{{{put}}} 1"));
-        line(&format!(
-            "grpc_server_handled_total{{grpc_code=\"ResourceExhausted\",{put}}} 1"
-        ));
-        line(&format!(
-            "grpc_server_handled_total{{grpc_code=\"Unknown\",{put}}} 1"
-        ));
-        line(&format!(
-            "grpc_server_handled_total{{grpc_code=\"OK\",{put}}} 0"
-        ));
+        for (code, count) in [("ResourceExhausted", 1), ("Unknown", 1), ("OK", 0)] {
+            line(&format!(
+                "grpc_server_handled_total{{grpc_code=\"{code}\",{put}}} {count}"
+            ));
+        }
         line("# TYPE grpc_server_handled_total counter");
         let handled = text
             .lines()

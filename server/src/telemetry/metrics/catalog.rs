@@ -137,7 +137,7 @@ pub(crate) struct ServerMetrics {
     learner_promote_failures: Family<Labels, Counter>,
     alarms: Family<Labels, Gauge>,
     features: Family<Labels, Gauge>,
-    apply_duration: Vec<[OperationDurations; 2]>,
+    apply_duration: [[OperationDurations; 2]; APPLIED_OPERATIONS.len()],
     range_duration: [OperationDurations; 2],
     id: Family<Labels, Gauge>,
     cluster_version: Family<Labels, Gauge>,
@@ -174,135 +174,85 @@ impl HealthEndpoint {
 
 impl ServerMetrics {
     fn new(r: &mut Registry) -> ServerMetrics {
-        let version: Family<Labels, Gauge> = register(
-            r,
+        let version: Family<Labels, Gauge> = r.family(
             "etcd_server_version",
             "1, labelled with the version of this server",
-            Family::default(),
         );
         version
             .get_or_create(&vec![("server_version", ETCD_VERSION.to_owned())])
             .set(1);
         // These metrics are always 0. They exist because dashboards for etcd expect them.
-        counter(
-            r,
+        r.counter(
             "etcd_server_heartbeat_send_failures",
             "Heartbeats that the leader sent late",
         );
-        counter(
-            r,
+        r.counter(
             "etcd_server_slow_read_indexes",
             "Read index requests answered late or not at all",
         );
         ServerMetrics {
-            has_leader: gauge(r, "etcd_server_has_leader", "Whether a leader is known"),
-            is_leader: gauge(r, "etcd_server_is_leader", "Whether this member leads"),
-            is_learner: gauge(
-                r,
-                "etcd_server_is_learner",
-                "Whether this member is a learner",
-            ),
-            leader_changes_seen: counter(
-                r,
-                "etcd_server_leader_changes_seen",
-                "Leader changes seen",
-            ),
-            proposals_committed: gauge(
-                r,
+            has_leader: r.gauge("etcd_server_has_leader", "Whether a leader is known"),
+            is_leader: r.gauge("etcd_server_is_leader", "Whether this member leads"),
+            is_learner: r.gauge("etcd_server_is_learner", "Whether this member is a learner"),
+            leader_changes_seen: r
+                .counter("etcd_server_leader_changes_seen", "Leader changes seen"),
+            proposals_committed: r.gauge(
                 "etcd_server_proposals_committed_total",
                 "The committed index of the log",
             ),
-            proposals_applied: gauge(
-                r,
+            proposals_applied: r.gauge(
                 "etcd_server_proposals_applied_total",
                 "The applied index of the log",
             ),
-            proposals_pending: gauge(r, "etcd_server_proposals_pending", "Pending proposals"),
-            proposals_failed: counter(r, "etcd_server_proposals_failed", "Proposals that failed"),
-            messages_refused: counter(
-                r,
+            proposals_pending: r.gauge("etcd_server_proposals_pending", "Pending proposals"),
+            proposals_failed: r.counter("etcd_server_proposals_failed", "Proposals that failed"),
+            messages_refused: r.counter(
                 "holdfast_peer_messages_refused",
                 "Rejected messages from other members, which no correct member sends",
             ),
-            slow_apply: counter(
-                r,
-                "etcd_server_slow_apply",
-                "Requests that were slow to apply",
-            ),
-            read_indexes_failed: counter(
-                r,
+            slow_apply: r.counter("etcd_server_slow_apply", "Requests that were slow to apply"),
+            read_indexes_failed: r.counter(
                 "etcd_server_read_indexes_failed",
                 "Read index requests that failed",
             ),
-            quota_backend_bytes: gauge(
-                r,
+            quota_backend_bytes: r.gauge(
                 "etcd_server_quota_backend_bytes",
                 "Quota of the database in bytes",
             ),
-            health_success: counter(
-                r,
-                "etcd_server_health_success",
-                "Healthy responses of /health",
-            ),
-            health_failures: counter(
-                r,
+            health_success: r.counter("etcd_server_health_success", "Healthy responses of /health"),
+            health_failures: r.counter(
                 "etcd_server_health_failures",
                 "Unhealthy responses of /health",
             ),
-            learner_promote_successes: counter(
-                r,
+            learner_promote_successes: r.counter(
                 "etcd_server_learner_promote_successes",
                 "Learners promoted while this member led",
             ),
-            snapshot_apply_in_progress: gauge(
-                r,
+            snapshot_apply_in_progress: r.gauge(
                 "etcd_server_snapshot_apply_in_progress_total",
                 "Whether a leader's snapshot is being applied",
             ),
-            learner_promote_failures: register(
-                r,
+            learner_promote_failures: r.family(
                 "etcd_server_learner_promote_failures",
                 "Failed promotions of learners while this member led, by reason",
-                Family::default(),
             ),
-            alarms: register(
-                r,
-                "etcd_debugging_server_alarms",
-                "1 for each active alarm",
-                Family::default(),
-            ),
-            features: register(
-                r,
+            alarms: r.family("etcd_debugging_server_alarms", "1 for each active alarm"),
+            features: r.family(
                 "etcd_server_feature_enabled",
                 "Whether a feature gate is enabled",
-                Family::default(),
             ),
             apply_duration: apply_durations(r),
             range_duration: range_durations(r),
-            id: register(
-                r,
-                "etcd_server_id",
-                "1, labelled with the id of this member",
-                Family::default(),
-            ),
-            cluster_version: register(
-                r,
+            id: r.family("etcd_server_id", "1, labelled with the id of this member"),
+            cluster_version: r.family(
                 "etcd_cluster_version",
                 "1, labelled with the cluster version",
-                Family::default(),
             ),
-            health_check: register(
-                r,
+            health_check: r.family(
                 "etcd_server_healthcheck",
                 "Whether the last run of a health check succeeded",
-                Family::default(),
             ),
-            health_checks: register(
-                r,
-                "etcd_server_healthchecks",
-                "Runs of health checks",
-                Family::default(),
-            ),
+            health_checks: r.family("etcd_server_healthchecks", "Runs of health checks"),
         }
     }
 
@@ -375,10 +325,8 @@ impl ServerMetrics {
         self.health_check
             .get_or_create(&labels)
             .set(i64::from(success));
-        labels.push((
-            "status",
-            if success { "success" } else { "error" }.to_owned(),
-        ));
+        let status = if success { "success" } else { "error" };
+        labels.push(("status", status.to_owned()));
         self.health_checks.get_or_create(&labels).inc();
     }
 }
@@ -417,55 +365,46 @@ pub(crate) struct MvccMetrics {
 impl MvccMetrics {
     fn new(r: &mut Registry) -> MvccMetrics {
         // This metric is always 0. It exists because dashboards for etcd expect it.
-        let _: Gauge = gauge(
-            r,
+        let _: Gauge = r.gauge(
             "etcd_mvcc_db_open_read_transactions",
             "Open readers of the database",
         );
         MvccMetrics {
-            db_total_size_in_bytes: gauge(
-                r,
+            db_total_size_in_bytes: r.gauge(
                 "etcd_mvcc_db_total_size_in_bytes",
                 "Bytes that the database occupies on disk",
             ),
-            db_total_size_in_use_in_bytes: gauge(
-                r,
+            db_total_size_in_use_in_bytes: r.gauge(
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
                 "Bytes of the database in use",
             ),
-            keys: gauge(r, "etcd_debugging_mvcc_keys_total", "Number of keys"),
-            current_revision: gauge(
-                r,
+            keys: r.gauge("etcd_debugging_mvcc_keys_total", "Number of keys"),
+            current_revision: r.gauge(
                 "etcd_debugging_mvcc_current_revision",
                 "The newest revision",
             ),
-            compact_revision: gauge(
-                r,
+            compact_revision: r.gauge(
                 "etcd_debugging_mvcc_compact_revision",
                 "The oldest revision that can be read",
             ),
-            auth_revision: gauge(
-                r,
+            auth_revision: r.gauge(
                 "etcd_debugging_auth_revision",
                 "Number of changes of users and roles",
             ),
-            range: counter(r, "etcd_mvcc_range", "Ranges seen by this member"),
-            put: counter(r, "etcd_mvcc_put", "Puts seen by this member"),
-            delete: counter(r, "etcd_mvcc_delete", "Deletes seen by this member"),
-            txn: counter(r, "etcd_mvcc_txn", "Transactions seen by this member"),
-            total_put_size: gauge(
-                r,
+            range: r.counter("etcd_mvcc_range", "Ranges seen by this member"),
+            put: r.counter("etcd_mvcc_put", "Puts seen by this member"),
+            delete: r.counter("etcd_mvcc_delete", "Deletes seen by this member"),
+            txn: r.counter("etcd_mvcc_txn", "Transactions seen by this member"),
+            total_put_size: r.gauge(
                 "etcd_debugging_mvcc_total_put_size_in_bytes",
                 "Bytes of the keys and values that were put",
             ),
-            hash_duration: register(
-                r,
+            hash_duration: r.add(
                 "etcd_mvcc_hash_duration_seconds",
                 "Time to hash the database",
                 Histogram::new(exponential_buckets(0.01, 2.0, 15)),
             ),
-            hash_rev_duration: register(
-                r,
+            hash_rev_duration: r.add(
                 "etcd_mvcc_hash_rev_duration_seconds",
                 "Time to hash the history up to a revision",
                 Histogram::new(exponential_buckets(0.01, 2.0, 15)),
@@ -511,84 +450,70 @@ impl DiskMetrics {
     fn new(r: &mut Registry) -> DiskMetrics {
         let from_one_millisecond = || Histogram::new(exponential_buckets(0.001, 2.0, 14));
         DiskMetrics {
-            wal_fsync_duration: register(
-                r,
+            wal_fsync_duration: r.add(
                 "etcd_disk_wal_fsync_duration_seconds",
                 "Time to sync the write-ahead log",
                 from_one_millisecond(),
             ),
-            wal_write_duration: register(
-                r,
+            wal_write_duration: r.add(
                 "etcd_disk_wal_write_duration_seconds",
                 "Time to write to the write-ahead log",
                 from_one_millisecond(),
             ),
-            wal_write_bytes: gauge(
-                r,
+            wal_write_bytes: r.gauge(
                 "etcd_disk_wal_write_bytes_total",
                 "Bytes written to the write-ahead log",
             ),
-            backend_commit_duration: register(
-                r,
+            backend_commit_duration: r.add(
                 "etcd_disk_backend_commit_duration_seconds",
                 "Time to commit the database",
                 from_one_millisecond(),
             ),
-            backend_defrag_duration: register(
-                r,
+            backend_defrag_duration: r.add(
                 "etcd_disk_backend_defrag_duration_seconds",
                 "Time to defragment the database",
                 Histogram::new(exponential_buckets(0.1, 2.0, 13)),
             ),
-            backend_snapshot_duration: register(
-                r,
+            backend_snapshot_duration: r.add(
                 "etcd_disk_backend_snapshot_duration_seconds",
                 "Time to copy the database",
                 Histogram::new(exponential_buckets(0.01, 2.0, 17)),
             ),
-            defrag_inflight: gauge(
-                r,
+            defrag_inflight: r.gauge(
                 "etcd_disk_defrag_inflight",
                 "Whether the database is being defragmented",
             ),
-            backend_commit_spill_duration: register(
-                r,
+            backend_commit_spill_duration: r.add(
                 "etcd_debugging_disk_backend_commit_spill_duration_seconds",
                 "Time to prepare the changed pages of a commit",
                 from_one_millisecond(),
             ),
-            backend_commit_write_duration: register(
-                r,
+            backend_commit_write_duration: r.add(
                 "etcd_debugging_disk_backend_commit_write_duration_seconds",
                 "Time to write the changed pages of a commit",
                 from_one_millisecond(),
             ),
-            snap_fsync_duration: register(
-                r,
+            snap_fsync_duration: r.add(
                 "etcd_snap_fsync_duration_seconds",
                 "Time to sync a raft snapshot",
                 from_one_millisecond(),
             ),
-            snap_marshalling_duration: register(
-                r,
+            snap_marshalling_duration: r.add(
                 "etcd_debugging_snap_save_marshalling_duration_seconds",
                 "Time to encode a raft snapshot",
                 from_one_millisecond(),
             ),
-            snap_save_duration: register(
-                r,
+            snap_save_duration: r.add(
                 "etcd_debugging_snap_save_total_duration_seconds",
                 "Time to save a raft snapshot",
                 from_one_millisecond(),
             ),
-            snap_db_fsync_duration: register(
-                r,
+            snap_db_fsync_duration: r.add(
                 "etcd_snap_db_fsync_duration_seconds",
                 "Time to sync a database received from another member",
                 from_one_millisecond(),
             ),
-            snap_db_save_duration: register(
-                r,
+            snap_db_save_duration: r.add(
                 "etcd_snap_db_save_total_duration_seconds",
                 "Time to receive and save a database from another member",
                 Histogram::new(exponential_buckets(0.1, 2.0, 10)),
@@ -613,23 +538,19 @@ pub(crate) struct SpaceMetrics {
 impl SpaceMetrics {
     fn new(r: &mut Registry) -> SpaceMetrics {
         SpaceMetrics {
-            reclaimable_bytes: gauge(
-                r,
+            reclaimable_bytes: r.gauge(
                 "holdfast_space_return_bytes_to_go",
                 "Unused bytes of the database file",
             ),
-            moved_pages: counter(
-                r,
+            moved_pages: r.counter(
                 "holdfast_space_return_moved_pages",
                 "Pages moved towards the start of the database file",
             ),
-            truncated_bytes: counter(
-                r,
+            truncated_bytes: r.counter(
                 "holdfast_space_return_cut_bytes",
                 "Bytes truncated from the end of the database file",
             ),
-            alarms_cleared: counter(
-                r,
+            alarms_cleared: r.counter(
                 "holdfast_nospace_alarms_cleared",
                 "NOSPACE alarms cleared because the database was below its quota again",
             ),
@@ -650,27 +571,21 @@ pub(crate) struct NetworkMetrics {
 impl NetworkMetrics {
     fn new(r: &mut Registry) -> NetworkMetrics {
         NetworkMetrics {
-            client_grpc_sent_bytes: counter(
-                r,
+            client_grpc_sent_bytes: r.counter(
                 "etcd_network_client_grpc_sent_bytes",
                 "Bytes sent to gRPC clients",
             ),
-            client_grpc_received_bytes: counter(
-                r,
+            client_grpc_received_bytes: r.counter(
                 "etcd_network_client_grpc_received_bytes",
                 "Bytes received from gRPC clients",
             ),
-            stream_failures: register(
-                r,
+            stream_failures: r.family(
                 "etcd_network_server_stream_failures",
                 "Streams that failed on the server's side",
-                Family::default(),
             ),
         }
     }
-}
 
-impl NetworkMetrics {
     /// Counts a stream of the given API that failed while the server was receiving or sending.
     pub(crate) fn count_stream_failure(&self, kind: &str, api: &str) {
         let labels = vec![("Type", kind.to_owned()), ("API", api.to_owned())];
@@ -678,37 +593,38 @@ impl NetworkMetrics {
     }
 }
 
-pub(super) fn register<M: Metric + Clone>(
-    registry: &mut Registry,
-    name: &str,
-    help: &str,
-    metric: M,
-) -> M {
-    registry.register(name, help, metric.clone());
-    metric
+/// Shorthands that register a metric and return its handle.
+pub(super) trait RegistryExt {
+    fn add<M: Metric + Clone>(&mut self, name: &str, help: &str, metric: M) -> M;
+
+    /// `name` omits the suffix `_total`, which is added on output.
+    fn counter(&mut self, name: &str, help: &str) -> Counter {
+        self.add(name, help, Counter::default())
+    }
+
+    fn gauge<M: Metric + Clone + Default>(&mut self, name: &str, help: &str) -> M {
+        self.add(name, help, M::default())
+    }
+
+    fn family<M: Default>(&mut self, name: &str, help: &str) -> Family<Labels, M>
+    where
+        Family<Labels, M>: Metric,
+    {
+        self.add(name, help, Family::default())
+    }
 }
 
-/// Registers a counter. `name` omits the suffix `_total`, which is added on output.
-pub(super) fn counter(registry: &mut Registry, name: &str, help: &str) -> Counter {
-    register(registry, name, help, Counter::default())
-}
-
-pub(super) fn gauge<M: Metric + Clone + Default>(
-    registry: &mut Registry,
-    name: &str,
-    help: &str,
-) -> M {
-    register(registry, name, help, M::default())
+impl RegistryExt for Registry {
+    fn add<M: Metric + Clone>(&mut self, name: &str, help: &str, metric: M) -> M {
+        self.register(name, help, metric.clone());
+        metric
+    }
 }
 
 /// A histogram with buckets from 0.1 ms to 52 s.
 pub(crate) type OperationDurations = DurationHistogram<100, 20>;
 
 type DurationFamily = Family<Labels, OperationDurations>;
-
-fn duration_family(registry: &mut Registry, name: &str, help: &str) -> DurationFamily {
-    register(registry, name, help, Family::default())
-}
 
 fn failure_and_success(family: &DurationFamily, labels: &Labels) -> [OperationDurations; 2] {
     ["false", "true"].map(|success| {
@@ -718,27 +634,19 @@ fn failure_and_success(family: &DurationFamily, labels: &Labels) -> [OperationDu
     })
 }
 
-fn apply_durations(registry: &mut Registry) -> Vec<[OperationDurations; 2]> {
+fn apply_durations(registry: &mut Registry) -> [[OperationDurations; 2]; APPLIED_OPERATIONS.len()] {
     let name = "etcd_server_apply_duration_seconds";
-    let family = duration_family(registry, name, "Time to apply a request");
-    APPLIED_OPERATIONS
-        .iter()
-        .map(|(_, operation)| {
-            let labels = vec![
-                ("version", "v3".to_owned()),
-                ("op", (*operation).to_owned()),
-            ];
-            failure_and_success(&family, &labels)
-        })
-        .collect()
+    let family = registry.family(name, "Time to apply a request");
+    APPLIED_OPERATIONS.map(|(_, operation)| {
+        let labels = vec![("version", "v3".to_owned()), ("op", operation.to_owned())];
+        failure_and_success(&family, &labels)
+    })
 }
 
 fn range_durations(registry: &mut Registry) -> [OperationDurations; 2] {
     let name = "etcd_server_range_duration_seconds";
-    failure_and_success(
-        &duration_family(registry, name, "Time to serve a range request"),
-        &Vec::new(),
-    )
+    let family = registry.family(name, "Time to serve a range request");
+    failure_and_success(&family, &Vec::new())
 }
 
 #[cfg(test)]
@@ -749,6 +657,7 @@ mod tests {
     use super::*;
 
     /// The expected metric names and types: etcd's, on which alerts and dashboards depend, and Holdfast's own.
+    /// `provision/src/render/alert_tests.rs` parses these rows as text.
     const EXPECTED: &[(&str, &str)] = &[
         ("holdfast_peer_messages_refused_total", "counter"),
         ("holdfast_nospace_alarms_cleared_total", "counter"),
@@ -888,18 +797,15 @@ mod tests {
     /// Creates metrics in which every metric name has a value.
     fn populated_metrics() -> Metrics {
         let metrics = Metrics::new();
-        metrics.server.set_member_id(0x8e9e_05c5_2164_694d);
-        metrics.server.set_cluster_version("3.5");
-        metrics.server.set_cluster_version("3.6");
-        metrics
-            .server
-            .count_health_check(HealthEndpoint::Livez, "serializable_read", true);
+        let server = &metrics.server;
+        server.set_member_id(0x8e9e_05c5_2164_694d);
+        server.set_cluster_version("3.5");
+        server.set_cluster_version("3.6");
+        server.count_health_check(HealthEndpoint::Livez, "serializable_read", true);
         metrics.grpc.count_client(false, Some("3.6.0"));
-        metrics.server.count_promote_failure("not ready");
-        metrics.server.set_alarm("8e9e", "NOSPACE", true);
-        metrics
-            .server
-            .set_feature("LeaseCheckpoint", "ALPHA", false);
+        server.count_promote_failure("not ready");
+        server.set_alarm("8e9e", "NOSPACE", true);
+        server.set_feature("LeaseCheckpoint", "ALPHA", false);
         metrics.network.count_stream_failure("receive", "watch");
         metrics
             .requests

@@ -4,7 +4,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use super::catalog::{counter, gauge, register};
+use super::catalog::RegistryExt;
 use super::sharded::Counter;
 
 /// What compactions do, and how long they delay other work.
@@ -26,31 +26,21 @@ impl CompactionMetrics {
     pub(super) fn new(r: &mut Registry) -> CompactionMetrics {
         let from = |start, length| Histogram::new(exponential_buckets(start, 2.0, length));
         CompactionMetrics {
-            keys: counter(
-                r,
-                "etcd_debugging_mvcc_db_compaction_keys",
+            keys: r.counter("etcd_debugging_mvcc_db_compaction_keys",
                 "Records deleted by compactions",
             ),
-            last: gauge(
-                r,
-                "etcd_debugging_mvcc_db_compaction_last",
+            last: r.gauge("etcd_debugging_mvcc_db_compaction_last",
                 "When the last compaction ended, in seconds since 1970; 0 if none has since the start",
             ),
-            pause: register(
-                r,
-                "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
+            pause: r.add("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
                 "Time that a step of a compaction delayed other work",
                 from(1.0, 13),
             ),
-            total: register(
-                r,
-                "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
+            total: r.add("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
                 "Time that a compaction took",
                 from(100.0, 14),
             ),
-            index_pause: register(
-                r,
-                "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
+            index_pause: r.add("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
                 "Time that a step of a compaction in the index delayed other work",
                 from(0.5, 14),
             ),

@@ -13,7 +13,7 @@ use super::sharded::Sharded;
 
 /// A histogram with exponential buckets. The first bound is `FIRST` microseconds, each further bound is twice the
 /// previous bound, and an overflow bucket comes last.
-#[derive(Debug)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct DurationHistogram<const FIRST: u64, const BUCKETS: usize>(
     Arc<Sharded<BucketCounts<BUCKETS>>>,
 );
@@ -32,18 +32,6 @@ impl<const BUCKETS: usize> Default for BucketCounts<BUCKETS> {
             overflow: AtomicU64::new(0),
             nanoseconds: AtomicU64::new(0),
         }
-    }
-}
-
-impl<const FIRST: u64, const BUCKETS: usize> Default for DurationHistogram<FIRST, BUCKETS> {
-    fn default() -> Self {
-        DurationHistogram(Arc::default())
-    }
-}
-
-impl<const FIRST: u64, const BUCKETS: usize> Clone for DurationHistogram<FIRST, BUCKETS> {
-    fn clone(&self) -> Self {
-        DurationHistogram(self.0.clone())
     }
 }
 
@@ -93,10 +81,16 @@ impl<const FIRST: u64, const BUCKETS: usize> TypedMetric for DurationHistogram<F
 #[cfg(test)]
 mod tests {
     use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-    use prometheus_client::registry::Registry;
+    use prometheus_client::registry::{Metric, Registry};
 
     use super::super::exposition;
     use super::*;
+
+    fn text(metric: impl Metric) -> String {
+        let mut registry = Registry::default();
+        registry.register("a", "b", metric);
+        exposition::text(&registry).expect("writes")
+    }
 
     /// Observes a value at each bucket bound, a value just above each bound, and a value far beyond the last bound.
     #[test]
@@ -109,17 +103,7 @@ mod tests {
             own.observe(duration);
             general.observe(duration.as_secs_f64());
         }
-        let text = |metric: Box<dyn Fn(&mut Registry)>| {
-            let mut registry = Registry::default();
-            metric(&mut registry);
-            exposition::text(&registry).expect("writes")
-        };
-        let own = text(Box::new(move |registry| {
-            registry.register("a", "b", own.clone());
-        }));
-        let general = text(Box::new(move |registry| {
-            registry.register("a", "b", general.clone());
-        }));
+        let (own, general) = (text(own), text(general));
         let without_sum = |text: &str| {
             let lines = text.lines().filter(|line| !line.starts_with("a_sum"));
             lines.map(str::to_owned).collect::<Vec<_>>()

@@ -3,7 +3,7 @@
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use super::catalog::{counter, register};
+use super::catalog::RegistryExt;
 use super::sharded::Counter;
 
 /// `etcd_debugging_lease_*`, and the expired leases.
@@ -24,16 +24,11 @@ pub(crate) struct LeaseMetrics {
 impl LeaseMetrics {
     pub(super) fn new(r: &mut Registry) -> LeaseMetrics {
         LeaseMetrics {
-            granted: counter(r, "etcd_debugging_lease_granted", "Leases granted"),
-            revoked: counter(r, "etcd_debugging_lease_revoked", "Leases revoked"),
-            renewed: counter(r, "etcd_debugging_lease_renewed", "Renewals of leases"),
-            expired: counter(
-                r,
-                "etcd_debugging_server_lease_expired",
-                "Leases that expired",
-            ),
-            ttl: register(
-                r,
+            granted: r.counter("etcd_debugging_lease_granted", "Leases granted"),
+            revoked: r.counter("etcd_debugging_lease_revoked", "Leases revoked"),
+            renewed: r.counter("etcd_debugging_lease_renewed", "Renewals of leases"),
+            expired: r.counter("etcd_debugging_server_lease_expired", "Leases that expired"),
+            ttl: r.add(
                 "etcd_debugging_lease_ttl_total",
                 "Granted TTLs in seconds",
                 Histogram::new(exponential_buckets(1.0, 2.0, 24)),

@@ -13,10 +13,9 @@ mod requests;
 mod sharded;
 mod watch;
 
-pub(crate) use calls::CallMetrics;
-pub(crate) use calls::code_name;
+pub(crate) use calls::{CallMetrics, code_name};
 pub(crate) use catalog::{HealthEndpoint, Metrics, MvccMetrics};
-pub(crate) use peer::InFlightGuard;
+pub(crate) use peer::{InFlightGuard, PeerMetrics};
 pub(crate) use prefixes::prefix_metrics;
 pub(crate) use requests::{RequestKind, RequestMetrics};
 pub(crate) use sharded::Counter;

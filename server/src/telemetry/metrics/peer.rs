@@ -8,7 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use super::catalog::{Labels, register};
+use super::catalog::{Labels, RegistryExt};
 use super::sharded::Counter;
 
 type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
@@ -45,101 +45,69 @@ fn transfer_histogram() -> Histogram {
 impl PeerMetrics {
     pub(super) fn new(r: &mut Registry) -> PeerMetrics {
         PeerMetrics {
-            known: register(
-                r,
+            known: r.family(
                 "etcd_network_known_peers",
                 "Members of the cluster, including this one",
-                Family::default(),
             ),
-            active: register(
-                r,
+            active: r.family(
                 "etcd_network_active_peers",
                 "Members with an active connection",
-                Family::default(),
             ),
-            disconnected: register(
-                r,
+            disconnected: r.family(
                 "etcd_network_disconnected_peers",
                 "Members whose connection was lost",
-                Family::default(),
             ),
-            sent_bytes: register(
-                r,
-                "etcd_network_peer_sent_bytes",
-                "Bytes sent to members",
-                Family::default(),
-            ),
-            received_bytes: register(
-                r,
+            sent_bytes: r.family("etcd_network_peer_sent_bytes", "Bytes sent to members"),
+            received_bytes: r.family(
                 "etcd_network_peer_received_bytes",
                 "Bytes received from members",
-                Family::default(),
             ),
-            sent_failures: register(
-                r,
+            sent_failures: r.family(
                 "etcd_network_peer_sent_failures",
                 "Messages to members that could not be sent",
-                Family::default(),
             ),
-            received_failures: register(
-                r,
+            received_failures: r.family(
                 "etcd_network_peer_received_failures",
                 "Malformed messages from members",
-                Family::default(),
             ),
-            round_trip: register(
-                r,
+            round_trip: r.add(
                 "etcd_network_peer_round_trip_time_seconds",
                 "Round-trip time to a member",
-                Family::new_with_constructor(round_trip_histogram as fn() -> Histogram),
+                Histograms::new_with_constructor(round_trip_histogram),
             ),
-            snapshot_sends_in_flight: register(
-                r,
+            snapshot_sends_in_flight: r.family(
                 "etcd_network_snapshot_send_inflights_total",
                 "Snapshots being sent to members",
-                Family::default(),
             ),
-            snapshots_sent: register(
-                r,
+            snapshots_sent: r.family(
                 "etcd_network_snapshot_send_success",
                 "Snapshots delivered to members",
-                Family::default(),
             ),
-            snapshot_send_failures: register(
-                r,
+            snapshot_send_failures: r.family(
                 "etcd_network_snapshot_send_failures",
                 "Snapshots that could not be delivered to members",
-                Family::default(),
             ),
-            snapshot_send_duration: register(
-                r,
+            snapshot_send_duration: r.add(
                 "etcd_network_snapshot_send_total_duration_seconds",
                 "Time to send a snapshot",
-                Family::new_with_constructor(transfer_histogram as fn() -> Histogram),
+                Histograms::new_with_constructor(transfer_histogram),
             ),
-            snapshot_receives_in_flight: register(
-                r,
+            snapshot_receives_in_flight: r.family(
                 "etcd_network_snapshot_receive_inflights_total",
                 "Snapshots being received",
-                Family::default(),
             ),
-            snapshots_received: register(
-                r,
+            snapshots_received: r.family(
                 "etcd_network_snapshot_receive_success",
                 "Snapshots received",
-                Family::default(),
             ),
-            snapshot_receive_failures: register(
-                r,
+            snapshot_receive_failures: r.family(
                 "etcd_network_snapshot_receive_failures",
                 "Snapshots that could not be received",
-                Family::default(),
             ),
-            snapshot_receive_duration: register(
-                r,
+            snapshot_receive_duration: r.add(
                 "etcd_network_snapshot_receive_total_duration_seconds",
                 "Time to receive a snapshot",
-                Family::new_with_constructor(transfer_histogram as fn() -> Histogram),
+                Histograms::new_with_constructor(transfer_histogram),
             ),
         }
     }
@@ -183,8 +151,7 @@ impl PeerMetrics {
     }
 
     pub(crate) fn record_round_trip(&self, to: NodeId, took: Duration) {
-        let histogram = self.round_trip.get_or_create(&peer_label("To", to));
-        histogram.observe(took.as_secs_f64());
+        observe(&self.round_trip, &peer_label("To", to), took);
     }
 
     /// Counts an outgoing snapshot as in flight until the returned guard is dropped.
@@ -199,10 +166,7 @@ impl PeerMetrics {
             &self.snapshot_send_failures
         };
         counters.get_or_create(&peer_label("To", to)).inc();
-        let histogram = self
-            .snapshot_send_duration
-            .get_or_create(&peer_label("To", to));
-        histogram.observe(took.as_secs_f64());
+        observe(&self.snapshot_send_duration, &peer_label("To", to), took);
     }
 
     /// Counts an incoming snapshot as in flight until the returned guard is dropped.
@@ -217,10 +181,11 @@ impl PeerMetrics {
             &self.snapshot_receive_failures
         };
         counters.get_or_create(&peer_label("From", from)).inc();
-        let histogram = self
-            .snapshot_receive_duration
-            .get_or_create(&peer_label("From", from));
-        histogram.observe(took.as_secs_f64());
+        observe(
+            &self.snapshot_receive_duration,
+            &peer_label("From", from),
+            took,
+        );
     }
 }
 
@@ -239,6 +204,10 @@ impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
+}
+
+fn observe(histograms: &Histograms, labels: &Labels, took: Duration) {
+    histograms.get_or_create(labels).observe(took.as_secs_f64());
 }
 
 fn pair_labels(local: NodeId, remote: NodeId) -> Labels {

@@ -4,11 +4,10 @@
 
 use std::sync::atomic::AtomicU64;
 
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::catalog::{Labels, register};
+use super::catalog::RegistryExt;
 use super::exposition;
 use crate::telemetry::usage::KeyUsage;
 
@@ -16,8 +15,7 @@ use crate::telemetry::usage::KeyUsage;
 pub(crate) fn prefix_metrics(sizes: &[(Vec<u8>, KeyUsage)]) -> String {
     let mut registry = Registry::default();
     let mut gauges = |name: &str, help: &str, value: fn(&KeyUsage) -> u64| {
-        let family = Family::<Labels, Gauge<u64, AtomicU64>>::default();
-        let family = register(&mut registry, name, help, family);
+        let family = registry.family::<Gauge<u64, AtomicU64>>(name, help);
         for (prefix, sum) in sizes {
             let labels = vec![("prefix", label(prefix))];
             family.get_or_create(&labels).set(value(sum));

@@ -199,13 +199,8 @@ mod tests {
     #[test]
     fn netstat_columns_are_found_by_name() {
         let text = "TcpExt: A B\nTcpExt: 1 2\nIpExt: X InOctets OutOctets\nIpExt: 1 20 30\n";
-        assert_eq!(
-            NetworkTraffic::parse(text),
-            Some(NetworkTraffic {
-                received: 20.0,
-                sent: 30.0
-            })
-        );
+        let traffic = NetworkTraffic::parse(text).expect("parses");
+        assert_eq!((traffic.received, traffic.sent), (20.0, 30.0));
         assert_eq!(NetworkTraffic::parse("IpExt: InOctets\n"), None);
     }
 }

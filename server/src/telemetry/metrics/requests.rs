@@ -8,7 +8,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use prost::encoding::decode_key;
 
-use super::catalog::{Labels, register};
+use super::catalog::{Labels, RegistryExt};
 use super::durations::DurationHistogram;
 use crate::rpc::methods;
 use crate::telemetry::trace::{Stage, Trace};
@@ -53,20 +53,16 @@ impl KindMetrics {
 
 impl RequestMetrics {
     pub(super) fn new(r: &mut Registry) -> RequestMetrics {
-        let durations = register(
-            r,
+        let durations = r.family(
             "etcd_server_request_duration_seconds",
             "Time to serve a request, by kind",
-            Family::default(),
         );
-        let stages: Family<Labels, StageDurations> = register(
-            r,
+        let stages: Family<Labels, StageDurations> = r.family(
             "holdfast_request_stage_duration_seconds",
             "Time that requests through the log spend in each stage",
-            Family::default(),
         );
         let entry = methods::message("etcdserverpb.InternalRaftRequest");
-        let entry = entry.expect("a message of ours");
+        let entry = entry.expect("the message is in the descriptors");
         let mut kinds: Vec<KindMetrics> = entry
             .fields()
             .map(|field| KindMetrics::new(field.number(), to_pascal_case(field.name())))

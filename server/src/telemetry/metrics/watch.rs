@@ -4,7 +4,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use super::catalog::{counter, gauge, register};
+use super::catalog::RegistryExt;
 use super::sharded::Counter;
 
 /// Metrics for watch streams, watchers and the events sent to them, under etcd's metric names.
@@ -32,16 +32,14 @@ impl WatchMetrics {
     pub(super) fn new(r: &mut Registry) -> WatchMetrics {
         let loops = |r: &mut Registry, name: &str, help| {
             let name = format!("etcd_debugging_server_watch_send_loop_{name}_seconds");
-            register(
-                r,
+            r.add(
                 &name,
                 help,
                 Histogram::new(exponential_buckets(0.001, 2.0, 14)),
             )
         };
         // This metric is always 0. It exists because dashboards for etcd expect it.
-        let _: Gauge = gauge(
-            r,
+        let _: Gauge = r.gauge(
             "etcd_debugging_mvcc_pending_events_total",
             "Events that wait to be sent",
         );
@@ -62,18 +60,13 @@ impl WatchMetrics {
                 "progress_duration",
                 "Time to send progress notifications",
             ),
-            streams: gauge(r, "etcd_debugging_mvcc_watch_stream_total", "Watch streams"),
-            watchers: gauge(r, "etcd_debugging_mvcc_watcher_total", "Watchers"),
-            slow: gauge(
-                r,
+            streams: r.gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams"),
+            watchers: r.gauge("etcd_debugging_mvcc_watcher_total", "Watchers"),
+            slow: r.gauge(
                 "etcd_debugging_mvcc_slow_watcher_total",
                 "Unsynced watchers, which are served from history",
             ),
-            events: counter(
-                r,
-                "etcd_debugging_mvcc_events",
-                "Events sent by this member",
-            ),
+            events: r.counter("etcd_debugging_mvcc_events", "Events sent by this member"),
         }
     }
 }
