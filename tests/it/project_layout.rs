@@ -112,36 +112,45 @@ fn dependencies(manifest: &str) -> Vec<String> {
 
 #[test]
 fn every_test_file_is_declared() {
-    let mains = files(|path| path.ends_with("main.rs") && !path.starts_with("provision/src"));
+    let sources = files(|path| path.extension().is_some_and(|extension| extension == "rs"));
+    let mains = sources
+        .iter()
+        .filter(|path| path.ends_with("main.rs") && !path.starts_with("provision/src"));
+    let test_crates: Vec<&Path> = mains
+        .filter_map(|main| main.parent())
+        .filter(|dir| dir.parent().is_some_and(|above| above.ends_with("tests")))
+        .collect();
     let mut declared = 0;
-    for main in mains {
-        let dir = main.parent().expect("a file has a directory");
-        let is_test =
-            dir.ends_with("tests/it") || dir.parent().is_some_and(|p| p.ends_with("tests"));
-        if !is_test {
+    for file in &sources {
+        let is_in_test_crate = test_crates.iter().any(|dir| file.starts_with(dir));
+        if !is_in_test_crate || file.ends_with("main.rs") {
             continue;
         }
-        let text = read(&main);
-        for entry in fs::read_dir(checkout().join(dir))
-            .expect("a directory")
-            .flatten()
-        {
-            let path = entry.path();
-            let name = path
-                .file_stem()
-                .and_then(|name| name.to_str())
-                .unwrap_or_default();
-            if path.extension().is_some_and(|extension| extension == "rs") && name != "main" {
-                let found = text.lines().any(|line| line == format!("mod {name};"));
-                assert!(
-                    found,
-                    "{} is not declared in {}",
-                    path.display(),
-                    main.display()
-                );
-                declared += 1;
-            }
+        // `a/b.rs` and `a/b/mod.rs` are both the module `a/b`.
+        let mut module = file.with_extension("");
+        if module.ends_with("mod") {
+            module.pop();
         }
+        let dir = module.parent().expect("a module has a directory");
+        let name = module.file_name().expect("a module has a name");
+        let declaration = format!("mod {};", name.display());
+        let parents = [
+            dir.join("main.rs"),
+            dir.join("mod.rs"),
+            dir.with_extension("rs"),
+        ];
+        let mut parents = parents.iter().filter(|parent| sources.contains(parent));
+        let found = parents.any(|parent| {
+            read(parent)
+                .lines()
+                .any(|line| code(line).ends_with(&declaration))
+        });
+        assert!(
+            found,
+            "{} is not declared in its parent module",
+            file.display()
+        );
+        declared += 1;
     }
     assert!(declared > 5, "the test files were not found");
 }
