@@ -15,6 +15,18 @@ const CLIENTS: [Option<&str>; 3] = [None, Some("stranger"), Some("client")];
 /// The host in the URL that the clients connect to.
 const HOSTS: [&str; 2] = ["127.0.0.1", "[::1]"];
 
+/// The admitted clients if a server requires no certificate.
+const EVERYBODY: &[&str] = &[
+    "nobody from 127.0.0.1",
+    "stranger from 127.0.0.1",
+    "client from 127.0.0.1",
+    "nobody from [::1]",
+    "stranger from [::1]",
+    "client from [::1]",
+];
+/// The admitted clients if a server requires a certificate from its CA.
+const TRUSTED_ONLY: &[&str] = &["client from 127.0.0.1", "client from [::1]"];
+
 /// A server started with one of the tools' configurations.
 struct ConfiguredServer {
     member: Member,
@@ -131,27 +143,18 @@ async fn etcd_sample_config_admits_same_clients_as_etcd() {
         path("server.key")
     );
     let authority = format!("  trusted-ca-file: {}\n", path("ca.crt"));
-    let everybody = [
-        "nobody from 127.0.0.1",
-        "stranger from 127.0.0.1",
-        "client from 127.0.0.1",
-        "nobody from [::1]",
-        "stranger from [::1]",
-        "client from [::1]",
-    ];
-    let own = ["client from 127.0.0.1", "client from [::1]"];
     let cases = [
-        (EtcdVersion::V3_5, String::new(), &everybody[..]),
-        (EtcdVersion::V3_6, pair.clone(), &everybody),
+        (EtcdVersion::V3_5, String::new(), EVERYBODY),
+        (EtcdVersion::V3_6, pair.clone(), EVERYBODY),
         (
             EtcdVersion::V3_7,
             format!("{pair}{authority}  client-cert-auth: false\n"),
-            &own,
+            TRUSTED_ONLY,
         ),
         (
             EtcdVersion::V3_5,
             format!("{pair}{authority}  client-cert-auth: true\n"),
-            &own,
+            TRUSTED_ONLY,
         ),
     ];
     for (version, tls, expected) in &cases {
@@ -224,8 +227,15 @@ async fn kubeadm_flags_admit_same_clients_as_etcd() {
                 scheme: "https",
             }
         };
-        let expected = ["client from 127.0.0.1", "client from [::1]"];
-        compare(&format!("{own:?}"), etcd, &certificates, &expected, start).await;
+
+        compare(
+            &format!("{own:?}"),
+            etcd,
+            &certificates,
+            TRUSTED_ONLY,
+            start,
+        )
+        .await;
     }
 }
 
@@ -270,16 +280,12 @@ async fn chef_cookbook_flags_admit_same_clients_as_etcd() {
                 scheme: "https",
             }
         };
-        let everybody = [
-            "nobody from 127.0.0.1",
-            "stranger from 127.0.0.1",
-            "client from 127.0.0.1",
-            "nobody from [::1]",
-            "stranger from [::1]",
-            "client from [::1]",
-        ];
-        let own = ["client from 127.0.0.1", "client from [::1]"];
-        let expected = if requires_cert { &own[..] } else { &everybody };
+
+        let expected = if requires_cert {
+            TRUSTED_ONLY
+        } else {
+            EVERYBODY
+        };
         compare(
             &format!("asks: {requires_cert}"),
             EtcdVersion::V3_5,

@@ -7,15 +7,15 @@ use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::curl::curl;
 use holdfast_tests::etcdctl::etcdctl;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
+use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use proto::authpb::permission::Type::{Read, Readwrite, Write};
 use proto::authpb::{Permission, UserAddOptions};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
     AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
     AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleListRequest,
@@ -24,7 +24,7 @@ use proto::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, AuthenticateRequest,
     CompactionRequest, Compare, DefragmentRequest, DeleteRangeRequest, HashKvRequest,
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    MemberListRequest, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest,
+    MemberListRequest, PutRequest, RangeRequest, StatusRequest, TxnRequest,
 };
 use proto::v3lockpb::LockRequest;
 use tonic::{Request, Status};
@@ -39,10 +39,6 @@ const INVALID_MANAGEMENT: &str = "InvalidArgument: etcdserver: invalid auth mana
 
 const ROLE_R: &str =
     "Role r\nKV Read:\n\t[a/, a0) (prefix a/)\nKV Write:\n\t[a/, a0) (prefix a/)\n";
-
-fn both_products() -> [Product; 2] {
-    [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
-}
 
 /// A request, sent with some client's token.
 enum AuthCall<'a> {
@@ -251,10 +247,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
             describe(kv.range(with_token(request, token)).await, ok)
         }
         AuthCall::Put(at) => {
-            let request = PutRequest {
-                key: key(at),
-                ..Default::default()
-            };
+            let request = requests::put(key(at), "");
             describe(kv.put(with_token(request, token)).await, ok)
         }
         AuthCall::PutPrevious(at) => {
@@ -274,11 +267,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
             describe(kv.put(with_token(request, token)).await, ok)
         }
         AuthCall::Delete(from, end) => {
-            let request = DeleteRangeRequest {
-                key: key(from),
-                range_end: key(end),
-                prev_kv: false,
-            };
+            let request = requests::delete(key(from), key(end));
             describe(kv.delete_range(with_token(request, token)).await, ok)
         }
         AuthCall::DeletePrevious(at) => {
@@ -295,9 +284,6 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
             put,
             else_delete,
         } => {
-            let op = |operation| RequestOp {
-                request: Some(operation),
-            };
             let request = TxnRequest {
                 compare: vec![Compare {
                     key: key(compare),
@@ -307,19 +293,10 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                     ..Default::default()
                 }],
                 success: vec![
-                    op(Operation::RequestRange(RangeRequest {
-                        key: key(get),
-                        ..Default::default()
-                    })),
-                    op(Operation::RequestPut(PutRequest {
-                        key: key(put),
-                        ..Default::default()
-                    })),
+                    requests::op_range(key(get), ""),
+                    requests::op_put(key(put), ""),
                 ],
-                failure: vec![op(Operation::RequestDeleteRange(DeleteRangeRequest {
-                    key: key(else_delete),
-                    ..Default::default()
-                }))],
+                failure: vec![requests::op_delete(key(else_delete), "")],
             };
             describe(kv.txn(with_token(request, token)).await, ok)
         }
@@ -417,20 +394,41 @@ async fn expect_responses(
 const MIN_BCRYPT_COST: [&str; 2] = ["--bcrypt-cost", "4"];
 
 async fn start(product: Product) -> (Member, Client) {
-    let member = Member::start_on(product, MemberDir::new(), &MIN_BCRYPT_COST).await;
+    let member = Member::start_with(product, &MIN_BCRYPT_COST).await;
     let client = member.client();
     (member, client)
+}
+
+/// Adds the user root and enables authentication.
+async fn enable_auth(product: Product, client: &Client, password: &str) {
+    let list = vec![
+        (AuthCall::UserAdd("root", password), "ok"),
+        (AuthCall::GrantRole("root", "root"), "ok"),
+        (AuthCall::Enable, "ok"),
+    ];
+    expect_responses(product, client, "", list).await;
+}
+
+/// Adds the user `u` with the password `pw` and the role `r`, which has this permission.
+async fn add_user_with(
+    product: Product,
+    client: &Client,
+    root: &str,
+    permission: (i32, &str, &str),
+) {
+    let list = vec![
+        (AuthCall::UserAdd("u", "pw"), "ok"),
+        (AuthCall::RoleAdd("r"), "ok"),
+        (AuthCall::GrantRole("u", "r"), "ok"),
+        (AuthCall::Grant("r", Some(permission)), "ok"),
+    ];
+    expect_responses(product, client, root, list).await;
 }
 
 /// Starts a member with a root user and authentication enabled, and returns root's token.
 async fn start_with_auth(product: Product) -> (Member, Client, String) {
     let (member, client) = start(product).await;
-    let list = vec![
-        (AuthCall::UserAdd("root", "rootpw"), "ok"),
-        (AuthCall::GrantRole("root", "root"), "ok"),
-        (AuthCall::Enable, "ok"),
-    ];
-    expect_responses(product, &client, "", list).await;
+    enable_auth(product, &client, "rootpw").await;
     let root = authenticate(&client, "root", "rootpw")
         .await
         .expect("a token");
@@ -562,13 +560,8 @@ async fn password_login_returns_usable_token() {
         let off = "FailedPrecondition: etcdserver: authentication is not enabled";
         assert_eq!(authenticate(&client, "a", "b").await, Err(off.to_owned()));
         // While authentication is disabled, tokens are ignored.
-        expect_responses(
-            product,
-            &client,
-            "nonsense",
-            vec![(AuthCall::Put("a"), "ok")],
-        )
-        .await;
+        let list = vec![(AuthCall::Put("a"), "ok")];
+        expect_responses(product, &client, "nonsense", list).await;
         let (_member, client, root) = start_with_auth(product).await;
         let (letters, index) = root.split_once('.').expect("two parts");
         assert!(
@@ -597,45 +590,25 @@ async fn password_login_returns_usable_token() {
         expect_responses(product, &client, &root, list).await;
         let user = authenticate(&client, "u", "pw").await.expect("a token");
         expect_responses(product, &client, &user, vec![(AuthCall::UserGet("u"), "")]).await;
-        expect_responses(
-            product,
-            &client,
-            &root,
-            vec![(AuthCall::ChangePassword("u", "other"), "ok")],
-        )
-        .await;
+        let list = vec![(AuthCall::ChangePassword("u", "other"), "ok")];
+        expect_responses(product, &client, &root, list).await;
         // A new password invalidates the user's tokens.
-        expect_responses(
-            product,
-            &client,
-            &user,
-            vec![(AuthCall::UserGet("u"), INVALID_TOKEN)],
-        )
-        .await;
+        let list = vec![(AuthCall::UserGet("u"), INVALID_TOKEN)];
+        expect_responses(product, &client, &user, list).await;
         let list = vec![
             (AuthCall::Put("a"), USER_EMPTY),
             (AuthCall::UserList, USER_EMPTY),
         ];
         expect_responses(product, &client, "", list).await;
-        expect_responses(
-            product,
-            &client,
-            "nonsense",
-            vec![(AuthCall::Put("a"), INVALID_TOKEN)],
-        )
-        .await;
+        let list = vec![(AuthCall::Put("a"), INVALID_TOKEN)];
+        expect_responses(product, &client, "nonsense", list).await;
         let mut request = Request::new(AuthUserListRequest {});
         let token = root.parse().expect("ASCII");
         request.metadata_mut().insert("authorization", token);
         let listed = client.auth.clone().user_list(request).await;
         listed.expect("the token of root");
-        expect_responses(
-            product,
-            &client,
-            &root,
-            vec![(AuthCall::Disable, "ok"), (AuthCall::Put("a"), "ok")],
-        )
-        .await;
+        let list = vec![(AuthCall::Disable, "ok"), (AuthCall::Put("a"), "ok")];
+        expect_responses(product, &client, &root, list).await;
         expect_responses(product, &client, "", vec![(AuthCall::Put("a"), "ok")]).await;
     }
 }
@@ -780,13 +753,7 @@ async fn maintenance_permissions_match_etcd_3_7() {
 async fn watch_permission_is_checked_only_at_creation() {
     for product in both_products() {
         let (_member, client, root) = start_with_auth(product).await;
-        let list = vec![
-            (AuthCall::UserAdd("u", "pw"), "ok"),
-            (AuthCall::RoleAdd("r"), "ok"),
-            (AuthCall::GrantRole("u", "r"), "ok"),
-            (AuthCall::Grant("r", Some((Read as i32, "a", "c"))), "ok"),
-        ];
-        expect_responses(product, &client, &root, list).await;
+        add_user_with(product, &client, &root, (Read as i32, "a", "c")).await;
         let user = authenticate(&client, "u", "pw").await.expect("a token");
         let mut stream = WatchSession::open_with(&client, &user, watch("a", "b", 0)).await;
         assert!(!stream.created().await.canceled, "{product:?}");
@@ -826,13 +793,8 @@ async fn leases_expire_with_auth_enabled() {
             .lease_grant(with_token(request, &root))
             .await
             .expect("granted");
-        expect_responses(
-            product,
-            &client,
-            &root,
-            vec![(AuthCall::PutOn("a", 5), "ok")],
-        )
-        .await;
+        let list = vec![(AuthCall::PutOn("a", 5), "ok")];
+        expect_responses(product, &client, &root, list).await;
         wait_for_expiry(product, &client, &root, "a").await;
     }
 }
@@ -841,10 +803,7 @@ async fn leases_expire_with_auth_enabled() {
 async fn wait_for_expiry(product: Product, client: &Client, root: &str, name: &str) {
     let started = tokio::time::Instant::now();
     loop {
-        let request = RangeRequest {
-            key: key(name),
-            ..Default::default()
-        };
+        let request = requests::get(key(name));
         let found = client
             .kv
             .clone()
@@ -865,29 +824,15 @@ async fn wait_for_expiry(product: Product, client: &Client, root: &str, name: &s
 async fn leases_expire_after_restore_with_auth_enabled() {
     let ours = Product::Holdfast;
     let (member, client, root) = start_with_auth(ours).await;
-    let list = vec![
-        (AuthCall::UserAdd("u", "pw"), "ok"),
-        (AuthCall::RoleAdd("r"), "ok"),
-        (AuthCall::GrantRole("u", "r"), "ok"),
-        (
-            AuthCall::Grant("r", Some((Readwrite as i32, "a", "c"))),
-            "ok",
-        ),
-    ];
-    expect_responses(ours, &client, &root, list).await;
+    add_user_with(ours, &client, &root, (Readwrite as i32, "a", "c")).await;
     let user = authenticate(&client, "u", "pw").await.expect("a token");
     for (id, name) in [(5, "a"), (6, "b")] {
         let request = LeaseGrantRequest { id, ttl: 3 };
         let mut lease = client.lease.clone();
         let granted = lease.lease_grant(with_token(request, &user)).await;
         granted.expect("granted");
-        expect_responses(
-            ours,
-            &client,
-            &user,
-            vec![(AuthCall::PutOn(name, id), "ok")],
-        )
-        .await;
+        let list = vec![(AuthCall::PutOn(name, id), "ok")];
+        expect_responses(ours, &client, &user, list).await;
     }
     let backup = member.dir().sibling_path("backup");
     let backup = backup.to_str().expect("temporary paths are text");
@@ -928,26 +873,15 @@ async fn users_survive_migration_to_and_from_etcd() {
     let theirs = Product::Etcd(EtcdVersion::V3_5);
     for (from, to) in [(ours, theirs), (theirs, ours)] {
         let (member, client, root) = start_with_auth(from).await;
-        let list = vec![
-            (AuthCall::UserAdd("u", "pw"), "ok"),
-            (AuthCall::RoleAdd("r"), "ok"),
-            (AuthCall::GrantRole("u", "r"), "ok"),
-            (AuthCall::Grant("r", Some((Write as i32, "a", "c"))), "ok"),
-        ];
-        expect_responses(from, &client, &root, list).await;
+        add_user_with(from, &client, &root, (Write as i32, "a", "c")).await;
         member
             .set_level(EtcdVersion::V3_5, &["--user", "root:rootpw"])
             .await;
         let dir = member.stop();
         let member = Member::start_on(to, dir, &MIN_BCRYPT_COST).await;
         let client = member.client();
-        expect_responses(
-            to,
-            &client,
-            &root,
-            vec![(AuthCall::Put("a"), INVALID_TOKEN)],
-        )
-        .await;
+        let list = vec![(AuthCall::Put("a"), INVALID_TOKEN)];
+        expect_responses(to, &client, &root, list).await;
         let user = authenticate(&client, "u", "pw").await.expect("a token");
         let list = vec![(AuthCall::Put("b"), "ok"), (AuthCall::Put("c"), DENIED)];
         expect_responses(to, &client, &user, list).await;
@@ -1030,16 +964,7 @@ async fn etcdctl_manages_users_and_roles() {
 async fn a_lock_needs_permission_for_its_keys() {
     for product in both_products() {
         let (_member, client, root) = start_with_auth(product).await;
-        let list = vec![
-            (AuthCall::UserAdd("u", "pw"), "ok"),
-            (AuthCall::RoleAdd("r"), "ok"),
-            (AuthCall::GrantRole("u", "r"), "ok"),
-            (
-                AuthCall::Grant("r", Some((Readwrite as i32, "a", "b"))),
-                "ok",
-            ),
-        ];
-        expect_responses(product, &client, &root, list).await;
+        add_user_with(product, &client, &root, (Readwrite as i32, "a", "b")).await;
         let user = authenticate(&client, "u", "pw").await.expect("a token");
         let lock = async |token: &str, name: &str| {
             let request = LockRequest {
@@ -1112,14 +1037,9 @@ async fn jwt_is_valid_until_auth_revision_changes() {
                 "--auth-token",
                 &setting,
             ];
-            let member = Member::start_on(product, MemberDir::new(), &flags).await;
+            let member = Member::start_with(product, &flags).await;
             let client = member.client();
-            let list = vec![
-                (AuthCall::UserAdd("root", "pw"), "ok"),
-                (AuthCall::GrantRole("root", "root"), "ok"),
-                (AuthCall::Enable, "ok"),
-            ];
-            expect_responses(product, &client, "", list).await;
+            enable_auth(product, &client, "pw").await;
             let token = authenticate(&client, "root", "pw").await.expect("a token");
             assert_eq!(token.split('.').count(), 3, "{token}");
             let forged = token.replacen('.', ".A", 2);
@@ -1135,13 +1055,8 @@ async fn jwt_is_valid_until_auth_revision_changes() {
             let token = authenticate(&client, "root", "pw").await.expect("a token");
             let dir = member.stop();
             let member = Member::start_on(product, dir, &flags).await;
-            expect_responses(
-                product,
-                &member.client(),
-                &token,
-                vec![(AuthCall::Put("a"), "ok")],
-            )
-            .await;
+            let list = vec![(AuthCall::Put("a"), "ok")];
+            expect_responses(product, &member.client(), &token, list).await;
         }
     }
 }
@@ -1174,7 +1089,7 @@ async fn jwt_private_key_alone_signs_and_verifies() {
         };
         for product in products {
             let flags = [MIN_BCRYPT_COST[0], MIN_BCRYPT_COST[1], &setting];
-            let member = Member::start_on(product, MemberDir::new(), &flags).await;
+            let member = Member::start_with(product, &flags).await;
             let client = member.client();
             let list = vec![
                 (AuthCall::UserAdd("root", "pw"), "ok"),
@@ -1226,17 +1141,12 @@ async fn login_fails_without_signing_key_or_token_provider() {
         for product in products {
             let setting = format!("--auth-token={setting}");
             let flags = [MIN_BCRYPT_COST[0], MIN_BCRYPT_COST[1], &setting];
-            let member = Member::start_on(product, MemberDir::new(), &flags).await;
+            let member = Member::start_with(product, &flags).await;
             let client = member.client();
             let off = "FailedPrecondition: etcdserver: authentication is not enabled";
             let refused = authenticate(&client, "root", "pw").await;
             assert_eq!(refused, Err(off.to_owned()), "{product:?}, {setting}");
-            let list = vec![
-                (AuthCall::UserAdd("root", "pw"), "ok"),
-                (AuthCall::GrantRole("root", "root"), "ok"),
-                (AuthCall::Enable, "ok"),
-            ];
-            expect_responses(product, &client, "", list).await;
+            enable_auth(product, &client, "pw").await;
             let refused = authenticate(&client, "root", "wrong").await;
             assert_eq!(
                 refused,
@@ -1260,7 +1170,7 @@ async fn passwords_and_tokens_never_leak() {
     for tokens in ["simple", &signed] {
         let flags = ["--log-level", "debug", "--auth-token", tokens];
         let flags = [&MIN_BCRYPT_COST[..], &flags].concat();
-        let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+        let member = Member::start_with(Product::Holdfast, &flags).await;
         let captured = capture_auth_output(&member).await;
         let mut secrets = captured.tokens.clone();
         secrets.push("very-secret".to_owned());
@@ -1299,12 +1209,7 @@ async fn capture_auth_output(member: &Member) -> CapturedOutput {
     let client = member.client();
     let mut captured = CapturedOutput::default();
     let secrets = ["very-secret-1", "very-secret-2", "very-secret-3"];
-    let list = vec![
-        (AuthCall::UserAdd("root", secrets[0]), "ok"),
-        (AuthCall::GrantRole("root", "root"), "ok"),
-        (AuthCall::Enable, "ok"),
-    ];
-    expect_responses(Product::Holdfast, &client, "", list).await;
+    enable_auth(Product::Holdfast, &client, secrets[0]).await;
     let token = authenticate(&client, "root", secrets[0])
         .await
         .expect("a token");

@@ -7,10 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_tests::curl::curl;
 use holdfast_tests::dynamic_client::framed;
-use holdfast_tests::member::{Member, Product};
-use holdfast_tests::tools::EtcdVersion;
-use proto::etcdserverpb::request_op::Request as Operation;
-use proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use holdfast_tests::member::{Member, Product, both_products};
+use holdfast_tests::requests;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Allowed growth of the server's memory use.
@@ -65,7 +63,7 @@ async fn call(member: &Member, path: &str, body: &[u8], header: (&str, &str)) ->
 /// [GR-2], [GR-6], [GR-1]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_calls_return_a_clear_status() {
-    for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_5)] {
+    for product in both_products() {
         let member = Member::start(product).await;
         let plain = ("x-nothing", "1");
         let put = "/etcdserverpb.KV/Put";
@@ -160,32 +158,14 @@ async fn header_and_byte_floods_are_rejected() {
 async fn a_transaction_of_very_many_ranges_is_refused() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
-    let range = RequestOp {
-        request: Some(Operation::RequestRange(RangeRequest {
-            key: "a".into(),
-            ..Default::default()
-        })),
-    };
-    let request = |count: usize| TxnRequest {
-        success: vec![range.clone(); count],
-        ..Default::default()
-    };
-    let refused = client
-        .kv
-        .clone()
-        .txn(request(200_000))
-        .await
-        .expect_err("too many");
+    let range = requests::op_range("a", "");
+    let request = |count: usize| requests::txn(vec![range.clone(); count]);
+    let refused = client.txn(request(200_000)).await.expect_err("too many");
     assert_eq!(
         refused.message(),
         "etcdserver: too many operations in txn request"
     );
-    let refused = client
-        .kv
-        .clone()
-        .txn(request(1_000_000))
-        .await
-        .expect_err("too large");
+    let refused = client.txn(request(1_000_000)).await.expect_err("too large");
     assert_eq!(
         refused.code(),
         tonic::Code::ResourceExhausted,
@@ -223,7 +203,7 @@ async fn gateway_rejects_malformed_json() {
 /// [GR-1]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grpc_calls_require_post_and_grpc_content_type() {
-    for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_5)] {
+    for product in both_products() {
         let member = Member::start(product).await;
         let connection = tokio::net::TcpStream::connect(member.endpoint()).await;
         let handshake = h2::client::handshake(connection.expect("the server listens")).await;

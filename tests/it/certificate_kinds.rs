@@ -3,54 +3,33 @@
 use std::fs;
 
 use holdfast_tests::curl::try_curl;
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member::{Member, Product, both_products, free_port};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 
-use crate::tls::{Certificates, TlsMember};
-
-const P256: [&str; 4] = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"];
-const RSA_1024: [&str; 2] = ["-newkey", "rsa:1024"];
+use crate::tls::{Certificates, P256, TlsMember};
 
 /// A self-signed certificate with `CA:TRUE`, as created by `openssl req -x509`.
-fn self_signed(certificates: &Certificates, name: &str, key: &[&str]) {
-    let (key_file, file, subject) = (
-        format!("{name}.key"),
-        format!("{name}.crt"),
-        format!("/CN={name}"),
-    );
-    let mut arguments = vec!["req", "-x509", "-nodes", "-days", "30", "-subj", &subject];
-    arguments.extend([
-        "-addext",
-        "subjectAltName=IP:127.0.0.1",
-        "-keyout",
-        &key_file,
-        "-out",
-        &file,
-    ]);
-    arguments.extend(key);
-    certificates.openssl(&arguments);
+pub(crate) fn self_signed(certificates: &Certificates, name: &str, key: &str) {
+    certificates.openssl(&format!(
+        "req -x509 -nodes -days 30 -subj /CN={name} -addext subjectAltName=IP:127.0.0.1 \
+         -keyout {name}.key -out {name}.crt {key}"
+    ));
 }
 
 /// Creates a certificate with these extensions, signed by `authority`. A certificate without extensions has X.509
 /// version 1.
 fn signed(certificates: &Certificates, name: &str, authority: &str, extensions: &str, days: &str) {
-    let (key_file, request) = (format!("{name}.key"), format!("{name}.csr"));
-    let (file, subject) = (format!("{name}.crt"), format!("/CN={name}"));
-    let mut arguments = vec![
-        "req", "-nodes", "-subj", &subject, "-keyout", &key_file, "-out", &request,
-    ];
-    arguments.extend(P256);
-    certificates.openssl(&arguments);
-    let (by, by_key) = (format!("{authority}.crt"), format!("{authority}.key"));
-    let mut arguments = vec![
-        "x509", "-req", "-in", &request, "-CA", &by, "-CAkey", &by_key,
-    ];
-    arguments.extend(["-CAcreateserial", "-days", days, "-out", &file]);
-    let extension_file = format!("{name}.ext");
+    certificates.openssl(&format!(
+        "req -nodes -subj /CN={name} -keyout {name}.key -out {name}.csr {P256}"
+    ));
+    let mut arguments = format!(
+        "x509 -req -in {name}.csr -CA {authority}.crt -CAkey {authority}.key \
+         -CAcreateserial -days {days} -out {name}.crt"
+    );
     if !extensions.is_empty() {
-        fs::write(certificates.path(&extension_file), extensions).expect("written");
-        arguments.extend(["-extfile", &extension_file]);
+        fs::write(certificates.path(&format!("{name}.ext")), extensions).expect("written");
+        arguments += &format!(" -extfile {name}.ext");
     }
     certificates.openssl(&arguments);
 }
@@ -60,8 +39,8 @@ async fn client_certificates_are_validated_like_etcd() {
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     certificates.create_ca("foreign");
-    self_signed(&certificates, "old-ca", &RSA_1024);
-    self_signed(&certificates, "own", &P256);
+    self_signed(&certificates, "old-ca", "-newkey rsa:1024");
+    self_signed(&certificates, "own", P256);
     let signed =
         |name, authority, extensions| signed(&certificates, name, authority, extensions, "30");
     signed("version-1", "ca", "");
@@ -97,7 +76,7 @@ async fn client_certificates_are_validated_like_etcd() {
         &path("trusted.pem"),
     ];
     let unknown = "x509: certificate signed by unknown authority";
-    for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_5)] {
+    for product in both_products() {
         let secure = TlsMember::start(product, &flags);
         secure
             .request_with_retry(
@@ -145,16 +124,10 @@ async fn client_certificates_are_validated_like_etcd() {
 async fn all_server_key_types_are_supported() {
     let certificates = Certificates::new();
     let kinds = [
-        (
-            "p384",
-            &["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-384"][..],
-        ),
-        (
-            "p521",
-            &["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-521"],
-        ),
-        ("rsa", &["-newkey", "rsa:2048"]),
-        ("ed25519", &["-newkey", "ed25519"]),
+        ("p384", "-newkey ec -pkeyopt ec_paramgen_curve:P-384"),
+        ("p521", "-newkey ec -pkeyopt ec_paramgen_curve:P-521"),
+        ("rsa", "-newkey rsa:2048"),
+        ("ed25519", "-newkey ed25519"),
     ];
     for (name, key) in kinds {
         self_signed(&certificates, name, key);

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::clocks::FakeClocks;
 use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
@@ -148,7 +149,7 @@ async fn revision_lookup_by_time_fails_only_for_times_when_the_clock_was_wrong()
             &member.endpoint(),
         ];
         let error = run(undo).failure(1);
-        assert!(error.contains("the clock of the cluster shows"), "{error}");
+        assert_contains(&error, "the clock of the cluster shows");
         clocks.set(0, 0);
         let (after, newest) = write_and_wait(member).await;
         assert_eq!(revision_at(member, before).await, Ok(revision));

@@ -24,11 +24,12 @@ use holdfast_tests::linearizable::{is_linearizable, operations};
 use holdfast_tests::member::Product;
 use holdfast_tests::network::Network;
 use holdfast_tests::proxy::Proxy;
+use holdfast_tests::requests;
 use holdfast_tests::rng;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    AuthenticateRequest, LeaseLeasesRequest, RangeRequest,
+    AuthenticateRequest, LeaseLeasesRequest,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -77,17 +78,25 @@ struct ChaosPlan<'p> {
     auth_enabled: bool,
 }
 
+/// One member failure at a time, chosen at random. Each test sets its own products and seed.
+const DEFAULT_PLAN: ChaosPlan<'static> = ChaosPlan {
+    products: &[],
+    other: None,
+    seed: 0,
+    faults: &InjectedFault::MEMBER_FAILURES,
+    in_order: false,
+    concurrent_faults: 1,
+    wan_links: false,
+    auth_enabled: false,
+};
+
 #[test]
 fn three_members_stay_consistent_under_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, HOLDFAST, HOLDFAST],
-        other: None,
         seed: 1,
-        faults: &InjectedFault::MEMBER_FAILURES,
-        in_order: false,
-        concurrent_faults: 1,
-        wan_links: false,
         auth_enabled: true,
+        ..DEFAULT_PLAN
     });
 }
 
@@ -95,13 +104,8 @@ fn three_members_stay_consistent_under_faults() {
 fn mixed_cluster_stays_consistent_under_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, ETCD_3_7, HOLDFAST],
-        other: None,
         seed: 2,
-        faults: &InjectedFault::MEMBER_FAILURES,
-        in_order: false,
-        concurrent_faults: 1,
-        wan_links: false,
-        auth_enabled: false,
+        ..DEFAULT_PLAN
     });
 }
 
@@ -109,17 +113,14 @@ fn mixed_cluster_stays_consistent_under_faults() {
 fn wan_cluster_stays_consistent_under_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, HOLDFAST, HOLDFAST],
-        other: None,
         seed: 3,
         faults: &[
             &InjectedFault::MEMBER_FAILURES[..],
             &[InjectedFault::DegradeLinks; 4],
         ]
         .concat(),
-        in_order: false,
-        concurrent_faults: 1,
         wan_links: true,
-        auth_enabled: false,
+        ..DEFAULT_PLAN
     });
 }
 
@@ -127,13 +128,9 @@ fn wan_cluster_stays_consistent_under_faults() {
 fn five_members_stay_consistent_under_double_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, ETCD_3_6, HOLDFAST, ETCD_3_7, HOLDFAST],
-        other: None,
         seed: 4,
-        faults: &InjectedFault::MEMBER_FAILURES,
-        in_order: false,
         concurrent_faults: 2,
-        wan_links: false,
-        auth_enabled: false,
+        ..DEFAULT_PLAN
     });
 }
 
@@ -150,10 +147,7 @@ fn cluster_stays_consistent_under_replacements() {
             InjectedFault::Kill,
             InjectedFault::Pause,
         ],
-        in_order: false,
-        concurrent_faults: 1,
-        wan_links: false,
-        auth_enabled: false,
+        ..DEFAULT_PLAN
     });
 }
 
@@ -172,9 +166,7 @@ fn migration_from_etcd_and_back_under_load() {
             InjectedFault::ReplaceAll,
         ],
         in_order: true,
-        concurrent_faults: 1,
-        wan_links: false,
-        auth_enabled: false,
+        ..DEFAULT_PLAN
     });
 }
 
@@ -215,7 +207,7 @@ async fn run_chaos(plan: &ChaosPlan<'_>, seed: u64, network: &Network) {
         seconds.parse().expect("TROUBLE_SECONDS is a number")
     });
     let proxy = plan.wan_links.then(|| Proxy::new(network, seed));
-    let surroundings = ClusterOptions {
+    let options = ClusterOptions {
         network: Some(network),
         proxy: proxy.as_ref(),
         ..ClusterOptions::default()
@@ -228,7 +220,7 @@ async fn run_chaos(plan: &ChaosPlan<'_>, seed: u64, network: &Network) {
         &["--auth-token", &tokens],
     ]
     .concat();
-    let mut cluster = Cluster::start_in(plan.products, &flags, surroundings).await;
+    let mut cluster = Cluster::start_in(plan.products, &flags, options).await;
     if let Some(release) = plan.other {
         cluster.members[0].set_level(release, &[]).await;
     }
@@ -251,7 +243,7 @@ async fn run_chaos(plan: &ChaosPlan<'_>, seed: u64, network: &Network) {
         .map(|checker| tokio::spawn(checker.run(end.subscribe())))
         .collect();
 
-    let mut injector = FaultInjector::new(cluster, surroundings, seed, plan);
+    let mut injector = FaultInjector::new(cluster, options, seed, plan);
     let mut faults = 0;
     if plan.in_order {
         for fault in plan.faults {
@@ -358,11 +350,7 @@ fn first_difference(
 async fn wait_for_lease_expiry(client: &Client, token: &str) -> i64 {
     let all = Keys::range("\0", "\u{7f}");
     let none_is_left = async || {
-        let request = RangeRequest {
-            key: all.first.clone().into(),
-            range_end: all.end.clone().into(),
-            ..RangeRequest::default()
-        };
+        let request = requests::range(all.first.clone(), all.end.clone());
         let leases = with_token(LeaseLeasesRequest {}, token);
         let leases = client.lease.clone().lease_leases(leases).await?;
         let found = client.kv.clone().range(with_token(request, token)).await?;

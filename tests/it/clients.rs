@@ -5,8 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use holdfast_tests::etcdctl::etcdctl;
-use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::tools::{EtcdVersion, checkout, etcd_program};
 
 /// Runs etcdctl and returns its output, whether it succeeds or not.
@@ -80,9 +79,9 @@ fn sort_members(line: &str) -> String {
 async fn etcdctl_output_matches_etcd() {
     for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
         let cheap = ["--bcrypt-cost", "4"];
-        let ours = Member::start_on(Product::subject(), MemberDir::new(), &cheap).await;
+        let ours = Member::start_with(Product::subject(), &cheap).await;
         let theirs = Product::Etcd(EtcdVersion::V3_5);
-        let theirs = Member::start_on(theirs, MemberDir::new(), &cheap).await;
+        let theirs = Member::start_with(theirs, &cheap).await;
         let lines = [
             "put a 1",
             "put a 2 --prev-kv",
@@ -217,7 +216,7 @@ async fn run_client_script(program: PathBuf, name: &str) {
         "{} is missing: `make clients` installs it",
         program.display()
     );
-    for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_5)] {
+    for product in both_products() {
         let member = Member::start(product).await;
         let output = Command::new(&program)
             .arg(checkout().join("tests/clients").join(name))

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::cluster::{Cluster, retry};
 use holdfast_tests::etcdctl::{EtcdctlProcess, etcdctl};
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
 use serde_json::Value;
 
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    MemberAddRequest, MemberRemoveRequest, PutRequest, RangeRequest,
+    LeaseKeepAliveRequest, LeaseTimeToLiveRequest, MemberAddRequest, MemberRemoveRequest,
+    RangeRequest,
 };
 
 const OURS: Product = Product::Holdfast;
@@ -22,19 +24,11 @@ async fn leases_can_be_renewed_through_every_member() {
     for products in [[OURS, OURS, OURS], [OURS, ETCD, OURS]] {
         let cluster = Cluster::start(&products, &[]).await;
         let clients = cluster.clients();
-        let granted = LeaseGrantRequest { ttl: 3, id: 77 };
-        clients[0]
-            .lease
-            .clone()
-            .lease_grant(granted)
+        clients[0].grant_lease(77, 3).await.expect("a lease");
+        clients[1]
+            .put_with_lease("leased", "", 77)
             .await
-            .expect("a lease");
-        let put = PutRequest {
-            key: "leased".into(),
-            lease: 77,
-            ..Default::default()
-        };
-        clients[1].kv.clone().put(put).await.expect("a put");
+            .expect("a put");
         // Keep renewing the lease for longer than its TTL.
         for round in 0..8 {
             let client = &clients[round % 3];
@@ -72,8 +66,7 @@ async fn leases_can_be_renewed_through_every_member() {
         };
         retry(gone).await;
         cluster.wait_for_same_hash().await;
-        let revoked = LeaseRevokeRequest { id: 77 };
-        let revoked = clients[2].lease.clone().lease_revoke(revoked).await;
+        let revoked = clients[2].revoke_lease(77).await;
         let text = revoked.expect_err("it is gone").message().to_owned();
         assert_eq!(text, "etcdserver: requested lease not found");
     }
@@ -146,7 +139,7 @@ async fn etcdctl_cluster_commands_work() {
             .and_then(|member| member["ID"].as_u64())
             .expect("another member");
         let moved = etcdctl(version, &all, ["move-leader", &format!("{next:x}")]);
-        assert!(moved.contains("Leadership transferred"), "{moved}");
+        assert_contains(&moved, "Leadership transferred");
         assert_eq!(cluster.leader().await.client().status().await.leader, next);
 
         // Adds a member and removes it again. Its id depends on the URL and the current second, and cannot be reused.
@@ -171,7 +164,7 @@ async fn etcdctl_cluster_commands_work() {
             "member update {new:x} --peer-urls http://127.0.0.1:2"
         ));
         let removed = run(&format!("member remove {new:x}"));
-        assert!(removed.contains("removed from cluster"), "{removed}");
+        assert_contains(&removed, "removed from cluster");
         assert_eq!(run("del k").trim(), "1");
     }
     cluster.wait_until_ready().await;
@@ -190,11 +183,7 @@ async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
     let mut holder = EtcdctlProcess::etcdctl(VERSION, &endpoints[0], ["lock", "door"]);
     assert!(holder.line().starts_with("door/"));
     let mut waiter = EtcdctlProcess::etcdctl(VERSION, &endpoints[1], ["lock", "door"]);
-    let both = RangeRequest {
-        key: "door/".into(),
-        range_end: "door0".into(),
-        ..Default::default()
-    };
+    let both = requests::range("door/", "door0");
     let two_keys = async || match client.range(both.clone()).await?.count {
         2 => Ok(()),
         _ => Err(tonic::Status::unknown("no client waits")),
@@ -266,10 +255,7 @@ async fn calls_time_out_without_a_quorum() {
     for index in [1, 2] {
         cluster.members[index].kill_process();
     }
-    let request = RangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    let request = requests::get("k");
     let (read, written) = tokio::join!(client.range(request.clone()), client.put("k", "w"));
     for refused in [read.map(drop), written.map(drop)] {
         let status = refused.expect_err("a read without a quorum fails");

@@ -10,9 +10,7 @@ use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
 use holdfast_tests::file_system::FileSystem;
 use holdfast_tests::lossy_file_system::LossyFileSystem;
 use holdfast_tests::member::{Member, Product};
-use proto::etcdserverpb::{
-    DefragmentRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, MoveLeaderRequest, PutRequest,
-};
+use proto::etcdserverpb::{LeaseTimeToLiveRequest, MoveLeaderRequest};
 
 use crate::faults::{EXIT_SECONDS_MAX, EXIT_STORAGE, NO_SPACE_MESSAGE, wait_for_next_segment};
 
@@ -193,9 +191,9 @@ async fn assert_clock_order(members: &[Member], days: [i64; 3]) {
     let mut times = Vec::new();
     for member in order {
         let before = members[member].log().len();
-        let mut maintenance = members[member].client().maintenance.clone();
-        maintenance
-            .defragment(DefragmentRequest {})
+        members[member]
+            .client()
+            .defragment()
             .await
             .expect("a defragmentation");
         let line = members[member].wait_for_log_line("", before).await;
@@ -276,8 +274,7 @@ async fn put_until(
 
 /// Transfers leadership to a member.
 async fn make_leader(cluster: &Cluster, index: usize) {
-    let wanted = cluster.members[index].client().status().await;
-    let target_id = wanted.header.expect("a header").member_id;
+    let target_id = cluster.members[index].id().await;
     let led = async || {
         let mut maintenance = cluster.leader().await.client().maintenance.clone();
         maintenance
@@ -291,21 +288,12 @@ async fn make_leader(cluster: &Cluster, index: usize) {
 }
 
 async fn grant(client: &Client, id: i64, ttl: i64) {
-    let granted = client
-        .lease
-        .clone()
-        .lease_grant(LeaseGrantRequest { id, ttl })
-        .await;
-    assert_eq!(granted.expect("a lease").into_inner().ttl, ttl);
+    let granted = client.grant_lease(id, ttl).await;
+    assert_eq!(granted.expect("a lease").ttl, ttl);
 }
 
 async fn put_on(client: &Client, key: &'static str, lease: i64) {
-    let put = PutRequest {
-        key: key.into(),
-        lease,
-        ..Default::default()
-    };
-    client.kv.clone().put(put).await.expect("a put");
+    client.put_with_lease(key, "", lease).await.expect("a put");
 }
 
 /// The remaining TTL of a lease in seconds, or -1 if it does not exist.

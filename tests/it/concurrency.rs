@@ -5,16 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::{Member, Product, both_products};
+use holdfast_tests::requests;
 use holdfast_tests::rng::Rng;
-use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use proto::etcdserverpb::request_op::Request as Operation;
-use proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
-};
+use proto::etcdserverpb::{Compare, LeaseTimeToLiveRequest, TxnRequest};
 use proto::mvccpb::event::EventType;
 use proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
@@ -30,18 +26,8 @@ const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 /// The time limit for a change on a busy host.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn both_products() -> [Product; 2] {
-    [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
-}
-
 async fn grant(client: &Client, id: i64) {
-    let request = LeaseGrantRequest { id, ttl: 600 };
-    client
-        .lease
-        .clone()
-        .lease_grant(request)
-        .await
-        .expect("granted");
+    client.grant_lease(id, 600).await.expect("granted");
 }
 
 async fn lock(client: &Client, name: &str, lease: i64) -> Result<LockResponse, Status> {
@@ -285,8 +271,7 @@ async fn fenced_write_succeeds_only_for_the_lock_holder() {
             for round in 0..ROUNDS {
                 let lease = 1 + number * ROUNDS + round;
                 let (id, ttl) = (lease, rng.between(1, 3));
-                let request = LeaseGrantRequest { id, ttl };
-                let granted_lease = client.lease.clone().lease_grant(request).await;
+                let granted_lease = client.grant_lease(id, ttl).await;
                 granted_lease.expect("granted");
                 let Ok(response) = lock(&client, "l", lease).await else {
                     expired += 1;
@@ -332,10 +317,7 @@ async fn fenced_write_succeeds_only_for_the_lock_holder() {
 
 /// Writes on the condition that the lock's key still exists, unchanged since the lock was granted.
 async fn write_if_lock_held(client: &Client, key: &Bytes) -> bool {
-    let get = RangeRequest {
-        key: key.clone(),
-        ..Default::default()
-    };
+    let get = requests::get(key.clone());
     let found = client.range(get).await.expect("a range").kvs;
     let Some(pair) = found.first() else {
         return false;
@@ -347,20 +329,14 @@ async fn write_if_lock_held(client: &Client, key: &Bytes) -> bool {
         range_end: Bytes::new(),
         target_union: Some(TargetUnion::CreateRevision(pair.create_revision)),
     };
-    let put = PutRequest {
-        key: "data".into(),
-        value: key.clone(),
-        ..Default::default()
-    };
+
     let txn = TxnRequest {
         compare: vec![is_there],
-        success: vec![RequestOp {
-            request: Some(Operation::RequestPut(put)),
-        }],
+        success: vec![requests::op_put("data", key.clone())],
         failure: Vec::new(),
     };
-    let response = client.kv.clone().txn(txn).await.expect("a transaction");
-    response.into_inner().succeeded
+    let response = client.txn(txn).await.expect("a transaction");
+    response.succeeded
 }
 
 /// [EL-1], [EL-2], [EL-3], [EL-4], [EL-6]

@@ -8,7 +8,6 @@ use holdfast_tests::client::Client;
 use holdfast_tests::member::{Product, free_port};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
-use proto::etcdserverpb::MemberListRequest;
 
 const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
 /// On a loaded machine, a server may take this long to start.
@@ -77,9 +76,7 @@ async fn start(product: Product, lines: &str, encode: fn(&str) -> Vec<u8>) -> St
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let list = MemberListRequest { linearizable: true };
-    let listed = api.cluster.clone().member_list(list).await;
-    let members = listed.expect("a list").into_inner().members;
+    let members = api.members().await.expect("a list");
     StartOutcome::Serving {
         name: members[0].name.clone(),
         quota: api.status().await.db_size_quota,

@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{CORRUPTION_CHECKS, Cluster, retry};
 use holdfast_tests::member::{Member, Product};
@@ -83,7 +84,7 @@ async fn periodic_check_raises_alarm_for_corrupt_member() {
     let mut restarted = Member::spawn(OURS, damaged.into_dir(), &flags);
     assert_eq!(restarted.wait_for_exit(30).code(), Some(3));
     let log = restarted.log();
-    assert!(log.contains("one of the two is corrupted"), "{log}");
+    assert_contains(&log, "one of the two is corrupted");
 }
 
 /// [D20] The leader also detects a corrupt member by the hashes from compactions, which cost the members no extra work.

@@ -5,12 +5,11 @@ use holdfast_tests::client::Client;
 use holdfast_tests::etcdctl::{etcdctl, etcdutl, snapshot_status};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::requests;
 use holdfast_tests::rng::Rng;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::request_op::Request as Operation;
-use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 use storage::disk::real::RealDisk;
 use storage::open_read_only;
@@ -114,7 +113,7 @@ async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
             "--experimental-compaction-sleep-interval=250ms",
         ];
         let flags = [&RARE_COMMIT_FLAGS[..], &slowly].concat();
-        let writer = Member::start_on(from, MemberDir::new(), &flags).await;
+        let writer = Member::start_with(from, &flags).await;
         writer.lower_for_etcd_3_5().await;
         let client = writer.client();
         write(&client, &mut Rng::new(6)).await;
@@ -217,7 +216,7 @@ const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
 
 /// One server writes and exits; the other starts on a copy of its data.
 async fn check_handover(from: Product, to: Product, end: Shutdown) {
-    let writer = Member::start_on(from, MemberDir::new(), &RARE_COMMIT_FLAGS).await;
+    let writer = Member::start_with(from, &RARE_COMMIT_FLAGS).await;
     if to == ETCD_3_5 {
         writer.lower_for_etcd_3_5().await;
     }
@@ -301,17 +300,9 @@ async fn write(client: &Client, rng: &mut Rng) {
     for number in 0..WRITES {
         let key = Bytes::from(format!("key/{:02}", rng.below(60)));
         let value = Bytes::from(vec![b'a' + (number % 26) as u8; rng.below(2_000) as usize]);
-        let put = PutRequest {
-            key: key.clone(),
-            value,
-            ..Default::default()
-        };
+        let put = requests::put(key.clone(), value);
         let range_end = Bytes::from(format!("key/{:02}", rng.below(60)));
-        let delete = DeleteRangeRequest {
-            key,
-            range_end,
-            prev_kv: false,
-        };
+        let delete = requests::delete(key, range_end);
         match rng.below(10) {
             0 => drop(kv.delete_range(delete).await.expect("a delete")),
             1 | 2 => {
@@ -320,15 +311,8 @@ async fn write(client: &Client, rng: &mut Rng) {
                     ..put.clone()
                 };
                 let success =
-                    [Operation::RequestPut(put), Operation::RequestPut(other)].map(|operation| {
-                        RequestOp {
-                            request: Some(operation),
-                        }
-                    });
-                let txn = TxnRequest {
-                    success: success.into(),
-                    ..Default::default()
-                };
+                    [Operation::RequestPut(put), Operation::RequestPut(other)].map(requests::op);
+                let txn = requests::txn(success.into());
                 kv.txn(txn).await.expect("a txn");
             }
             _ => drop(kv.put(put).await.expect("a put")),

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use holdfast_tests::calls::{call, with_token};
 use holdfast_tests::client::Client;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -130,9 +129,9 @@ impl ServerPair {
     pub(crate) async fn start_with_release(release: EtcdVersion) -> ServerPair {
         // These tests have no power loss, so they skip slow syncs; a low cost speeds up password hashing.
         let flags = ["--unsafe-no-fsync", "--bcrypt-cost", "4"];
-        let ours = Member::start_on(Product::subject(), MemberDir::new(), &flags).await;
+        let ours = Member::start_with(Product::subject(), &flags).await;
         let theirs = Product::Etcd(release);
-        let theirs = Member::start_on(theirs, MemberDir::new(), &flags).await;
+        let theirs = Member::start_with(theirs, &flags).await;
         ServerPair {
             our_client: ours.client(),
             their_client: theirs.client(),
@@ -225,12 +224,7 @@ impl ServerPair {
         for client in [&self.our_client, &self.their_client] {
             client.put("step", "").await.expect("a put");
             let zero = Bytes::from_static(b"\0");
-            let all = DeleteRangeRequest {
-                key: zero.clone(),
-                range_end: zero,
-                prev_kv: false,
-            };
-            client.kv.clone().delete_range(all).await.expect("a delete");
+            client.delete(zero.clone(), zero).await.expect("a delete");
         }
     }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use holdfast_tests::acknowledged::{WriteLedger, Writers, compact_until_failure};
 use holdfast_tests::cluster::retry;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::rng::{self, Rng};
 
 const KILLS: u64 = 25;
@@ -26,7 +25,7 @@ async fn every_acknowledged_write_survives_kill_9() {
         "--backend-batch-interval",
         "30ms",
     ];
-    let mut member = Member::start_on(Product::subject(), MemberDir::new(), &flags).await;
+    let mut member = Member::start_with(Product::subject(), &flags).await;
     let mut ledger = WriteLedger::default();
     for round in 0..KILLS {
         let writers = Writers::start(&member, &format!("{round:02}"), VALUE_BYTES_MAX);
@@ -57,12 +56,7 @@ async fn every_acknowledged_write_survives_kill_9() {
 /// the member's own database.
 #[tokio::test]
 async fn stale_snapshot_databases_are_removed_at_runtime() {
-    let member = Member::start_on(
-        Product::Holdfast,
-        MemberDir::new(),
-        &["--snapshot-count", "20"],
-    )
-    .await;
+    let member = Member::start_with(Product::Holdfast, &["--snapshot-count", "20"]).await;
     let dir = member.dir().data().join("member/snap");
     let [stale, future] =
         ["0000000000000003.snap.db", "00000000000fffff.snap.db"].map(|name| dir.join(name));

@@ -8,12 +8,13 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::member::Product;
+use holdfast_tests::requests::{self, op};
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::compare::TargetUnion;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
     AlarmRequest, AuthUserChangePasswordRequest, CompactionRequest, Compare, LeaseGrantRequest,
-    LeaseLeasesRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    LeaseLeasesRequest, LeaseRevokeRequest, PutRequest, RangeRequest, TxnRequest,
 };
 
 const HOLDFAST: Product = Product::Holdfast;
@@ -101,15 +102,9 @@ async fn requests_that_only_etcd_accepts_apply_identically_in_mixed_cluster() {
     };
     let refused = client.auth.user_change_password(unreadable).await;
     assert!(refused.is_err(), "etcd refuses it when it applies it");
-    let mut deep = TxnRequest {
-        success: vec![operation(put_of("deep"))],
-        ..Default::default()
-    };
+    let mut deep = requests::txn(vec![op(put_of("deep"))]);
     for _ in 0..100 {
-        deep = TxnRequest {
-            success: vec![operation(Operation::RequestTxn(deep))],
-            ..Default::default()
-        };
+        deep = requests::txn(vec![op(Operation::RequestTxn(deep))]);
     }
     // The response is nested just as deeply, so this client cannot decode it.
     let _ = client.kv.txn(deep).await;
@@ -124,17 +119,8 @@ async fn requests_that_only_etcd_accepts_apply_identically_in_mixed_cluster() {
     cluster.wait_for_same_hash().await;
 }
 
-fn operation(request: Operation) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
-}
-
 fn put_of(key: &'static str) -> Operation {
-    Operation::RequestPut(PutRequest {
-        key: key.into(),
-        ..Default::default()
-    })
+    Operation::RequestPut(requests::put(key, ""))
 }
 
 #[derive(Debug)]
@@ -173,9 +159,7 @@ fn edge_case_requests(number: i64, is_second: bool) -> Vec<EdgeCaseRequest> {
         lease,
         ..Default::default()
     };
-    let operation = |request| RequestOp {
-        request: Some(request),
-    };
+
     let mut requests = vec![
         EdgeCaseRequest::Put(put(format!("early {number}"), number)),
         EdgeCaseRequest::Grant(LeaseGrantRequest {
@@ -188,11 +172,7 @@ fn edge_case_requests(number: i64, is_second: bool) -> Vec<EdgeCaseRequest> {
         }),
         EdgeCaseRequest::Put(put(format!("leased {number}"), number)),
     ];
-    let range = || RangeRequest {
-        key: b"\0".to_vec().into(),
-        range_end: b"\0".to_vec().into(),
-        ..Default::default()
-    };
+    let range = || requests::range(b"\0".to_vec(), b"\0".to_vec());
     // In etcd, reads at compacted or future revisions have different effects on different members: only the member that
     // received the request rejects it; the others skip the read and apply the rest.
     let revision = number.clamp(0, 1);
@@ -229,13 +209,10 @@ fn edge_case_requests(number: i64, is_second: bool) -> Vec<EdgeCaseRequest> {
     ];
     for range in ranges {
         let success = vec![
-            operation(Operation::RequestPut(put("t".to_owned(), 0))),
-            operation(Operation::RequestRange(range)),
+            op(Operation::RequestPut(put("t".to_owned(), 0))),
+            op(Operation::RequestRange(range)),
         ];
-        requests.push(EdgeCaseRequest::Txn(TxnRequest {
-            success,
-            ..Default::default()
-        }));
+        requests.push(EdgeCaseRequest::Txn(requests::txn(success)));
     }
     for (target, union) in [
         (0, TargetUnion::Version(number)),
@@ -254,14 +231,8 @@ fn edge_case_requests(number: i64, is_second: bool) -> Vec<EdgeCaseRequest> {
             };
             requests.push(EdgeCaseRequest::Txn(TxnRequest {
                 compare: vec![compare],
-                success: vec![operation(Operation::RequestPut(put(
-                    "yes".to_owned(),
-                    number,
-                )))],
-                failure: vec![operation(Operation::RequestPut(put(
-                    "no".to_owned(),
-                    number,
-                )))],
+                success: vec![op(Operation::RequestPut(put("yes".to_owned(), number)))],
+                failure: vec![op(Operation::RequestPut(put("no".to_owned(), number)))],
             }));
         }
     }

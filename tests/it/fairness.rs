@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use holdfast_tests::client::Client;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::raw_grpc::{DATA, HEADERS, RawGrpc};
+use holdfast_tests::requests::{self, get};
 use holdfast_tests::watch_session::watch;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    CompactionRequest, Compare, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchRequest,
+    CompactionRequest, Compare, LeaseKeepAliveRequest, RangeRequest, RequestOp, TxnRequest,
+    WatchRequest,
 };
 
 const MIB: usize = 1 << 20;
@@ -20,7 +20,7 @@ const LARGE_WINDOW: u32 = 1 << 30;
 /// A member with keys below `k/`.
 async fn member_with(keys: usize, value_bytes: usize, flags: &[&str]) -> (Member, Client) {
     let flags = [flags, &["--max-txn-ops=5000"]].concat();
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let member = Member::start_with(Product::Holdfast, &flags).await;
     let client = member.client();
     let value = Bytes::from(vec![b'v'; value_bytes]);
     let numbers: Vec<usize> = (0..keys).collect();
@@ -28,32 +28,18 @@ async fn member_with(keys: usize, value_bytes: usize, flags: &[&str]) -> (Member
         let puts = chunk
             .iter()
             .map(|number| put(format!("k/{number}"), value.clone()));
-        client.kv.clone().txn(txn(puts)).await.expect("puts");
+        client.txn(txn(puts)).await.expect("puts");
     }
     (member, client)
 }
 
 fn put(key: impl Into<Bytes>, value: Bytes) -> Operation {
-    Operation::RequestPut(PutRequest {
-        key: key.into(),
-        value,
-        ..Default::default()
-    })
+    Operation::RequestPut(requests::put(key, value))
 }
 
 fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest {
     let operations = operations.into_iter().map(Some);
-    TxnRequest {
-        success: operations.map(|request| RequestOp { request }).collect(),
-        ..Default::default()
-    }
-}
-
-fn get(key: &'static str) -> RangeRequest {
-    RangeRequest {
-        key: key.into(),
-        ..Default::default()
-    }
+    requests::txn(operations.map(|request| RequestOp { request }).collect())
 }
 
 fn list() -> RangeRequest {
@@ -65,13 +51,8 @@ fn list() -> RangeRequest {
 
 /// Deletes the keys; returns the revision of the deletion.
 async fn delete_all(client: &Client) -> i64 {
-    let request = DeleteRangeRequest {
-        key: list().key,
-        range_end: list().range_end,
-        prev_kv: false,
-    };
-    let response = client.kv.clone().delete_range(request).await;
-    let header = response.expect("a deletion").into_inner().header;
+    let response = client.delete(list().key, list().range_end).await;
+    let header = response.expect("a deletion").header;
     header.expect("a header").revision
 }
 
@@ -79,13 +60,7 @@ async fn delete_all(client: &Client) -> i64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_range_response_does_not_block_keepalives_or_watch_events() {
     let (member, client) = member_with(48, MIB, &[]).await;
-    let grant = LeaseGrantRequest { id: 7, ttl: 600 };
-    client
-        .lease
-        .clone()
-        .lease_grant(grant)
-        .await
-        .expect("a lease");
+    client.grant_lease(7, 600).await.expect("a lease");
     let mut raw = RawGrpc::connect(&member.endpoint(), LARGE_WINDOW);
     let (renewals, events) = (
         raw.open("Lease/LeaseKeepAlive", &[]),
@@ -210,11 +185,7 @@ async fn calls_fail_once_a_clients_unread_small_responses_exceed_the_memory_budg
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_range_stream_does_not_prevent_database_shrinking() {
     let (member, mut client) = member_with(200, 100_000, &[]).await;
-    client
-        .maintenance
-        .defragment(DefragmentRequest {})
-        .await
-        .expect("the keys are in the file");
+    client.defragment().await.expect("the keys are in the file");
     let mut raw = RawGrpc::connect(&member.endpoint(), 1_000);
     let stream = raw.call("KV/RangeStream", &list());
     raw.wait_for(DATA, stream);
@@ -223,11 +194,7 @@ async fn unread_range_stream_does_not_prevent_database_shrinking() {
         physical: true,
     };
     client.kv.compact(compaction).await.expect("a compaction");
-    client
-        .maintenance
-        .defragment(DefragmentRequest {})
-        .await
-        .expect("a defragmentation");
+    client.defragment().await.expect("a defragmentation");
     let size = client.status().await.db_size;
     assert!(size < 5 << 20, "{size} bytes");
 }

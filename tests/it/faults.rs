@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use holdfast_tests::acknowledged::{WriteLedger, Writers, compact_until_failure};
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::file_system::FileSystem;
 use holdfast_tests::lossy_disk::Loss;
@@ -15,7 +16,7 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool;
 use holdfast_tests::rng::{self, Rng};
-use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashRequest};
+use proto::etcdserverpb::HashRequest;
 use tonic::Code;
 
 /// The exit code after a disk failure; a service manager does not restart the member.
@@ -45,7 +46,7 @@ async fn full_database_disk_stops_member_without_data_loss() {
     let filler = disk.fill_up_to(16 << 20);
     let last = fixture.write_until_exit("filling").await;
     assert!(last.contains(text(&database)), "{last}");
-    assert!(last.contains(NO_SPACE_MESSAGE), "{last}");
+    assert_contains(&last, NO_SPACE_MESSAGE);
     fixture.start_on_full_disk().await;
 
     fs::remove_file(filler).expect("the filler exists");
@@ -64,7 +65,7 @@ async fn full_wal_disk_stops_member_without_data_loss() {
 
     let last = fixture.write_until_exit("filling").await;
     assert!(last.contains(text(&wal)), "{last}");
-    assert!(last.contains(NO_SPACE_MESSAGE), "{last}");
+    assert_contains(&last, NO_SPACE_MESSAGE);
     fixture.start_on_full_disk().await;
 
     disk.resize(400);
@@ -308,7 +309,7 @@ impl Fixture {
             .to_owned();
         assert_eq!(ended.code(), Some(EXIT_STORAGE), "{last}");
         assert!(!log.contains("did not finish in time"), "{log}");
-        assert!(last.contains("the member has stopped"), "{last}");
+        assert_contains(&last, "the member has stopped");
         last
     }
 
@@ -319,7 +320,7 @@ impl Fixture {
             match self.member.wait_until_ready_or_exit().await {
                 Some(_) => {
                     let last = self.last_log_line();
-                    assert!(last.contains(NO_SPACE_MESSAGE), "{last}");
+                    assert_contains(&last, NO_SPACE_MESSAGE);
                 }
                 None => self.member.kill_process(),
             }
@@ -337,13 +338,8 @@ impl Fixture {
             .check(&client.all_keys().await, "after the fault");
         client.put("zz", "after").await.expect("a put");
         let revision = delete(&client, "0", "zz").await;
-        let compaction = CompactionRequest {
-            revision,
-            physical: true,
-        };
-        let compacted = client.kv.clone().compact(compaction).await;
-        compacted.expect("a compaction");
-        defragment(&client).await.expect("a defragmentation");
+        client.compact(revision).await.expect("a compaction");
+        client.defragment().await.expect("a defragmentation");
         let status = client.status().await;
         assert!(status.db_size < 1 << 20, "{status:?}");
         let left = client.all_keys().await.kvs;
@@ -402,25 +398,15 @@ pub(crate) async fn wait_for_next_segment(wal: &Path) {
 }
 
 async fn delete(client: &Client, key: &'static str, range_end: &'static str) -> i64 {
-    let request = DeleteRangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        ..Default::default()
-    };
-    let deleted = client.kv.clone().delete_range(request).await;
-    let header = deleted.expect("a deletion").into_inner().header;
+    let deleted = client.delete(key, range_end).await;
+    let header = deleted.expect("a deletion").header;
     header.expect("a header").revision
-}
-
-async fn defragment(client: &Client) -> Result<(), tonic::Status> {
-    let mut maintenance = client.maintenance.clone();
-    maintenance.defragment(DefragmentRequest {}).await.map(drop)
 }
 
 /// Defragments until the server stops; returns the number of completed defragmentations.
 async fn defragment_until_failure(client: Client) -> u32 {
     let mut ended = 0;
-    while defragment(&client).await.is_ok() {
+    while client.defragment().await.is_ok() {
         ended += 1;
     }
     ended

@@ -9,7 +9,6 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::EtcdVersion;
 use prost::Message;
@@ -204,7 +203,7 @@ async fn round_robin_requests_to_three_members_match_etcd() {
     let products = [Product::subject(); 3];
     let (cluster, etcd) = tokio::join!(
         Cluster::start(&products, &flags),
-        Member::start_on(Product::Etcd(EtcdVersion::V3_7), MemberDir::new(), &flags)
+        Member::start_with(Product::Etcd(EtcdVersion::V3_7), &flags)
     );
     let mut servers = Servers {
         clients: cluster.clients(),

@@ -8,9 +8,7 @@ use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use nix::sys::signal::Signal;
-use proto::etcdserverpb::{
-    LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest,
-};
+use proto::etcdserverpb::{LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest};
 use proto::v3lockpb::LockRequest;
 use tonic::Status;
 
@@ -148,13 +146,7 @@ async fn a_deposed_leader_forwards_lease_calls() {
     retry(async || grant(&client, 8, 600).await).await;
     deposed.signal(Signal::SIGSTOP);
     retry(async || other.put("new leader", "").await).await;
-    let revocation = LeaseRevokeRequest { id: 7 };
-    other
-        .lease
-        .clone()
-        .lease_revoke(revocation)
-        .await
-        .expect("revoked");
+    other.revoke_lease(7).await.expect("revoked");
     grant(&other, 9, 600).await.expect("granted");
     let granted_ttl = async |id| {
         let request = LeaseTimeToLiveRequest { id, keys: false };

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use holdfast_tests::curl::{CurlResponse, curl};
 use holdfast_tests::member::{Member, Product, free_port};
-use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 use serde_json::{Value, json};
 
@@ -192,7 +191,7 @@ async fn unknown_paths_and_methods_return_json_errors() {
     let expected = r#"{"code":12,"message":"Method Not Allowed"}"#;
     assert_eq!((response.status, response.text()), (501, expected));
     let off = ["--enable-grpc-gateway=false"];
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &off).await;
+    let member = Member::start_with(Product::Holdfast, &off).await;
     let response = post(&member, "/v3/kv/range", "{}");
     assert_eq!(
         (response.status, response.text()),
@@ -283,7 +282,7 @@ async fn streams_are_newline_delimited_json() {
 async fn gateway_supports_token_authentication() {
     for product in both_products() {
         let cheap = ["--bcrypt-cost", "4"];
-        let member = Member::start_on(product, MemberDir::new(), &cheap).await;
+        let member = Member::start_with(product, &cheap).await;
         post(
             &member,
             "/v3/auth/user/add",
@@ -394,7 +393,7 @@ async fn unary_call_works_over_websocket() {
 async fn host_whitelist_and_cors_are_enforced() {
     for product in both_products() {
         let flags = ["--host-whitelist", "good", "--cors", "http://friend:80"];
-        let member = Member::start_on(product, MemberDir::new(), &flags).await;
+        let member = Member::start_with(product, &flags).await;
         let url = format!("{}/version", member.url());
         let good = ["--header", "Host: good:1234"];
         let bad = curl(&["--header", "Host: evil", &url]);
@@ -487,7 +486,7 @@ async fn http_can_use_a_separate_listener() {
     for product in both_products() {
         let http = format!("http://127.0.0.1:{}", holdfast_tests::member::free_port());
         let flags = ["--listen-client-http-urls", &http];
-        let member = Member::start_on(product, MemberDir::new(), &flags).await;
+        let member = Member::start_with(product, &flags).await;
         member.client().put("a", "1").await.expect("a put");
         assert_eq!(
             curl(&[&format!("{http}/version")]).status,
@@ -517,7 +516,7 @@ async fn half_closed_requests_get_their_response() {
         format!("--listen-metrics-urls=http://{metrics}"),
     ];
     let flags = flags.each_ref().map(String::as_str);
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let member = Member::start_with(Product::Holdfast, &flags).await;
     let client = member.endpoint();
     let put = "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
     let requests = [

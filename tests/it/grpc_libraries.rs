@@ -21,13 +21,11 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::retry;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::requests::{self, range};
 use holdfast_tests::tools::{checkout, grpc_client};
 use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCreateRequest,
-    WatchRequest,
-};
+use proto::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
 use proto::v3lockpb::LockRequest;
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
@@ -101,11 +99,7 @@ async fn check(program: Command) {
 
 /// Methods and request messages, with the minimum response size.
 fn unary_calls() -> [(&'static str, Vec<u8>, usize); 5] {
-    let put = |key: &'static str, bytes| PutRequest {
-        key: key.into(),
-        value: vec![b'v'; bytes].into(),
-        ..Default::default()
-    };
+    let put = |key: &'static str, bytes| requests::put(key, vec![b'v'; bytes]);
     [
         (PUT, put("key/small", 100).encode_to_vec(), 1),
         (PUT, put("key/large", LARGE_BYTES).encode_to_vec(), 1),
@@ -119,8 +113,7 @@ fn unary_calls() -> [(&'static str, Vec<u8>, usize); 5] {
 async fn endless_calls(client: &Client) -> [(&'static str, Vec<u8>); 3] {
     let (holder, waiter) = (1, 2);
     for id in [holder, waiter] {
-        let grant = LeaseGrantRequest { id, ttl: 3600 };
-        let granted = client.lease.clone().lease_grant(grant).await;
+        let granted = client.grant_lease(id, 3600).await;
         granted.expect("a lease");
     }
     let lock = |lease| LockRequest {
@@ -141,14 +134,6 @@ async fn endless_calls(client: &Client) -> [(&'static str, Vec<u8>); 3] {
         (RENEW, LeaseKeepAliveRequest { id: holder }.encode_to_vec()),
         (LOCK, lock(waiter).encode_to_vec()),
     ]
-}
-
-fn range(key: &'static str, end: &'static str) -> RangeRequest {
-    RangeRequest {
-        key: key.into(),
-        range_end: end.into(),
-        ..Default::default()
-    }
 }
 
 /// Fails while the member still holds resources for any call.

@@ -4,6 +4,7 @@ use holdfast_tests::cluster::Cluster;
 use holdfast_tests::dynamic_client::{DynamicClient, framed};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::raw_grpc::{DATA, HEADERS, RawGrpc};
+use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
 use nix::sys::signal::Signal;
 use prost::Message;
@@ -16,18 +17,11 @@ fn both_products() -> [Product; 2] {
 }
 
 fn put(value_bytes: usize) -> PutRequest {
-    PutRequest {
-        key: "k".into(),
-        value: vec![b'v'; value_bytes].into(),
-        ..Default::default()
-    }
+    requests::put("k", vec![b'v'; value_bytes])
 }
 
 fn get() -> RangeRequest {
-    RangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    }
+    requests::get("k")
 }
 
 /// Makes a call with one extra metadata field and returns the response.

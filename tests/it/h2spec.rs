@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::grpc_client;
 
@@ -35,7 +36,7 @@ fn failures(member: &Member) -> BTreeSet<String> {
         .output()
         .expect("h2spec can be run");
     let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(stdout.contains("145 tests, "), "{stdout}");
+    assert_contains(&stdout, "145 tests, ");
     let failed = stdout.lines().filter_map(|line| line.split_once("× "));
     failed.map(|(_, case)| case.to_owned()).collect()
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::tools::EtcdVersion;
-use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 use serde_json::Value;
 
 pub(super) const PRODUCTS: [Product; 2] = [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)];
@@ -31,16 +31,7 @@ pub(super) fn without_times(output: &str) -> String {
 }
 
 pub(super) async fn delete(client: &Client, key: &str) {
-    let request = DeleteRangeRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    };
-    client
-        .kv
-        .clone()
-        .delete_range(request)
-        .await
-        .expect("a delete");
+    client.delete(key.to_owned(), "").await.expect("a delete");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,18 +67,9 @@ async fn history_lists_all_changes_and_compaction_point() {
                         end of history: nothing was compacted\n";
         assert_eq!(output, expected, "{product:?}");
         let output = run_tool(&member, &["history", "a", "--prefix"]).success();
-        assert!(output.contains("  ab  version 1  other\n"), "{output}");
+        assert_contains(&output, "  ab  version 1  other\n");
 
-        let compaction = CompactionRequest {
-            revision: 5,
-            physical: true,
-        };
-        client
-            .kv
-            .clone()
-            .compact(compaction)
-            .await
-            .expect("compacted");
+        client.compact(5).await.expect("compacted");
         let output = run_tool(&member, &["history", "a", "-w", "json"]).success();
         let output: Value = serde_json::from_str(&output).expect("JSON");
         assert_eq!(output["oldest_revision"], 5, "{output}");
@@ -96,9 +78,9 @@ async fn history_lists_all_changes_and_compaction_point() {
         // The version that was current at the compaction is retained, however old it is.
         let output = run_tool(&member, &["history", "ab"]).success();
         assert!(output.starts_with("revision 3  "), "{output}");
-        assert!(output.contains("  version 1  other\n"), "{output}");
+        assert_contains(&output, "  version 1  other\n");
         let error = run_tool(&member, &["undo", "a", "--to-revision", "3"]).failure(1);
-        assert!(error.contains("revision 3 was compacted"), "{error}");
+        assert_contains(&error, "revision 3 was compacted");
         // A key that never existed has a history, too.
         let output = run_tool(&member, &["history", "nothing"]).success();
         assert!(
@@ -157,13 +139,13 @@ async fn du_sizes_are_exact_across_pagination() {
             }
             Product::Etcd(_) => "   2.7 KiB         400           401  /a/\n",
         };
-        assert!(output.contains(line), "{output}");
+        assert_contains(&output, line);
     }
     let empty = Member::start(Product::subject()).await;
     let output = run_tool(&empty, &["du"]).success();
-    assert!(
-        output.contains("0 B           0             0            0  total\n"),
-        "{output}"
+    assert_contains(
+        &output,
+        "0 B           0             0            0  total\n",
     );
 }
 
@@ -248,11 +230,8 @@ async fn history_diff_and_undo_show_the_author() {
         let expected = "\nchange   /a/1  before  (written TIME by ann)\nTotal: ";
         let undo = ["undo", "/a/", "--prefix", "--to-revision", "2"];
         let plan = run_as_ann(&undo);
-        assert!(plan.contains(expected), "{plan}");
+        assert_contains(&plan, expected);
         let sizes = run_as_ann(&["du", "/a/"]);
-        assert!(
-            sizes.contains("written in the last minute by: ann 2, root 1\n"),
-            "{sizes}"
-        );
+        assert_contains(&sizes, "written in the last minute by: ann 2, root 1\n");
     }
 }

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::requests::{self, op_delete, op_put, op_range};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -69,37 +70,22 @@ async fn txn_ignore_value_after_delete_fails_without_crash() {
         ignore_value: true,
         ..Default::default()
     });
-    let keep = || RequestOp {
-        request: Some(keep.clone()),
-    };
-    let nested_delete = || op_txn(vec![], vec![op_delete("a", "")], vec![]);
-    let nested_keep = || op_txn(vec![], vec![keep()], vec![]);
+    let keep = || requests::op(keep.clone());
+    let nested_delete = || op_txn_of(vec![op_delete("a", "")]);
+    let nested_keep = || op_txn_of(vec![keep()]);
     for success in [
         // The check for duplicates does not treat either form as a deletion of the key.
         vec![op_delete("a", "\0"), keep()],
         vec![op_put("b", "2"), op_delete("a", "\0"), nested_keep()],
     ] {
-        let txn = TxnRequest {
-            success,
-            ..Default::default()
-        };
-        let error = client
-            .kv
-            .clone()
-            .txn(txn)
-            .await
-            .expect_err("the value was deleted");
+        let txn = requests::txn(success);
+        let error = client.txn(txn).await.expect_err("the value was deleted");
         assert_eq!(error.message(), KEY_NOT_FOUND);
     }
     // In the opposite order, the key still exists when the put keeps its value.
     let success = vec![nested_keep(), nested_delete()];
-    let txn = TxnRequest {
-        success,
-        ..Default::default()
-    };
+    let txn = requests::txn(success);
     client
-        .kv
-        .clone()
         .txn(txn)
         .await
         .expect("the key exists when its value is kept");
@@ -116,29 +102,11 @@ async fn key_deleted_and_put_in_one_txn_survives_compaction() {
     let client = member.client();
     client.put("a", "1").await.expect("a put");
     let success = vec![op_delete("a", "\0"), op_put("a", "2"), op_put("b", "3")];
-    let txn = TxnRequest {
-        success,
-        ..Default::default()
-    };
-    let response = client
-        .kv
-        .clone()
-        .txn(txn)
-        .await
-        .expect("a txn")
-        .into_inner();
+    let txn = requests::txn(success);
+    let response = client.txn(txn).await.expect("a txn");
     let revision = response.header.expect("a header").revision;
     client.put("b", "4").await.expect("a put");
-    let compaction = CompactionRequest {
-        revision,
-        physical: true,
-    };
-    client
-        .kv
-        .clone()
-        .compact(compaction)
-        .await
-        .expect("a compaction");
+    client.compact(revision).await.expect("a compaction");
     let before = client.all_keys().await.kvs;
     let values: Vec<&[u8]> = before.iter().map(|pair| &pair.value[..]).collect();
     assert_eq!(values, [b"2", b"4"]);
@@ -159,13 +127,7 @@ async fn negative_revisions_return_compacted_error_on_a_fresh_store() {
             revision,
             ..Default::default()
         };
-        txn(
-            vec![],
-            vec![RequestOp {
-                request: Some(Operation::RequestRange(read)),
-            }],
-            vec![],
-        )
+        txn_of(vec![requests::op(Operation::RequestRange(read))])
     };
     let steps = [
         ok(put("a", "1")),
@@ -265,13 +227,9 @@ const CASES: &[Case] = &[
         vec![
             ok(put("a", "1")),
             ok(delete("missing", "")),
-            ok(txn(vec![], vec![], vec![])),
-            ok(txn(vec![], vec![op_delete("missing", "")], vec![])),
-            ok(txn(
-                vec![],
-                vec![op_put("a", "2"), op_put("b", "3")],
-                vec![],
-            )),
+            ok(txn_of(vec![])),
+            ok(txn_of(vec![op_delete("missing", "")])),
+            ok(txn_of(vec![op_put("a", "2"), op_put("b", "3")])),
             ok(range("\0", "\0")),
         ]
     }),
@@ -296,18 +254,14 @@ const CASES: &[Case] = &[
         |_| {
             vec![
                 ok(put("a", "1")),
-                ok(txn(
-                    vec![],
-                    vec![
-                        op_range("a", ""),
-                        op_delete("missing", ""),
-                        op_put("b", "2"),
-                        op_range("b", ""),
-                        op_delete("missing", ""),
-                        op_txn(vec![], vec![op_put("c", "3")], vec![]),
-                    ],
-                    vec![],
-                )),
+                ok(txn_of(vec![
+                    op_range("a", ""),
+                    op_delete("missing", ""),
+                    op_put("b", "2"),
+                    op_range("b", ""),
+                    op_delete("missing", ""),
+                    op_txn_of(vec![op_put("c", "3")]),
+                ])),
             ]
         },
     ),
@@ -538,16 +492,13 @@ const CASES: &[Case] = &[
             };
             let compares = |count: usize| vec![version_is("a", 0); count];
             vec![
-                ok(txn(vec![], puts(128), vec![])),
-                fails(txn(vec![], puts(129), vec![]), TOO_MANY_OPERATIONS),
+                ok(txn_of(puts(128))),
+                fails(txn_of(puts(129)), TOO_MANY_OPERATIONS),
                 fails(txn(vec![], vec![], puts(129)), TOO_MANY_OPERATIONS),
                 ok(txn(compares(128), vec![], vec![])),
                 fails(txn(compares(129), vec![], vec![]), TOO_MANY_OPERATIONS),
-                ok(txn(vec![], vec![op_txn(vec![], puts(127), vec![])], vec![])),
-                fails(
-                    txn(vec![], vec![op_txn(vec![], puts(128), vec![])], vec![]),
-                    TOO_MANY_OPERATIONS,
-                ),
+                ok(txn_of(vec![op_txn_of(puts(127))])),
+                fails(txn_of(vec![op_txn_of(puts(128))]), TOO_MANY_OPERATIONS),
             ]
         },
     ),
@@ -555,11 +506,7 @@ const CASES: &[Case] = &[
         vec![
             fails(txn(vec![version_is("", 0)], vec![], vec![]), EMPTY_KEY),
             fails(
-                txn(
-                    vec![],
-                    vec![op_txn(vec![version_is("", 0)], vec![], vec![])],
-                    vec![],
-                ),
+                txn_of(vec![op_txn(vec![version_is("", 0)], vec![], vec![])]),
                 EMPTY_KEY,
             ),
         ]
@@ -574,25 +521,17 @@ const CASES: &[Case] = &[
                 ignore_value: true,
                 ..Default::default()
             });
-            let contradictory = RequestOp {
-                request: Some(contradictory),
-            };
+            let contradictory = requests::op(contradictory);
             let empty = RequestOp { request: None };
             vec![
-                fails(txn(vec![], vec![op_range("", "")], vec![]), EMPTY_KEY),
-                fails(txn(vec![], vec![op_put("", "")], vec![]), EMPTY_KEY),
-                fails(txn(vec![], vec![op_delete("", "")], vec![]), EMPTY_KEY),
+                fails(txn_of(vec![op_range("", "")]), EMPTY_KEY),
+                fails(txn_of(vec![op_put("", "")]), EMPTY_KEY),
+                fails(txn_of(vec![op_delete("", "")]), EMPTY_KEY),
                 fails(txn(vec![], vec![], vec![op_put("", "")]), EMPTY_KEY),
-                fails(
-                    txn(vec![], vec![contradictory.clone()], vec![]),
-                    VALUE_PROVIDED,
-                ),
+                fails(txn_of(vec![contradictory.clone()]), VALUE_PROVIDED),
                 fails(txn(vec![], vec![], vec![contradictory]), VALUE_PROVIDED),
-                fails(txn(vec![], vec![empty.clone()], vec![]), KEY_NOT_FOUND),
-                fails(
-                    txn(vec![], vec![op_txn(vec![], vec![empty], vec![])], vec![]),
-                    KEY_NOT_FOUND,
-                ),
+                fails(txn_of(vec![empty.clone()]), KEY_NOT_FOUND),
+                fails(txn_of(vec![op_txn_of(vec![empty])]), KEY_NOT_FOUND),
             ]
         },
     ),
@@ -603,74 +542,47 @@ const CASES: &[Case] = &[
             let put_a = || op_put("a", "x");
             let nested = |success, failure| op_txn(vec![], success, failure);
             vec![
-                fails(txn(vec![], vec![put_a(), put_a()], vec![]), DUPLICATE_KEY),
+                fails(txn_of(vec![put_a(), put_a()]), DUPLICATE_KEY),
                 fails(txn(vec![], vec![], vec![put_a(), put_a()]), DUPLICATE_KEY),
                 ok(txn(vec![], vec![put_a()], vec![put_a()])),
+                fails(txn_of(vec![put_a(), op_delete("a", "")]), DUPLICATE_KEY),
+                fails(txn_of(vec![op_delete("a", "b"), put_a()]), DUPLICATE_KEY),
+                ok(txn_of(vec![op_delete("b", "c"), put_a()])),
+                ok(txn_of(vec![op_delete("a", "b"), op_delete("a", "")])),
                 fails(
-                    txn(vec![], vec![put_a(), op_delete("a", "")], vec![]),
+                    txn_of(vec![put_a(), nested(vec![put_a()], vec![])]),
                     DUPLICATE_KEY,
                 ),
                 fails(
-                    txn(vec![], vec![op_delete("a", "b"), put_a()], vec![]),
+                    txn_of(vec![nested(vec![], vec![put_a()]), put_a()]),
                     DUPLICATE_KEY,
                 ),
-                ok(txn(vec![], vec![op_delete("b", "c"), put_a()], vec![])),
-                ok(txn(
-                    vec![],
-                    vec![op_delete("a", "b"), op_delete("a", "")],
-                    vec![],
-                )),
+                ok(txn_of(vec![nested(vec![put_a()], vec![put_a()])])),
                 fails(
-                    txn(vec![], vec![put_a(), nested(vec![put_a()], vec![])], vec![]),
-                    DUPLICATE_KEY,
-                ),
-                fails(
-                    txn(vec![], vec![nested(vec![], vec![put_a()]), put_a()], vec![]),
-                    DUPLICATE_KEY,
-                ),
-                ok(txn(
-                    vec![],
-                    vec![nested(vec![put_a()], vec![put_a()])],
-                    vec![],
-                )),
-                fails(
-                    txn(
-                        vec![],
-                        vec![nested(vec![put_a()], vec![]), nested(vec![], vec![put_a()])],
-                        vec![],
-                    ),
-                    DUPLICATE_KEY,
-                ),
-                fails(
-                    txn(
-                        vec![],
-                        vec![op_delete("a", ""), nested(vec![put_a()], vec![])],
-                        vec![],
-                    ),
-                    DUPLICATE_KEY,
-                ),
-                ok(txn(
-                    vec![],
-                    vec![
+                    txn_of(vec![
                         nested(vec![put_a()], vec![]),
-                        nested(vec![op_delete("a", "")], vec![]),
-                    ],
-                    vec![],
-                )),
-                fails(
-                    txn(
-                        vec![],
-                        vec![
-                            nested(vec![op_delete("a", "")], vec![]),
-                            nested(vec![put_a()], vec![]),
-                        ],
-                        vec![],
-                    ),
+                        nested(vec![], vec![put_a()]),
+                    ]),
                     DUPLICATE_KEY,
                 ),
-                ok(txn(vec![], vec![put_a(), op_delete("a", "\0")], vec![])),
+                fails(
+                    txn_of(vec![op_delete("a", ""), nested(vec![put_a()], vec![])]),
+                    DUPLICATE_KEY,
+                ),
+                ok(txn_of(vec![
+                    nested(vec![put_a()], vec![]),
+                    nested(vec![op_delete("a", "")], vec![]),
+                ])),
+                fails(
+                    txn_of(vec![
+                        nested(vec![op_delete("a", "")], vec![]),
+                        nested(vec![put_a()], vec![]),
+                    ]),
+                    DUPLICATE_KEY,
+                ),
+                ok(txn_of(vec![put_a(), op_delete("a", "\0")])),
                 ok(range("\0", "\0")),
-                ok(txn(vec![], vec![put_a(), op_delete("a", "Z")], vec![])),
+                ok(txn_of(vec![put_a(), op_delete("a", "Z")])),
                 ok(range("\0", "\0")),
             ]
         },
@@ -798,14 +710,8 @@ const CASES: &[Case] = &[
             ..Default::default()
         });
         let then = |operation| {
-            let last = RequestOp {
-                request: Some(operation),
-            };
-            txn(
-                vec![],
-                vec![op_put("a", "1"), op_put("b", "2"), last],
-                vec![],
-            )
+            let last = requests::op(operation);
+            txn_of(vec![op_put("a", "1"), op_put("b", "2"), last])
         };
         vec![
             fails(then(lease), LEASE_NOT_FOUND),
@@ -818,35 +724,29 @@ const CASES: &[Case] = &[
         "KV-38",
         "operations see the earlier changes of their txn",
         |_| {
-            let put = |key: &'static str, value: &'static str| RequestOp {
-                request: Some(Operation::RequestPut(PutRequest {
+            let put = |key: &'static str, value: &'static str| {
+                requests::op(Operation::RequestPut(PutRequest {
                     key: key.into(),
                     value: value.into(),
                     prev_kv: true,
                     ..Default::default()
-                })),
+                }))
             };
-            let delete = RequestOp {
-                request: Some(Operation::RequestDeleteRange(DeleteRangeRequest {
-                    key: "b".into(),
-                    range_end: "\0".into(),
-                    prev_kv: true,
-                })),
-            };
+            let delete = requests::op(Operation::RequestDeleteRange(DeleteRangeRequest {
+                key: "b".into(),
+                range_end: "\0".into(),
+                prev_kv: true,
+            }));
             vec![
-                ok(txn(
-                    vec![],
-                    vec![
-                        op_range("a", "\0"),
-                        put("b", "1"),
-                        op_range("a", "\0"),
-                        delete,
-                        op_range("a", "\0"),
-                        put("c", "2"),
-                        op_range("a", "\0"),
-                    ],
-                    vec![],
-                )),
+                ok(txn_of(vec![
+                    op_range("a", "\0"),
+                    put("b", "1"),
+                    op_range("a", "\0"),
+                    delete,
+                    op_range("a", "\0"),
+                    put("c", "2"),
+                    op_range("a", "\0"),
+                ])),
                 ok(range("\0", "\0")),
             ]
         },
@@ -869,11 +769,7 @@ const CASES: &[Case] = &[
                 )),
                 ok(txn(vec![version_is("a", 1)], vec![], vec![])),
                 ok(txn(vec![version_is("a", 2)], vec![], vec![])),
-                ok(txn(
-                    vec![],
-                    vec![op_txn(vec![], vec![op_range("a", "")], vec![])],
-                    vec![],
-                )),
+                ok(txn_of(vec![op_txn_of(vec![op_range("a", "")])])),
             ]
         },
     ),
@@ -895,20 +791,14 @@ const CASES: &[Case] = &[
                 ok(at(get("a"), base + 2)),
                 ok(at(get("a"), base + 3)),
                 fails(
-                    txn(
-                        vec![],
-                        vec![
-                            op_put("b", "1"),
-                            RequestOp {
-                                request: Some(Operation::RequestRange(RangeRequest {
-                                    key: "a".into(),
-                                    revision: base + 1,
-                                    ..Default::default()
-                                })),
-                            },
-                        ],
-                        vec![],
-                    ),
+                    txn_of(vec![
+                        op_put("b", "1"),
+                        requests::op(Operation::RequestRange(RangeRequest {
+                            key: "a".into(),
+                            revision: base + 1,
+                            ..Default::default()
+                        })),
+                    ]),
                     COMPACTED,
                 ),
                 ok(range("\0", "\0")),
@@ -1031,11 +921,7 @@ fn put_with(
     value: impl Into<Bytes>,
     change: impl FnOnce(&mut PutRequest),
 ) -> Request {
-    let mut put = PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..Default::default()
-    };
+    let mut put = requests::put(key, value);
     change(&mut put);
     Request::Put(put)
 }
@@ -1045,12 +931,7 @@ fn get(key: impl Into<Bytes>) -> Request {
 }
 
 fn range(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> Request {
-    let (key, range_end) = (key.into(), range_end.into());
-    Request::Range(RangeRequest {
-        key,
-        range_end,
-        ..Default::default()
-    })
+    Request::Range(requests::range(key, range_end))
 }
 
 fn with(request: Request, change: impl FnOnce(&mut RangeRequest)) -> Request {
@@ -1066,12 +947,7 @@ fn at(request: Request, revision: i64) -> Request {
 }
 
 fn delete(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> Request {
-    let (key, range_end) = (key.into(), range_end.into());
-    Request::DeleteRange(DeleteRangeRequest {
-        key,
-        range_end,
-        prev_kv: false,
-    })
+    Request::DeleteRange(requests::delete(key, range_end))
 }
 
 fn delete_with_previous(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> Request {
@@ -1098,39 +974,14 @@ fn txn(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<RequestOp>) 
     })
 }
 
-fn op_put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> RequestOp {
-    let put = PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..Default::default()
-    };
-    RequestOp {
-        request: Some(Operation::RequestPut(put)),
-    }
+/// A transaction without compares.
+fn txn_of(success: Vec<RequestOp>) -> Request {
+    txn(vec![], success, vec![])
 }
 
-fn op_range(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> RequestOp {
-    let (key, range_end) = (key.into(), range_end.into());
-    let range = RangeRequest {
-        key,
-        range_end,
-        ..Default::default()
-    };
-    RequestOp {
-        request: Some(Operation::RequestRange(range)),
-    }
-}
-
-fn op_delete(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> RequestOp {
-    let (key, range_end) = (key.into(), range_end.into());
-    let delete = DeleteRangeRequest {
-        key,
-        range_end,
-        prev_kv: false,
-    };
-    RequestOp {
-        request: Some(Operation::RequestDeleteRange(delete)),
-    }
+/// A nested transaction without compares.
+fn op_txn_of(success: Vec<RequestOp>) -> RequestOp {
+    op_txn(vec![], success, vec![])
 }
 
 fn op_txn(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
@@ -1139,9 +990,7 @@ fn op_txn(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<RequestOp
         success,
         failure,
     };
-    RequestOp {
-        request: Some(Operation::RequestTxn(txn)),
-    }
+    requests::op(Operation::RequestTxn(txn))
 }
 
 fn compare(

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use holdfast_tests::assertions::assert_error;
 use holdfast_tests::client::Client;
 use holdfast_tests::http::request;
-use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    PutRequest,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -22,20 +21,9 @@ const TTL_MIN: i64 = 1;
 /// machine.
 const EXPIRY_SECONDS_MAX: u64 = 40;
 
-fn both_products() -> [Product; 2] {
-    [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
-}
-
-async fn grant(client: &Client, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Status> {
-    let request = LeaseGrantRequest { id, ttl };
-    let response = client.lease.clone().lease_grant(request).await?;
-    Ok(response.into_inner())
-}
-
 async fn revoke(client: &Client, id: i64) -> Result<i64, Status> {
-    let request = LeaseRevokeRequest { id };
-    let response = client.lease.clone().lease_revoke(request).await?;
-    Ok(response.into_inner().header.expect("a header").revision)
+    let response = client.revoke_lease(id).await?;
+    Ok(response.header.expect("a header").revision)
 }
 
 async fn time_to_live(client: &Client, id: i64) -> LeaseTimeToLiveResponse {
@@ -52,16 +40,6 @@ async fn leases(client: &Client) -> Vec<i64> {
         .await;
     let leases = response.expect("a response").into_inner().leases;
     leases.into_iter().map(|lease| lease.id).collect()
-}
-
-async fn put_with_lease(client: &Client, key: &str, lease: i64) -> Result<i64, Status> {
-    let request = PutRequest {
-        key: key.to_owned().into(),
-        lease,
-        ..Default::default()
-    };
-    let response = client.kv.clone().put(request).await?.into_inner();
-    Ok(response.header.expect("a header").revision)
 }
 
 async fn keys(client: &Client) -> Vec<String> {
@@ -105,18 +83,13 @@ impl KeepAliveStream {
     }
 }
 
-fn assert_error<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str) {
-    let status = result.expect_err("an error");
-    assert_eq!((status.code(), status.message()), (code, text));
-}
-
 /// [LE-1], [LE-2], [LE-10]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grant_validates_id_and_ttl() {
     for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
-        let granted = grant(&client, 77, 100).await.expect("granted");
+        let granted = client.grant_lease(77, 100).await.expect("granted");
         assert_eq!((granted.id, granted.ttl), (77, 100), "{product:?}");
         let header = granted.header.expect("a header");
         assert_eq!(
@@ -124,23 +97,26 @@ async fn grant_validates_id_and_ttl() {
             "{product:?}: a lease creates no revision"
         );
         assert_error(
-            grant(&client, 77, 100).await,
+            client.grant_lease(77, 100).await,
             Code::FailedPrecondition,
             "etcdserver: lease already exists",
         );
         assert_error(
-            grant(&client, 78, 9_000_000_001).await,
+            client.grant_lease(78, 9_000_000_001).await,
             Code::OutOfRange,
             "etcdserver: too large lease TTL",
         );
-        let longest = grant(&client, 78, 9_000_000_000).await.expect("granted");
+        let longest = client
+            .grant_lease(78, 9_000_000_000)
+            .await
+            .expect("granted");
         assert_eq!(longest.ttl, 9_000_000_000, "{product:?}");
         for ttl in [0, -5, TTL_MIN] {
-            let chosen = grant(&client, 0, ttl).await.expect("granted");
+            let chosen = client.grant_lease(0, ttl).await.expect("granted");
             assert!(chosen.id > 0, "{product:?}: {}", chosen.id);
             assert_eq!(chosen.ttl, TTL_MIN, "{product:?}");
         }
-        let negative = grant(&client, -4, 60).await.expect("granted");
+        let negative = client.grant_lease(-4, 60).await.expect("granted");
         assert_eq!(negative.id, -4, "{product:?}");
     }
 }
@@ -157,17 +133,15 @@ async fn a_revocation_deletes_the_keys_in_one_revision() {
             "etcdserver: requested lease not found",
         );
         assert_error(
-            put_with_lease(&client, "k", 5).await,
+            client.put_with_lease("k", "", 5).await,
             Code::NotFound,
             "etcdserver: requested lease not found",
         );
-        grant(&client, 5, 100).await.expect("granted");
+        client.grant_lease(5, 100).await.expect("granted");
         assert_eq!(revoke(&client, 5).await.expect("revoked"), 1, "{product:?}");
-        grant(&client, 5, 100).await.expect("granted");
+        client.grant_lease(5, 100).await.expect("granted");
         for key in ["b", "a", "c"] {
-            put_with_lease(&client, key, 5)
-                .await
-                .expect("an existing lease");
+            client.put_with_lease(key, "", 5).await.expect("a put");
         }
         client.put("c", "without").await.expect("a put");
         let before = client.put("d", "").await.expect("a put");
@@ -189,14 +163,10 @@ async fn time_to_live_reports_remaining_ttl_and_keys() {
         assert_eq!((unknown.ttl, unknown.granted_ttl), (-1, 0), "{product:?}");
         assert_eq!(unknown.id, 5, "{product:?}");
         for (id, ttl) in [(1, 300), (2, 100), (3, 200)] {
-            grant(&client, id, ttl).await.expect("granted");
+            client.grant_lease(id, ttl).await.expect("granted");
         }
-        put_with_lease(&client, "a", 2)
-            .await
-            .expect("an existing lease");
-        put_with_lease(&client, "b", 2)
-            .await
-            .expect("an existing lease");
+        client.put_with_lease("a", "", 2).await.expect("a put");
+        client.put_with_lease("b", "", 2).await.expect("a put");
         let mut reported = time_to_live(&client, 2).await;
         assert!(
             (90..100).contains(&reported.ttl),
@@ -221,8 +191,8 @@ async fn keepalive_responds_in_order_and_ends_on_half_close() {
     for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
-        grant(&client, 1, 50).await.expect("granted");
-        grant(&client, 2, 60).await.expect("granted");
+        client.grant_lease(1, 50).await.expect("granted");
+        client.grant_lease(2, 60).await.expect("granted");
         client.put("a", "").await.expect("a put");
         let mut renewals = KeepAliveStream::open(&client, 2).await;
         for id in [9, 1, 2] {
@@ -252,10 +222,11 @@ async fn leases_expire_in_order_unless_renewed() {
         let member = Member::start(product).await;
         let client = member.client();
         for (id, ttl) in [(1, 9), (2, 3), (3, 6), (4, 4)] {
-            grant(&client, id, ttl).await.expect("granted");
-            put_with_lease(&client, &format!("key-{id}"), id)
+            client.grant_lease(id, ttl).await.expect("granted");
+            client
+                .put_with_lease(format!("key-{id}"), "", id)
                 .await
-                .expect("an existing lease");
+                .expect("a put");
         }
         let mut renewals = KeepAliveStream::open(&client, 4).await;
         assert_eq!(renewals.next_response().await.ttl, 4, "{product:?}");
@@ -293,9 +264,9 @@ async fn leases_expire_in_order_unless_renewed() {
 async fn election_timeout_is_not_added_to_ttl_of_lease_granted_by_current_leader() {
     let flags = ["--heartbeat-interval=100", "--election-timeout=3000"];
     for product in both_products() {
-        let member = Member::start_on(product, MemberDir::new(), &flags).await;
+        let member = Member::start_with(product, &flags).await;
         let client = member.client();
-        grant(&client, 1, 20).await.expect("granted");
+        client.grant_lease(1, 20).await.expect("granted");
         let reported = time_to_live(&client, 1).await;
         assert!(reported.ttl <= 20, "{product:?}: {}", reported.ttl);
     }
@@ -307,14 +278,10 @@ async fn leases_survive_restart_and_still_expire() {
     for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
-        grant(&client, 1, 5).await.expect("granted");
-        grant(&client, 2, 1000).await.expect("granted");
-        put_with_lease(&client, "short", 1)
-            .await
-            .expect("an existing lease");
-        put_with_lease(&client, "long", 2)
-            .await
-            .expect("an existing lease");
+        client.grant_lease(1, 5).await.expect("granted");
+        client.grant_lease(2, 1000).await.expect("granted");
+        client.put_with_lease("short", "", 1).await.expect("a put");
+        client.put_with_lease("long", "", 2).await.expect("a put");
         let dir = member.kill();
         let member = Member::start_on(product, dir, &[]).await;
         let client = member.client();
@@ -340,14 +307,10 @@ async fn leases_survive_migration_to_and_from_etcd() {
     for (from, to) in [(ours, theirs), (theirs, ours)] {
         let member = Member::start(from).await;
         let client = member.client();
-        grant(&client, 3, 600).await.expect("granted");
-        grant(&client, 4, 2).await.expect("granted");
-        put_with_lease(&client, "a", 3)
-            .await
-            .expect("an existing lease");
-        put_with_lease(&client, "b", 4)
-            .await
-            .expect("an existing lease");
+        client.grant_lease(3, 600).await.expect("granted");
+        client.grant_lease(4, 2).await.expect("granted");
+        client.put_with_lease("a", "", 3).await.expect("a put");
+        client.put_with_lease("b", "", 4).await.expect("a put");
         member.lower_for_etcd_3_5().await;
         let dir = member.stop();
         let member = Member::start_on(to, dir, &[]).await;
@@ -376,7 +339,7 @@ async fn leases_survive_migration_to_and_from_etcd() {
 async fn hundred_thousand_idle_leases_use_little_cpu() {
     const LEASES: i64 = 100_000;
     const CONCURRENCY: i64 = 200;
-    let member = Member::start_on(Product::subject(), MemberDir::new(), &[]).await;
+    let member = Member::start(Product::subject()).await;
     let client = member.client();
     let run_batch = async |first: i64, ttl: Option<i64>| {
         let mut calls = tokio::task::JoinSet::new();
@@ -384,7 +347,7 @@ async fn hundred_thousand_idle_leases_use_little_cpu() {
             let client = client.clone();
             calls.spawn(async move {
                 match ttl {
-                    Some(ttl) => drop(grant(&client, id, ttl).await.expect("granted")),
+                    Some(ttl) => drop(client.grant_lease(id, ttl).await.expect("granted")),
                     None => drop(revoke(&client, id).await.expect("revoked")),
                 }
             });
@@ -415,9 +378,9 @@ async fn lease_metrics_count_operations() {
     for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
-        grant(&client, 1, 100).await.expect("granted");
-        grant(&client, 2, 2).await.expect("granted");
-        grant(&client, 3, 5).await.expect("granted");
+        client.grant_lease(1, 100).await.expect("granted");
+        client.grant_lease(2, 2).await.expect("granted");
+        client.grant_lease(3, 5).await.expect("granted");
         revoke(&client, 3).await.expect("revoked");
         let mut renewals = KeepAliveStream::open(&client, 1).await;
         renewals.next_response().await;

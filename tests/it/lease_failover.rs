@@ -7,9 +7,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry, retry_delete};
 use holdfast_tests::member::Product;
 use nix::sys::signal::Signal;
-use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, MoveLeaderRequest, PutRequest,
-};
+use proto::etcdserverpb::{LeaseKeepAliveRequest, MoveLeaderRequest};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::Status;
@@ -19,13 +17,11 @@ use holdfast_tests::watch_session::{WatchSession, watch};
 const HOLDFAST_CLUSTER: [Product; 3] = [Product::Holdfast; 3];
 
 pub(crate) async fn grant(client: &Client, id: i64, ttl: i64) -> Result<(), Status> {
-    let request = LeaseGrantRequest { id, ttl };
-    client.lease.clone().lease_grant(request).await.map(drop)
+    client.grant_lease(id, ttl).await.map(drop)
 }
 
 async fn revoke(client: &Client, id: i64) -> Result<(), Status> {
-    let request = LeaseRevokeRequest { id };
-    client.lease.clone().lease_revoke(request).await.map(drop)
+    client.revoke_lease(id).await.map(drop)
 }
 
 /// Renews leases and returns their TTLs; 0 for a lease that does not exist.
@@ -45,17 +41,11 @@ pub(crate) async fn renew(client: &Client, ids: &[i64]) -> Result<Vec<i64>, Stat
 }
 
 pub(crate) async fn put_with_lease(client: &Client, key: String, lease: i64) {
-    let request = PutRequest {
-        key: key.into(),
-        lease,
-        ..Default::default()
-    };
-    client.kv.clone().put(request).await.expect("a put");
+    client.put_with_lease(key, "", lease).await.expect("a put");
 }
 
 async fn transfer_leadership(cluster: &Cluster, from: usize, to: usize) {
-    let status = cluster.members[to].client().status().await;
-    let target_id = status.header.expect("a header").member_id;
+    let target_id = cluster.members[to].id().await;
     let mut calls = cluster.members[from].client().maintenance;
     let moved = calls.move_leader(MoveLeaderRequest { target_id }).await;
     moved.expect("it is the leader");

@@ -8,16 +8,15 @@ use bytes::Bytes;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry};
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::requests;
 use nix::sys::signal::Signal;
 use prost::Message;
 use proto::authpb::Permission;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleGrantPermissionRequest, Compare, InternalRaftRequest,
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
-    RequestHeader, RequestOp, TxnRequest,
+    RequestHeader, TxnRequest,
 };
 use state_machine::{LogPosition, StateMachine, StateMachineSettings};
 use storage::Store;
@@ -26,16 +25,6 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::lease_failover::{grant, renew};
-
-fn put(key: String) -> RequestOp {
-    let put = PutRequest {
-        key: key.into(),
-        ..Default::default()
-    };
-    RequestOp {
-        request: Some(Operation::RequestPut(put)),
-    }
-}
 
 async fn leases(client: &Client) -> Vec<i64> {
     let mut lease = client.lease.clone();
@@ -66,7 +55,7 @@ async fn grant_all(client: &Client, count: i64, ttl: i64) -> Result<(), Status> 
 async fn new_leader_does_not_extend_ttls_of_many_leases() {
     const LEASES: i64 = 1_600;
     let flags = ["--unsafe-no-fsync"];
-    let mut member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let mut member = Member::start_with(Product::Holdfast, &flags).await;
     grant_all(&member.client(), LEASES, 600)
         .await
         .expect("granted");
@@ -90,7 +79,7 @@ async fn thousands_of_expired_leases_are_revoked_within_a_few_seconds() {
     const LEASES: i64 = 6_000;
     const NEW: i64 = LEASES + 1;
     let flags = ["--unsafe-no-fsync"];
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let member = Member::start_with(Product::Holdfast, &flags).await;
     let client = member.client();
     let mut ttl = 2;
     retry(async || {
@@ -170,11 +159,12 @@ async fn keepalive_waits_for_pending_revocation_but_not_for_slow_entry() {
     let cluster = Cluster::start(&[Product::Holdfast; 2], &flags).await;
     let client = cluster.leader().await.client();
     for batch in 0..40 {
-        let txn = TxnRequest {
-            success: (0..128).map(|n| put(format!("k/{batch}/{n}"))).collect(),
-            ..Default::default()
-        };
-        client.kv.clone().txn(txn).await.expect("a transaction");
+        let txn = requests::txn(
+            (0..128)
+                .map(|n| requests::op_put(format!("k/{batch}/{n}"), ""))
+                .collect(),
+        );
+        client.txn(txn).await.expect("a transaction");
     }
     // Each compare reads all keys.
     let compare = Compare {
@@ -186,7 +176,7 @@ async fn keepalive_waits_for_pending_revocation_but_not_for_slow_entry() {
     };
     let long = TxnRequest {
         compare: vec![compare; 128],
-        success: vec![put("done".into())],
+        success: vec![requests::op_put("done", "")],
         failure: Vec::new(),
     };
     // The entry may be applied before the keepalives arrive; such an attempt proves nothing and is retried.

@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::curl::try_curl;
 use holdfast_tests::file_system::FileSystem;
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member::{Member, Product, both_products, free_port};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::network::Network;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
@@ -22,10 +23,6 @@ const START_TRIES_MAX: u32 = 1_200;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// On loopback, a connection succeeds immediately or never.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
-
-fn both_products() -> [Product; 2] {
-    [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
-}
 
 /// A server with only the flags of its test. Dropping the value kills it.
 struct Server {
@@ -201,10 +198,7 @@ async fn one_port_serves_http_and_https() {
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     let authority = certificates.path("ca.crt");
-    let (certificate, key) = (
-        certificates.path("server.crt"),
-        certificates.path("server.key"),
-    );
+    let [certificate, key] = ["server.crt", "server.key"].map(|name| certificates.path(name));
     for product in both_products() {
         let port = free_port();
         let (plain, secure) = (
@@ -426,5 +420,5 @@ async fn members_bootstrap_through_discovery() {
     let status = late.child.wait().expect("an exit status");
     let log = fs::read_to_string(&late.log).expect("a log");
     assert_eq!(status.code(), Some(1), "{log}");
-    assert!(log.contains("cluster is full"), "{log}");
+    assert_contains(&log, "cluster is full");
 }

@@ -4,15 +4,13 @@ use std::time::Duration;
 
 use holdfast_tests::calls::call;
 use holdfast_tests::client::Client;
-use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
-use holdfast_tests::tools::EtcdVersion;
+use holdfast_tests::member::{Member, Product, both_products};
+use holdfast_tests::requests;
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, CompactionRequest, DefragmentRequest, DeleteRangeRequest,
-    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest,
-    TxnRequest,
+    AlarmRequest, AlarmResponse, CompactionRequest, DefragmentRequest, LeaseGrantRequest,
+    LeaseRevokeRequest, RangeRequest, SnapshotRequest, TxnRequest,
 };
 use tonic::{Code, Status};
 
@@ -24,10 +22,6 @@ const CORRUPT_ALARM: i32 = 2;
 const GET: i32 = 0;
 const ACTIVATE: i32 = 1;
 const DEACTIVATE: i32 = 2;
-
-fn both_products() -> [Product; 2] {
-    [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
-}
 
 async fn alarm(client: &Client, action: i32, member_id: u64, alarm: i32) -> Vec<(u64, i32)> {
     let request = AlarmRequest {
@@ -49,25 +43,11 @@ async fn try_all_requests(client: &Client) -> Vec<(&'static str, String)> {
             Err(status) => status.message().to_owned(),
         }
     }
-    let op = |operation| RequestOp {
-        request: Some(operation),
-    };
-    let txn = |operation| TxnRequest {
-        success: vec![op(operation)],
-        ..Default::default()
-    };
-    let put = PutRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
-    let delete = DeleteRangeRequest {
-        key: "nothing".into(),
-        ..Default::default()
-    };
-    let range = RangeRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
+
+    let txn = |operation| requests::txn(vec![requests::op(operation)]);
+    let put = requests::put("a", "");
+    let delete = requests::delete("nothing", "");
+    let range = requests::get("a");
     let mut kv = client.kv.clone();
     let mut lease = client.lease.clone();
     let grant = LeaseGrantRequest { id: 0, ttl: 100 };
@@ -186,7 +166,7 @@ async fn alarms_block_requests_until_cleared() {
 async fn reaching_quota_raises_nospace_alarm() {
     for product in both_products() {
         let quota = ["--quota-backend-bytes", "1000000"];
-        let member = Member::start_on(product, MemberDir::new(), &quota).await;
+        let member = Member::start_with(product, &quota).await;
         let client = member.client();
         let mut writes = 0;
         let refused = loop {
@@ -211,13 +191,8 @@ async fn reaching_quota_raises_nospace_alarm() {
             .await
             .expect_err("no key");
         assert_eq!(empty.message(), NO_SPACE, "{product:?}");
-        let all = DeleteRangeRequest {
-            key: "key".into(),
-            range_end: "kez".into(),
-            prev_kv: false,
-        };
-        let deleted = client.kv.clone().delete_range(all).await.expect("a delete");
-        assert!(deleted.get_ref().deleted > 10, "{product:?}");
+        let deleted = client.delete("key", "kez").await.expect("a delete");
+        assert!(deleted.deleted > 10, "{product:?}");
     }
 }
 
@@ -227,7 +202,7 @@ async fn small_quota_allows_puts_after_defrag() {
     let quota = (13 * 4096).to_string();
     let flags = ["--quota-backend-bytes", quota.as_str()];
     for product in both_products() {
-        let member = Member::start_on(product, MemberDir::new(), &flags).await;
+        let member = Member::start_with(product, &flags).await;
         let client = member.client();
         for round in 0..5 {
             let refused = loop {
@@ -237,12 +212,7 @@ async fn small_quota_allows_puts_after_defrag() {
             };
             assert_eq!(refused.message(), NO_SPACE, "{product:?}");
             let header = client.all_keys().await.header.expect("a header");
-            let request = CompactionRequest {
-                revision: header.revision,
-                physical: true,
-            };
-            let compacted = client.kv.clone().compact(request).await;
-            compacted.expect("a compaction");
+            client.compact(header.revision).await.expect("a compaction");
             let defragment = DefragmentRequest::default();
             let defragmented = client.maintenance.clone().defragment(defragment).await;
             defragmented.expect("a defragmentation");
@@ -321,25 +291,14 @@ async fn response_headers_carry_the_revision() {
                 .as_str()
                 .map_or(0, |text| text.parse().expect("a number"))
         };
-        let put = |key: &str| PutRequest {
-            key: key.to_owned().into(),
-            ..Default::default()
-        };
-        let delete = |key: &str| DeleteRangeRequest {
-            key: key.to_owned().into(),
-            ..Default::default()
-        };
+        let put = |key: &str| requests::put(key.to_owned(), "");
+        let delete = |key: &str| requests::delete(key.to_owned(), "");
         let old = RangeRequest {
             key: "a".into(),
             revision: 2,
             ..Default::default()
         };
-        let txn = TxnRequest {
-            success: vec![RequestOp {
-                request: Some(Operation::RequestPut(put("b"))),
-            }],
-            ..Default::default()
-        };
+        let txn = requests::txn(vec![requests::op(Operation::RequestPut(put("b")))]);
         let compaction = CompactionRequest {
             revision: 2,
             physical: false,

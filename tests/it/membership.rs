@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use consensus::{ConfigurationChange, ConfigurationChangeKind, NodeId};
 use futures_util::future::join_all;
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{Cluster, retry, retry_delete};
+use holdfast_tests::cluster::{Cluster, SMALL_LOG, retry, retry_delete};
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::raft_proposal::propose_change;
@@ -13,21 +14,13 @@ use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::WatchSession;
 use nix::sys::signal::Signal;
 use proto::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
-    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberPromoteRequest,
-    MemberRemoveRequest, PutRequest, WatchCreateRequest,
+    DefragmentRequest, LeaseKeepAliveRequest, MemberAddRequest, MemberAddResponse,
+    MemberPromoteRequest, MemberRemoveRequest, WatchCreateRequest,
 };
 use tonic::{Code, Status};
 
 const HOLDFAST: Product = Product::Holdfast;
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
-/// Flags that keep the log short, so that a lagging member soon needs a raft snapshot.
-const SMALL_LOG: [&str; 4] = [
-    "--snapshot-count",
-    "50",
-    "--experimental-snapshot-catchup-entries",
-    "10",
-];
 
 async fn add(client: &Client, url: &str, is_learner: bool) -> Result<MemberAddResponse, Status> {
     let request = MemberAddRequest {
@@ -36,11 +29,6 @@ async fn add(client: &Client, url: &str, is_learner: bool) -> Result<MemberAddRe
     };
     let response = client.cluster.clone().member_add(request).await;
     response.map(tonic::Response::into_inner)
-}
-
-async fn id_of(member: &Member) -> u64 {
-    let status = member.client().status().await;
-    status.header.expect("a header").member_id
 }
 
 /// [M2], [M4] While one of three members is down, not even a learner can be added. A learner gets no vote before it has
@@ -83,7 +71,7 @@ async fn learner_is_promoted_only_when_in_sync() {
         assert_eq!(promote(id).await, expected, "{of}");
         let expected = (Code::NotFound, "etcdserver: member not found".to_owned());
         assert_eq!(promote(7).await, expected, "{of}");
-        let voter = id_of(&cluster.members[index]).await;
+        let voter = cluster.members[index].id().await;
         let not_learner = "etcdserver: can only promote a learner member";
         let expected = (Code::FailedPrecondition, not_learner.to_owned());
         assert_eq!(promote(voter).await, expected, "{of}");
@@ -100,7 +88,7 @@ async fn recently_reconnected_member_cannot_be_removed() {
             let mut cluster = Cluster::start(&[product; 3], &[]).await;
             let leader = cluster.leader_index().await;
             let index = (leader + 1) % 3;
-            let id = id_of(&cluster.members[index]).await;
+            let id = cluster.members[index].id().await;
             let client = cluster.members[leader].client();
             cluster.members[index].kill_process();
             let began = tokio::time::Instant::now();
@@ -151,7 +139,7 @@ async fn learner_status_reports_is_learner() {
 async fn last_voter_cannot_be_removed() {
     let flags = ["--strict-reconfig-check=false"];
     let mut cluster = Cluster::start(&[HOLDFAST], &flags).await;
-    let own = id_of(&cluster.members[0]).await;
+    let own = cluster.members[0].id().await;
     let client = cluster.members[0].client();
     add(&client, "http://127.0.0.1:1", true)
         .await
@@ -174,9 +162,7 @@ async fn last_voter_cannot_be_removed() {
     };
     propose_change(&cluster.members[0], &change.encode()).await;
     client.put("k", "v").await.expect("a later put");
-    let list = MemberListRequest { linearizable: true };
-    let listed = client.cluster.clone().member_list(list).await;
-    let listed = listed.expect("a list").into_inner().members;
+    let listed = client.members().await.expect("a list");
     assert_eq!(listed.len(), 2, "{listed:?}");
     cluster.members[0].kill_process();
     cluster.members[0].launch();
@@ -219,9 +205,7 @@ async fn force_new_cluster_leaves_a_single_member() {
         let mut alone = Member::start_on(HOLDFAST, member.kill(), &["--force-new-cluster"]).await;
         let client = alone.client();
         assert_eq!(client.value_of("k").await, Some("v".into()));
-        let list = MemberListRequest { linearizable: true };
-        let listed = client.cluster.clone().member_list(list).await;
-        let listed = listed.expect("a list").into_inner().members;
+        let listed = client.members().await.expect("a list");
         assert_eq!(listed.len(), 1, "{listed:?}");
         client.put("k", "alone").await.expect("a put");
         // The member is still the only member after a restart.
@@ -236,7 +220,7 @@ async fn force_new_cluster_leaves_a_single_member() {
 async fn removed_member_cannot_rejoin_with_old_data() {
     for products in [[HOLDFAST, HOLDFAST, HOLDFAST], [ETCD, ETCD, HOLDFAST]] {
         let mut cluster = Cluster::start(&products, &[]).await;
-        let removed = id_of(&cluster.members[2]).await;
+        let removed = cluster.members[2].id().await;
         cluster.members[2].kill_process();
         let client = cluster.members[0].client();
         let removal = MemberRemoveRequest { id: removed };
@@ -246,10 +230,7 @@ async fn removed_member_cannot_rejoin_with_old_data() {
         back.launch();
         assert!(back.wait_for_exit(30).success(), "{products:?}");
         let log = back.log();
-        assert!(
-            log.contains("permanently removed from the cluster"),
-            "{log}"
-        );
+        assert_contains(&log, "permanently removed from the cluster");
         client.put("k", "v").await.expect("a put");
         cluster.wait_for_same_hash().await;
     }
@@ -349,12 +330,7 @@ async fn defrag_during_snapshot_install_loses_no_data() {
             let put = client.put(key, vec![b'v'; 2048]).await.expect("a put");
             revision = put.header.expect("a header").revision;
         }
-        let compaction = CompactionRequest {
-            revision,
-            physical: true,
-        };
-        let compacted = client.kv.clone().compact(compaction).await;
-        compacted.expect("a compaction");
+        client.compact(revision).await.expect("a compaction");
 
         let defragmenting: Vec<_> = (0..4)
             .map(|_| tokio::spawn(defragment_forever(cluster.members[lagging].client())))
@@ -421,19 +397,8 @@ async fn paused_leader_does_not_revoke_live_leases() {
     let cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
     let index = cluster.leader_index().await;
     let other = cluster.members[(index + 1) % 3].client();
-    let granted = LeaseGrantRequest { ttl: 2, id: 5 };
-    other
-        .lease
-        .clone()
-        .lease_grant(granted)
-        .await
-        .expect("a lease");
-    let put = PutRequest {
-        key: "leased".into(),
-        lease: 5,
-        ..Default::default()
-    };
-    other.kv.clone().put(put).await.expect("a put");
+    other.grant_lease(5, 2).await.expect("a lease");
+    other.put_with_lease("leased", "", 5).await.expect("a put");
     cluster.members[index].signal(Signal::SIGSTOP);
     for _ in 0..10 {
         let renew = async || {

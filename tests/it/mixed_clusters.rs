@@ -1,23 +1,19 @@
 //! Mixed clusters of Holdfast and each etcd release: every member serves requests, leads, is killed, and is replaced by
 //! the other product.
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{CORRUPTION_CHECKS, Cluster, ClusterOptions, retry, retry_delete};
+use holdfast_tests::cluster::{
+    CORRUPTION_CHECKS, Cluster, ClusterOptions, SMALL_LOG, retry, retry_delete,
+};
 use holdfast_tests::member::Product;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::{
-    self as wire, CompactionRequest, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest,
+    self as wire, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest,
 };
 use tokio::sync::watch;
 
 const HOLDFAST: Product = Product::Holdfast;
-/// Flags that keep the log short, so that a lagging member soon needs a raft snapshot.
-const SMALL_LOG: [&str; 4] = [
-    "--snapshot-count",
-    "50",
-    "--experimental-snapshot-catchup-entries",
-    "10",
-];
 
 /// The etcd releases that can share a cluster with Holdfast.
 fn etcd_releases() -> impl Iterator<Item = Product> {
@@ -80,8 +76,7 @@ async fn check_consistency(products: [Product; 3]) {
 
     // 3. Leadership moves from member to member.
     for index in 0..3 {
-        let target = cluster.members[index].client().status().await;
-        let target = target.header.expect("a header").member_id;
+        let target = cluster.members[index].id().await;
         let leader = cluster.leader().await.client();
         let moved = MoveLeaderRequest { target_id: target };
         leader
@@ -175,16 +170,7 @@ async fn lagging_member_catches_up_from_snapshot() {
                 let put = retry(async || client.put(key.clone(), value.clone()).await).await;
                 revision = put.header.expect("a header").revision;
             }
-            let compaction = CompactionRequest {
-                revision: revision - 50,
-                physical: true,
-            };
-            client
-                .kv
-                .clone()
-                .compact(compaction)
-                .await
-                .expect("a compaction");
+            client.compact(revision - 50).await.expect("a compaction");
             cluster.members[lagging].launch();
             cluster.wait_until_ready().await;
             let value = cluster.members[lagging].client().value_of("key99").await;
@@ -284,8 +270,7 @@ async fn write_until(
 /// Removes the oldest member, which then exits.
 async fn remove_oldest_member(cluster: &mut Cluster) {
     let mut leaving = cluster.members.remove(0);
-    let status = leaving.client().status().await;
-    let id = status.header.expect("a header").member_id;
+    let id = leaving.id().await;
     let client = cluster.members[0].client();
     let removal = MemberRemoveRequest { id };
     let mut calls = client.cluster.clone();
@@ -293,9 +278,6 @@ async fn remove_oldest_member(cluster: &mut Cluster) {
     leaving.wait_for_exit(20);
     if leaving.product() == HOLDFAST {
         let log = leaving.log();
-        assert!(
-            log.contains("permanently removed from the cluster"),
-            "{log}"
-        );
+        assert_contains(&log, "permanently removed from the cluster");
     }
 }

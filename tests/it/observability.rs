@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::cluster::retry;
 use holdfast_tests::dynamic_client::{Call, DynamicClient};
 use holdfast_tests::etcdctl::etcdctl;
@@ -141,7 +142,7 @@ async fn slow_request_logs_match_etcd() {
     ];
     let mut logged = Vec::new();
     for product in BOTH_PRODUCTS {
-        let member = Member::start_on(product, MemberDir::new(), &flags).await;
+        let member = Member::start_with(product, &flags).await;
         for (method, request) in &calls {
             call_ok(&member, method, request.clone()).await;
         }
@@ -191,7 +192,7 @@ fn normalize(value: &Value) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_put_is_counted_in_the_duration_histogram_of_every_request_stage() {
     let flags = ["--metrics=extensive"];
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let member = Member::start_with(Product::Holdfast, &flags).await;
     let before = Scrape::fetch(&member);
     for _ in 0..5 {
         call_ok(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
@@ -234,7 +235,7 @@ async fn log_messages_have_etcd_fields() {
     ];
     let mut found: Vec<BTreeMap<&str, BTreeSet<String>>> = Vec::new();
     for product in BOTH_PRODUCTS {
-        let member = Member::start_on(product, MemberDir::new(), &flags).await;
+        let member = Member::start_with(product, &flags).await;
         for _ in 0..6 {
             call_ok(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
         }
@@ -322,7 +323,7 @@ const ABSENT_FIELDS: [&str; 32] = [
 async fn metric_names_match_etcd() {
     let mut names = Vec::new();
     for product in BOTH_PRODUCTS {
-        let member = Member::start_on(product, MemberDir::new(), &["--metrics=extensive"]).await;
+        let member = Member::start_with(product, &["--metrics=extensive"]).await;
         call_ok(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
         call_ok(&member, "etcdserverpb.KV/Range", json!({"key": "aw=="})).await;
         let page = request("GET", &member.endpoint(), "/metrics").body;
@@ -356,7 +357,7 @@ async fn log_outputs_flag_is_honoured() {
     let member = Member::start_on(Product::subject(), dir, &[&flag]).await;
     line(&member, "ready to serve client requests").await;
     let log = std::fs::read_to_string(&file).expect("the file was made");
-    assert!(log.contains("ready to serve client requests"), "{log}");
+    assert_contains(&log, "ready to serve client requests");
 
     let flag = format!("--log-outputs={path}/not/there");
     let mut member = Member::spawn(Product::subject(), MemberDir::new(), &[&flag]);
@@ -386,7 +387,7 @@ async fn prefix_metrics_need_a_flag_once_authentication_is_on() {
     let listener = format!("127.0.0.1:{}", free_port());
     let urls = format!("--listen-metrics-urls=http://{listener}");
     let flags = ["--bcrypt-cost=4", &urls];
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let member = Member::start_with(Product::Holdfast, &flags).await;
     member.client().put("/secret/k", "v").await.expect("a put");
     let expected = BTreeSet::from([r#"{prefix="/secret/"} 1"#.to_owned()]);
     assert_eq!(prefix_keys(&listener).await, expected);

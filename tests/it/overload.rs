@@ -14,11 +14,10 @@ use holdfast_tests::dynamic_client::{
 };
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product, free_port};
-use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::requests;
 use holdfast_tests::rng::Rng;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use prost::Message;
-use proto::etcdserverpb::PutRequest;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -32,7 +31,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const GRPC: [(&str, &str); 2] = [("content-type", "application/grpc"), ("te", "trailers")];
 
 async fn start(flags: &[&str]) -> (Member, DynamicClient) {
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), flags).await;
+    let member = Member::start_with(Product::Holdfast, flags).await;
     member.client().put("a", "1").await.expect("a put");
     let connection = DynamicClient::connect(&member.endpoint()).await;
     (member, connection)
@@ -80,10 +79,7 @@ async fn stalled_handshakes_do_not_block_other_clients() {
     );
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
-    let (certificate, key) = (
-        certificates.path("server.crt"),
-        certificates.path("server.key"),
-    );
+    let [certificate, key] = ["server.crt", "server.key"].map(|name| certificates.path(name));
     let secure = TlsMember::start(
         Product::Holdfast,
         &["--cert-file", &certificate, "--key-file", &key],
@@ -210,11 +206,7 @@ async fn message_can_be_split_across_frames() {
     for (bytes, cuts) in [(20, 40), (200_000, 3)] {
         for cut in 0..cuts {
             let value = vec![b'a' + cut as u8; bytes];
-            let put = PutRequest {
-                key: "pieces".into(),
-                value: value.clone().into(),
-                ..Default::default()
-            };
+            let put = requests::put("pieces", value.clone());
             let body = framed(0, &put.encode_to_vec());
             let at = body.len().min(cut * bytes / 20);
             let chunks = [body.slice(..at), body.slice(at..)];

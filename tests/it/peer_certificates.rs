@@ -5,10 +5,30 @@ use holdfast_tests::curl::try_curl;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 
+use crate::certificate_kinds::self_signed;
 use crate::tls::Certificates;
 
 const HOLDFAST: Product = Product::Holdfast;
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
+
+fn https() -> ClusterOptions<'static> {
+    ClusterOptions {
+        https: true,
+        ..ClusterOptions::default()
+    }
+}
+
+fn mutual_tls_flags<'a>(certificate: &'a str, key: &'a str, authority: &'a str) -> [&'a str; 7] {
+    [
+        "--peer-cert-file",
+        certificate,
+        "--peer-key-file",
+        key,
+        "--peer-trusted-ca-file",
+        authority,
+        "--peer-client-cert-auth",
+    ]
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_use_mutual_tls() {
@@ -16,20 +36,8 @@ async fn peers_use_mutual_tls() {
     certificates.issue("peer", "ca", "peer");
     let [certificate, key, authority] =
         ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
-    let flags = [
-        "--peer-cert-file",
-        &certificate,
-        "--peer-key-file",
-        &key,
-        "--peer-trusted-ca-file",
-        &authority,
-        "--peer-client-cert-auth",
-    ];
-    let surroundings = ClusterOptions {
-        https: true,
-        ..ClusterOptions::default()
-    };
-    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, surroundings).await;
+    let flags = mutual_tls_flags(&certificate, &key, &authority);
+    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
     write_through_all_members(&cluster).await;
     for member in &cluster.members {
         let url = format!("https://{}/members", member.dir().peer_endpoint());
@@ -81,20 +89,8 @@ async fn peer_certificate_san_must_match_the_host() {
     }
     let [certificate, key, authority] =
         ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
-    let flags = [
-        "--peer-cert-file",
-        &certificate,
-        "--peer-key-file",
-        &key,
-        "--peer-trusted-ca-file",
-        &authority,
-        "--peer-client-cert-auth",
-    ];
-    let surroundings = ClusterOptions {
-        https: true,
-        ..ClusterOptions::default()
-    };
-    let cluster = Cluster::start_in(&[HOLDFAST, ETCD], &flags, surroundings).await;
+    let flags = mutual_tls_flags(&certificate, &key, &authority);
+    let cluster = Cluster::start_in(&[HOLDFAST, ETCD], &flags, https()).await;
     for (name, _, expected) in rows {
         for member in &cluster.members {
             let found = is_accepted(member, &certificates, name);
@@ -103,7 +99,7 @@ async fn peer_certificate_san_must_match_the_host() {
     }
     let mut flags = flags.to_vec();
     flags.push("--experimental-peer-skip-client-san-verification");
-    let cluster = Cluster::start_in(&[HOLDFAST, ETCD], &flags, surroundings).await;
+    let cluster = Cluster::start_in(&[HOLDFAST, ETCD], &flags, https()).await;
     for member in &cluster.members {
         let product = member.product();
         assert!(
@@ -117,40 +113,14 @@ async fn peer_certificate_san_must_match_the_host() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shared_self_signed_certificate_works_as_ca_and_leaf() {
     let certificates = Certificates::new();
-    certificates.openssl(&[
-        "req",
-        "-x509",
-        "-newkey",
-        "ec",
-        "-pkeyopt",
-        "ec_paramgen_curve:P-521",
-        "-nodes",
-        "-days",
-        "30",
-        "-subj",
-        "/CN=all",
-        "-addext",
-        "subjectAltName=IP:127.0.0.1",
-        "-keyout",
-        "all.key",
-        "-out",
-        "all.crt",
-    ]);
+    self_signed(
+        &certificates,
+        "all",
+        "-newkey ec -pkeyopt ec_paramgen_curve:P-521",
+    );
     let [certificate, key] = ["all.crt", "all.key"].map(|name| certificates.path(name));
-    let flags = [
-        "--peer-cert-file",
-        &certificate,
-        "--peer-key-file",
-        &key,
-        "--peer-trusted-ca-file",
-        &certificate,
-        "--peer-client-cert-auth",
-    ];
-    let surroundings = ClusterOptions {
-        https: true,
-        ..ClusterOptions::default()
-    };
-    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, surroundings).await;
+    let flags = mutual_tls_flags(&certificate, &key, &certificate);
+    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
     write_through_all_members(&cluster).await;
 }
 
@@ -162,27 +132,19 @@ async fn peers_fall_back_to_system_ca_store() {
     let [certificate, key, authority] =
         ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
     let flags = ["--peer-cert-file", &certificate, "--peer-key-file", &key];
-    let surroundings = ClusterOptions {
+    let options = ClusterOptions {
         https: true,
         environment: &[("SSL_CERT_FILE", &authority)],
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, surroundings).await;
+    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, options).await;
     write_through_all_members(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_auto_tls_works() {
-    let surroundings = ClusterOptions {
-        https: true,
-        ..ClusterOptions::default()
-    };
-    let cluster = Cluster::start_in(
-        &[HOLDFAST, ETCD, HOLDFAST],
-        &["--peer-auto-tls"],
-        surroundings,
-    )
-    .await;
+    let cluster =
+        Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &["--peer-auto-tls"], https()).await;
     write_through_all_members(&cluster).await;
 }
 

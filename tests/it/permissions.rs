@@ -487,7 +487,7 @@ async fn every_rpc_enforces_its_permissions() {
                     let response = fixture.connections[connection].call(&call).await;
                     if outcome(&response.text) != row[caller] {
                         wrong.push(format!(
-                            "door {connection}, {protocol:?}, {name:?}: {method} {request}: {} instead of {:?}",
+                            "connection {connection}, {protocol:?}, {name:?}: {method} {request}: {} instead of {:?}",
                             response.text, row[caller]
                         ));
                     }

@@ -2,6 +2,7 @@
 
 use holdfast_tests::client::Client;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
@@ -20,11 +21,7 @@ async fn stream_chunks(
 }
 
 fn all() -> RangeRequest {
-    RangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..Default::default()
-    }
+    requests::range("k", "l")
 }
 
 async fn populated_member() -> (Member, Client) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::member::{Member, Product};
@@ -12,7 +13,7 @@ use holdfast_tests::offline_tool::run;
 use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use prost::Message;
-use proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb::RangeRequest;
 use proto::holdfastpb::past_client::PastClient;
 use proto::holdfastpb::{
     PastEntry, PastLogRequest, PastLogResponse, PastMoment, PastRevisionRequest,
@@ -70,23 +71,15 @@ async fn write_something(client: &Client, rng: &mut Rng) {
     let key = format!("k/{:02}", rng.below(40));
     match rng.below(5) {
         0 => {
-            let request = DeleteRangeRequest {
-                key: key.into(),
-                ..Default::default()
-            };
-            let deleted = client.kv.clone().delete_range(request).await;
+            let deleted = client.delete(key, "").await;
             deleted.expect("a delete");
         }
         1 => {
-            let grant = LeaseGrantRequest { ttl: 1_000, id: 0 };
-            let granted = client.lease.clone().lease_grant(grant).await;
-            let put = PutRequest {
-                key: key.into(),
-                value: "leased".into(),
-                lease: granted.expect("a lease").into_inner().id,
-                ..Default::default()
-            };
-            client.kv.clone().put(put).await.expect("a put");
+            let granted = client.grant_lease(0, 1_000).await;
+            client
+                .put_with_lease(key, "leased", granted.expect("a lease").id)
+                .await
+                .expect("a put");
         }
         _ => {
             let value = vec![b'v'; rng.below(3_000) as usize];
@@ -215,22 +208,19 @@ async fn replay_rejects_log_gap_and_too_new_backup() {
     };
     write(&entries);
     let error = until(&format!("@{began}")).failure(2);
-    assert!(error.contains("use an older one"), "{error}");
+    assert_contains(&error, "use an older one");
     tokio::time::sleep(Duration::from_secs(1)).await;
     let error = until("0s").failure(2);
-    assert!(error.contains("the log ends before that time"), "{error}");
+    assert_contains(&error, "the log ends before that time");
     let report = until("latest").success();
-    assert!(
-        report.contains("after 3 entries of the log, which ends at"),
-        "{report}"
-    );
+    assert_contains(&report, "after 3 entries of the log, which ends at");
     std::fs::remove_file(&output).expect("removed");
     entries.retain(|entry| entry.index != index + 2);
     write(&entries);
     let error = until("0s").failure(3);
-    assert!(error.contains("the log has no entries between"), "{error}");
+    assert_contains(&error, "the log has no entries between");
     let error = until("tomorrow").failure(2);
-    assert!(error.contains("expected a time such as"), "{error}");
+    assert_contains(&error, "expected a time such as");
 }
 
 /// A client gets an error if its copy of the log has diverged, or if it requests compacted entries.
@@ -273,11 +263,7 @@ async fn undo_reverts_keys_to_a_point_in_time() {
         last = newest("/tick");
     }
     client.put("/a/changed", "new").await.expect("a put");
-    let delete = DeleteRangeRequest {
-        key: "/a/deleted".into(),
-        ..Default::default()
-    };
-    client.kv.clone().delete_range(delete).await.expect("gone");
+    client.delete("/a/deleted", "").await.expect("gone");
     client.put("/a/new", "x").await.expect("a put");
 
     let report = tool(&["diff", "/a/", "--since", &last]).success();
@@ -296,9 +282,9 @@ async fn undo_reverts_keys_to_a_point_in_time() {
     assert_eq!(client.value_of("/a/new").await, None);
     // No keys existed before the cluster was created.
     let report = tool(&["undo", "/b", "--to", "3 days ago"]).success();
-    assert!(report.contains("\ndelete   /b  (written 20"), "{report}");
+    assert_contains(&report, "\ndelete   /b  (written 20");
     tool(&["undo", "/a/"]).failure(2);
     let etcd = Member::start(Product::Etcd(EtcdVersion::V3_7)).await;
     let error = run(["diff", "--since", "1m", "--endpoints", &etcd.endpoint()]).failure(1);
-    assert!(error.contains("etcd, which stores no times"), "{error}");
+    assert_contains(&error, "etcd, which stores no times");
 }

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use holdfast_tests::assertions::assert_error;
 use holdfast_tests::client::Client;
-use holdfast_tests::member::{Member, Product};
-use holdfast_tests::tools::EtcdVersion;
+use holdfast_tests::member::{Member, Product, both_products};
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{
     DowngradeRequest, HashRequest, Member as MemberMessage, MemberAddRequest, MemberListRequest,
@@ -18,15 +18,6 @@ const MEMBER_NOT_FOUND: &str = "etcdserver: member not found";
 const PEER_URL_EXISTS: &str = "etcdserver: Peer URLs already exists";
 const NOT_ENOUGH_STARTED: &str =
     "etcdserver: re-configuration failed due to not enough started members";
-
-fn both_products() -> [Product; 2] {
-    [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
-}
-
-fn assert_error<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str) {
-    let status = result.expect_err("an error");
-    assert_eq!((status.code(), status.message()), (code, text));
-}
 
 async fn list(client: &Client, linearizable: bool) -> Vec<MemberMessage> {
     let request = MemberListRequest { linearizable };

@@ -7,15 +7,11 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::retry;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use proto::etcdserverpb::alarm_request::AlarmAction;
-use proto::etcdserverpb::request_op::Request as Operation;
-use proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest,
-    RequestOp, StatusResponse, TxnRequest,
-};
+use proto::etcdserverpb::{AlarmRequest, AlarmType, DefragmentRequest, StatusResponse};
 use tonic::Status;
 
 const KEYS: u32 = 2_000;
@@ -43,11 +39,7 @@ async fn write(client: &Client, rounds: std::ops::Range<u32>) {
             }
             let mut kv = client.kv.clone();
             running.spawn(async move {
-                let put = PutRequest {
-                    key: key(number).into(),
-                    value: value(number, round),
-                    ..Default::default()
-                };
+                let put = requests::put(key(number), value(number, round));
                 kv.put(put).await.expect("a put");
             });
         }
@@ -57,11 +49,7 @@ async fn write(client: &Client, rounds: std::ops::Range<u32>) {
 
 async fn compact(client: &Client) {
     let revision = client.all_keys().await.header.expect("a header").revision;
-    let request = CompactionRequest {
-        revision,
-        physical: true,
-    };
-    client.kv.clone().compact(request).await.expect("compacted");
+    client.compact(revision).await.expect("compacted");
 }
 
 /// Waits until the database file is at most `percent` percent larger than its content.
@@ -141,33 +129,15 @@ async fn file_shrinks_automatically_after_compaction() {
 async fn fragment_pages(client: &Client, keys: u32, one_in: usize) -> i64 {
     const KEYS_IN_A_TXN: usize = 100;
     let numbers: Vec<u32> = (0..keys).collect();
-    let txn = async |operations: Vec<Operation>| {
-        let success = operations.into_iter().map(|operation| RequestOp {
-            request: Some(operation),
-        });
-        let request = TxnRequest {
-            success: success.collect(),
-            ..Default::default()
-        };
-        client.kv.clone().txn(request).await.expect("a txn");
+    let txn = async |operations| {
+        client.txn(requests::txn(operations)).await.expect("a txn");
     };
     for some in numbers.chunks(KEYS_IN_A_TXN) {
-        let put = |number: &u32| {
-            Operation::RequestPut(PutRequest {
-                key: key(*number).into(),
-                value: vec![b'v'; 400].into(),
-                ..Default::default()
-            })
-        };
+        let put = |number: &u32| requests::op_put(key(*number), vec![b'v'; 400]);
         txn(some.iter().map(put).collect()).await;
     }
     for some in numbers.chunks(KEYS_IN_A_TXN * one_in) {
-        let delete = |number: &u32| {
-            Operation::RequestDeleteRange(DeleteRangeRequest {
-                key: key(*number).into(),
-                ..Default::default()
-            })
-        };
+        let delete = |number: &u32| requests::op_delete(key(*number), "");
         txn(some.iter().step_by(one_in).map(delete).collect()).await;
     }
     let large = client.status().await.db_size;
@@ -250,7 +220,7 @@ async fn reclaiming_space_under_load_loses_no_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defragment_returns_after_the_file_has_shrunk() {
     let flags = ["--space-return=false"];
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let member = Member::start_with(Product::Holdfast, &flags).await;
     let client = member.client();
     write(&client, 0..4).await;
     let large = client.status().await.db_size;
@@ -261,11 +231,7 @@ async fn defragment_returns_after_the_file_has_shrunk() {
         unchanged.db_size > large * 9 / 10,
         "the space was reclaimed although that is disabled: {unchanged:?}"
     );
-    let mut maintenance = client.maintenance.clone();
-    maintenance
-        .defragment(DefragmentRequest {})
-        .await
-        .expect("defragmented");
+    client.defragment().await.expect("defragmented");
     let status = client.status().await;
     assert!(
         status.db_size <= status.db_size_in_use * 11 / 10,
@@ -285,14 +251,10 @@ async fn nospace_alarm_auto_disarms_only_if_enabled() {
         let quota = (30 << 20).to_string();
         let disarm = format!("--nospace-auto-disarm={wanted}");
         let flags = ["--quota-backend-bytes", quota.as_str(), disarm.as_str()];
-        let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+        let member = Member::start_with(Product::Holdfast, &flags).await;
         let client = member.client();
         let full = loop {
-            let put = PutRequest {
-                key: "big".into(),
-                value: vec![7; 1_000_000].into(),
-                ..Default::default()
-            };
+            let put = requests::put("big", vec![7; 1_000_000]);
             if let Err(status) = client.kv.clone().put(put).await {
                 break status;
             }

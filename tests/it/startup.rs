@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use nix::sys::signal::Signal;
@@ -21,8 +22,8 @@ const WRITES: usize = 300;
 #[test]
 fn unknown_flag_error_suggests_closest_match() {
     let message = flag_error(&["--snapshot-cout", "5"]);
-    assert!(message.contains("snapshot-cout"), "{message}");
-    assert!(message.contains("--snapshot-count"), "{message}");
+    assert_contains(&message, "snapshot-cout");
+    assert_contains(&message, "--snapshot-count");
 }
 
 #[test]
@@ -87,7 +88,7 @@ async fn locked_data_dir_is_rejected_and_owner_unaffected() {
     let status = second.wait_for_exit(FAILED_START_SECONDS_MAX);
     let message = second.log();
     assert!(!status.success(), "{message}");
-    assert!(message.contains(data), "{message}");
+    assert_contains(&message, data);
     assert!(
         message.contains("lock") || message.contains("in use"),
         "{message}"
@@ -198,7 +199,7 @@ async fn empty_database_of_interrupted_first_start_is_replaced() {
 async fn truncated_database_is_rebuilt_only_from_a_complete_log() {
     let truncated = async |snapshot_count| {
         let flags = ["--snapshot-count", snapshot_count];
-        let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+        let member = Member::start_with(Product::Holdfast, &flags).await;
         for key in 0..20 {
             member
                 .client()
@@ -260,10 +261,7 @@ async fn wal_is_created_inside_an_existing_dir() {
     let mut member = Member::spawn(Product::Holdfast, MemberDir::new(), &flags);
     assert!(!member.wait_for_exit(FAILED_START_SECONDS_MAX).success());
     let message = member.log();
-    assert!(
-        message.contains("passwd is in it; move it away"),
-        "{message}"
-    );
+    assert_contains(&message, "passwd is in it; move it away");
 }
 
 /// Hooks send SIGHUP after they have renewed a certificate or rotated a log.
@@ -295,10 +293,7 @@ async fn empty_wal_segment_error_suggests_restore() {
         Some(3)
     );
     let message = member.log();
-    assert!(
-        message.contains("restore this member from a backup"),
-        "{message}"
-    );
+    assert_contains(&message, "restore this member from a backup");
 }
 
 fn path_str(path: &Path) -> &str {
@@ -346,7 +341,7 @@ async fn populated_dir() -> MemberDir {
 
 /// Creates a data directory with some hundred keys, and stops the server cleanly.
 async fn populated_dir_with(flags: &[&str]) -> MemberDir {
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), flags).await;
+    let member = Member::start_with(Product::Holdfast, flags).await;
     let client = member.client();
     for number in 0..WRITES {
         client
@@ -387,7 +382,7 @@ fn startup_error_lists_unknown_and_misplaced_config_file_settings() {
         let mut member = Member::spawn(Product::Holdfast, dir, &["--config-file", path_str(&file)]);
         assert!(!member.wait_for_exit(FAILED_START_SECONDS_MAX).success());
         let message = member.log();
-        assert!(message.contains(expected), "{message}");
+        assert_contains(&message, expected);
         assert!(!message.contains("logger"), "{message}");
     }
 }
@@ -418,7 +413,7 @@ async fn changed_peer_url_is_logged_with_or_without_quorum() {
 #[tokio::test]
 async fn slow_apply_warning_shows_the_decoded_membership_change() {
     let flags = ["--warning-apply-duration=1ns"];
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let member = Member::start_with(Product::Holdfast, &flags).await;
     member
         .wait_for_log_line("conf_change:<type:AddNode member:", 0)
         .await;

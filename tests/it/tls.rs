@@ -5,13 +5,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use holdfast_tests::curl::{CurlResponse, try_curl};
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member::{Member, Product, both_products, free_port};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 
-fn both_products() -> [Product; 2] {
-    [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
-}
+/// The arguments with which openssl creates a P-256 key.
+pub(crate) const P256: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";
 
 /// A directory with keys and certificates.
 pub(crate) struct Certificates(MemberDir);
@@ -29,10 +28,11 @@ impl Certificates {
         path.to_str().expect("text").to_owned()
     }
 
-    pub(crate) fn openssl(&self, arguments: &[&str]) {
+    /// Runs openssl in the directory; `arguments` are separated by spaces.
+    pub(crate) fn openssl(&self, arguments: &str) {
         let mut command = Command::new("openssl");
         command
-            .args(arguments)
+            .args(arguments.split(' '))
             .current_dir(self.0.sibling_path("."));
         let output = command.output().expect("openssl can be run");
         let output_text = String::from_utf8_lossy(&output.stderr);
@@ -43,25 +43,9 @@ impl Certificates {
     }
 
     pub(crate) fn create_ca(&self, name: &str) {
-        let (key, certificate) = (format!("{name}.key"), format!("{name}.crt"));
-        let curve = "ec_paramgen_curve:P-256";
-        self.openssl(&[
-            "req",
-            "-x509",
-            "-newkey",
-            "ec",
-            "-pkeyopt",
-            curve,
-            "-nodes",
-            "-days",
-            "30",
-            "-subj",
-            &format!("/CN={name}"),
-            "-keyout",
-            &key,
-            "-out",
-            &certificate,
-        ]);
+        self.openssl(&format!(
+            "req -x509 {P256} -nodes -days 30 -subj /CN={name} -keyout {name}.key -out {name}.crt"
+        ));
     }
 
     /// Issues a certificate for a common name and for 127.0.0.1.
@@ -72,41 +56,14 @@ impl Certificates {
 
     /// Issues a certificate for a common name and for hosts, in openssl's notation.
     pub(crate) fn issue_for(&self, name: &str, authority: &str, common_name: &str, hosts: &str) {
-        let (key, request) = (format!("{name}.key"), format!("{name}.csr"));
-        let curve = "ec_paramgen_curve:P-256";
-        self.openssl(&[
-            "req",
-            "-newkey",
-            "ec",
-            "-pkeyopt",
-            curve,
-            "-nodes",
-            "-subj",
-            &format!("/CN={common_name}"),
-            "-addext",
-            &format!("subjectAltName={hosts}"),
-            "-keyout",
-            &key,
-            "-out",
-            &request,
-        ]);
-        self.openssl(&[
-            "x509",
-            "-req",
-            "-in",
-            &request,
-            "-CA",
-            &format!("{authority}.crt"),
-            "-CAkey",
-            &format!("{authority}.key"),
-            "-CAcreateserial",
-            "-days",
-            "30",
-            "-copy_extensions",
-            "copy",
-            "-out",
-            &format!("{name}.crt"),
-        ]);
+        self.openssl(&format!(
+            "req {P256} -nodes -subj /CN={common_name} -addext subjectAltName={hosts} \
+             -keyout {name}.key -out {name}.csr"
+        ));
+        self.openssl(&format!(
+            "x509 -req -in {name}.csr -CA {authority}.crt -CAkey {authority}.key \
+             -CAcreateserial -days 30 -copy_extensions copy -out {name}.crt"
+        ));
     }
 
     /// The arguments with which curl trusts a CA and presents a client certificate.
@@ -181,10 +138,7 @@ impl TlsMember {
 async fn https_serves_http_endpoints_gateway_and_grpc() {
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
-    let (certificate, key) = (
-        certificates.path("server.crt"),
-        certificates.path("server.key"),
-    );
+    let [certificate, key] = ["server.crt", "server.key"].map(|name| certificates.path(name));
     for product in both_products() {
         let flags = ["--cert-file", &certificate, "--key-file", &key];
         let server = TlsMember::start(product, &flags);
@@ -492,8 +446,7 @@ async fn invalid_tls_files_fail_at_startup() {
     certificates.issue("server", "ca", "server");
     certificates.issue("other", "ca", "other");
     let path = |name: &str| certificates.path(name);
-    let encrypting = ["pkey", "-in", "server.key", "-aes128", "-passout", "pass:x"];
-    certificates.openssl(&[&encrypting[..], &["-out", "encrypted.key"]].concat());
+    certificates.openssl("pkey -in server.key -aes128 -passout pass:x -out encrypted.key");
     let whole = std::fs::read_to_string(path("server.key")).expect("a key");
     std::fs::write(path("cut.key"), &whole[..whole.len() - 20]).expect("written");
     let cases = [

@@ -6,14 +6,14 @@ use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use nix::sys::signal::Signal;
 use proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
     AuthUserGrantRoleRequest, AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
-    PutRequest, RangeRequest,
+    RangeRequest,
 };
 use tempfile::NamedTempFile;
 use tokio_stream::wrappers::ReceiverStream;
@@ -97,10 +97,7 @@ async fn new_token_works_on_a_lagging_member() {
             }
             add_role(&first, &login(&first).await, round.to_string()).await;
             let token = login(&first).await;
-            let put = PutRequest {
-                key: "k".into(),
-                ..Default::default()
-            };
+            let put = requests::put("k", "");
             let (mut writer, mut reader) = (second.kv.clone(), second.kv.clone());
             let mut lease = second.lease.clone();
             let (put, get, grant, mut watching, ()) = tokio::join!(
@@ -137,7 +134,7 @@ async fn stream_stays_authenticated_until_the_password_changes() {
 
 async fn outlive_token(flag: &str) {
     let flags = [flag, "--bcrypt-cost=4"];
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let member = Member::start_with(Product::Holdfast, &flags).await;
     let mut client = member.client();
     let grant = LeaseGrantRequest { id: 7, ttl: 600 };
     client.lease.lease_grant(grant).await.expect("a lease");

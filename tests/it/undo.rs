@@ -6,17 +6,14 @@ use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
 use bytes::Bytes;
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry};
 use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::member::{Member, Product, free_port};
-use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{CommandOutput, command, run};
 use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
-use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
-};
 use serde_json::{Value, json};
 
 use crate::configuration::Server;
@@ -38,17 +35,7 @@ async fn put(client: &Client, key: &str, value: &str) -> i64 {
 }
 
 async fn delete_all(client: &Client) {
-    let request = DeleteRangeRequest {
-        key: "/".into(),
-        range_end: "0".into(),
-        ..Default::default()
-    };
-    client
-        .kv
-        .clone()
-        .delete_range(request)
-        .await
-        .expect("a delete");
+    client.delete("/", "0").await.expect("a delete");
 }
 
 fn json(result: &CommandOutput) -> Value {
@@ -164,7 +151,7 @@ async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
     ] {
         let arguments: Vec<_> = ["undo"].into_iter().chain(arguments.split(' ')).collect();
         let error = run_tool(&member, &arguments).failure(code);
-        assert!(error.contains(expected), "{error}");
+        assert_contains(&error, expected);
     }
     // As in etcdctl, --endpoints can be repeated.
     run_suggested_command(&format!(
@@ -219,37 +206,17 @@ async fn undo_never_restores_a_leased_key_without_its_lease() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     for (id, key) in [(7, "/ended"), (8, "/living")] {
-        let grant = LeaseGrantRequest { ttl: 1_000, id };
-        client
-            .lease
-            .clone()
-            .lease_grant(grant)
-            .await
-            .expect("a lease");
-        let put = PutRequest {
-            key: key.into(),
-            lease: id,
-            ..Default::default()
-        };
-        client.kv.clone().put(put).await.expect("a put");
+        client.grant_lease(id, 1_000).await.expect("a lease");
+        client.put_with_lease(key, "", id).await.expect("a put");
     }
-    let revoke = LeaseRevokeRequest { id: 7 };
-    client
-        .lease
-        .clone()
-        .lease_revoke(revoke)
-        .await
-        .expect("revoked");
+    client.revoke_lease(7).await.expect("revoked");
     delete(&client, "/living").await;
     let undo = ["undo", "/", "--prefix", "--to-revision=3", "--yes"];
     let output = run_tool(&member, &undo).success();
-    assert!(output.contains("skip     /living  (it had or"), "{output}");
+    assert_contains(&output, "skip     /living  (it had or");
     assert!(keys(&client).await.is_empty());
     let output = run_tool(&member, &[&undo[..], &["--include-leased"]].concat()).success();
-    assert!(
-        output.contains("skip     /ended  (its lease has"),
-        "{output}"
-    );
+    assert_contains(&output, "skip     /ended  (its lease has");
     let pairs = client.all_keys().await.kvs;
     let leases: Vec<_> = pairs.iter().map(|pair| pair.lease).collect();
     assert_eq!(leases, [8]);
@@ -259,7 +226,7 @@ async fn undo_never_restores_a_leased_key_without_its_lease() {
 async fn undo_respects_request_limits_and_skips_a_concurrently_written_key() {
     for product in PRODUCTS {
         let flags = ["--max-txn-ops=7", "--max-request-bytes=4000"];
-        let member = Member::start_on(product, MemberDir::new(), &flags).await;
+        let member = Member::start_with(product, &flags).await;
         let client = member.client();
         for number in 0..40 {
             put(&client, &format!("/k{number:02}"), &"v".repeat(number * 40)).await;
@@ -298,7 +265,7 @@ async fn undo_respects_request_limits_and_skips_a_concurrently_written_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_that_would_exceed_the_quota_is_refused() {
     let flags = ["--quota-backend-bytes=3000000"];
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let member = Member::start_with(Product::Holdfast, &flags).await;
     let client = member.client();
     for number in 0..18 {
         put(&client, &format!("/{number}"), &"v".repeat(100_000)).await;
@@ -334,18 +301,9 @@ async fn undo_restores_compacted_keys_from_a_snapshot() {
     run_tool(&member, &["snapshot", "save", file]).success();
     delete_all(&client).await;
     let revision = put(&client, "/a/2", "bad").await;
-    let compaction = CompactionRequest {
-        revision,
-        physical: true,
-    };
-    client
-        .kv
-        .clone()
-        .compact(compaction)
-        .await
-        .expect("compacted");
+    client.compact(revision).await.expect("compacted");
     let error = run_tool(&member, &["undo", "/a/1", "--to-revision=3"]).failure(1);
-    assert!(error.contains("`provision backup undo`"), "{error}");
+    assert_contains(&error, "`provision backup undo`");
 
     let undo = ["undo", "/a/", "--prefix", "--from-snapshot", file];
     let hidden = ["--snapshot-time=86400", "--repeat-command=provision x"];
@@ -365,7 +323,7 @@ async fn undo_restores_compacted_keys_from_a_snapshot() {
     bytes[10_000] ^= 1;
     std::fs::write(file, bytes).expect("written");
     let error = run_tool(&member, &undo).failure(3);
-    assert!(error.contains("is damaged"), "{error}");
+    assert_contains(&error, "is damaged");
 }
 
 /// The leader, to which the tool is connected, dies while the tool waits for the confirmation.
@@ -444,7 +402,7 @@ async fn history_honours_limit_flags_and_works_through_grpc_proxy() {
         format!("{newest}2 changes after revision 3\n")
     );
     let hint = run_tool(&member, &["history", "/a"]).stderr;
-    assert!(hint.contains("add --prefix"), "{hint}");
+    assert_contains(&hint, "add --prefix");
 
     let address = format!("127.0.0.1:{}", free_port());
     let proxy = Command::new(etcd_program(EtcdVersion::V3_7, "etcd"))
@@ -471,7 +429,7 @@ async fn history_honours_limit_flags_and_works_through_grpc_proxy() {
 fn etcdctl_and_provision_subcommands_fail_with_a_hint() {
     for (word, expected) in [("put", "`etcdctl put`"), ("status", "`provision status`")] {
         let error = run([word, "key"]).failure(2);
-        assert!(error.contains(expected), "{error}");
+        assert_contains(&error, expected);
     }
     assert_eq!(run(["version"]).success(), run(["--version"]).success());
     assert_eq!(run(["help"]).success(), run(["--help"]).success());
@@ -484,5 +442,5 @@ fn time_without_a_zone_is_refused_outside_utc() {
     let output = undo.env("TZ", "CET-1").output().expect("it can be run");
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{error}");
-    assert!(error.contains("2025-01-15T14:03:10+01:00"), "{error}");
+    assert_contains(&error, "2025-01-15T14:03:10+01:00");
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry};
 use holdfast_tests::http::request;
@@ -9,9 +10,7 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
-use proto::etcdserverpb::{
-    AuthUserAddRequest, DowngradeRequest, MemberListRequest, MoveLeaderRequest,
-};
+use proto::etcdserverpb::{AuthUserAddRequest, DowngradeRequest, MoveLeaderRequest};
 use tonic::{Code, Status};
 
 const HOLDFAST: Product = Product::Holdfast;
@@ -45,8 +44,7 @@ async fn add_user(client: &Client, name: &str) -> Result<(), Status> {
 }
 
 async fn move_leader_to(cluster: &Cluster, index: usize) {
-    let wanted = cluster.members[index].client().status().await;
-    let target_id = wanted.header.expect("a header").member_id;
+    let target_id = cluster.members[index].id().await;
     retry(async || {
         if cluster.leader_index().await == index {
             return Ok(());
@@ -90,9 +88,7 @@ async fn rolling_upgrade_from_etcd_3_4() {
     write_through_all_members(&cluster, "joined").await;
     let ours = cluster.members[2].client();
     assert_eq!(cluster_version(&cluster.members[2]), "3.4.0");
-    let list = MemberListRequest { linearizable: true };
-    let listed = ours.cluster.clone().member_list(list).await;
-    let listed = listed.expect("a list").into_inner().members;
+    let listed = ours.members().await.expect("a list");
     let mut names: Vec<&str> = listed.iter().map(|member| member.name.as_str()).collect();
     names.sort_unstable();
     assert_eq!(names, ["n1", "n2", "n3"]);
@@ -103,11 +99,7 @@ async fn rolling_upgrade_from_etcd_3_4() {
 
     for index in [0, 1] {
         assert_eq!(cluster_version(&cluster.members[2]), "3.4.0");
-        let mut old = cluster.members.remove(index);
-        old.terminate();
-        let flags = old.flags_with(&[]);
-        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        let new = Member::start_on(HOLDFAST, old.into_dir(), &flags).await;
+        let new = restart_as(cluster.members.remove(index), HOLDFAST).await;
         cluster.members.insert(index, new);
         write_through_all_members(&cluster, &format!("replaced {index}")).await;
     }
@@ -123,11 +115,7 @@ async fn rolling_upgrade_from_etcd_3_4() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_3_4_data_dir_without_keys_opens() {
     let mut cluster = Cluster::start(&[ETCD_3_4], &[]).await;
-    let mut old = cluster.members.remove(0);
-    old.terminate();
-    let flags = old.flags_with(&[]);
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let new = Member::start_on(HOLDFAST, old.into_dir(), &flags).await;
+    let new = restart_as(cluster.members.remove(0), HOLDFAST).await;
     cluster.members.push(new);
     write_through_all_members(&cluster, "taken over").await;
 }
@@ -156,13 +144,12 @@ async fn wait_for_downgrade(client: &Client, is_enabled: bool) {
     .await;
 }
 
-/// Stops the only member of a cluster and starts another product on its directory.
-async fn start_in_place_of(cluster: &mut Cluster, product: Product) -> Member {
-    let mut before = cluster.members.remove(0);
-    let flags = before.flags_with(&[]);
+/// Stops a member and starts `product` on its directory, with the same flags.
+async fn restart_as(mut member: Member, product: Product) -> Member {
+    let flags = member.flags_with(&[]);
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    before.terminate();
-    Member::start_on(product, before.into_dir(), &flags).await
+    member.terminate();
+    Member::start_on(product, member.into_dir(), &flags).await
 }
 
 /// Runs `holdfast level` against this member.
@@ -193,19 +180,17 @@ async fn downgrade_lowers_cluster_version_and_completes() {
 
     // The member is stopped right after the response.
     downgrade(&client, DowngradeAction::Enable, "3.6").await;
-    let etcd = start_in_place_of(&mut cluster, ETCD_3_6).await;
+    let etcd = restart_as(cluster.members.remove(0), ETCD_3_6).await;
     let client = etcd.client();
     assert_eq!(client.value_of("k").await, Some("v".into()));
     wait_for_downgrade(&client, false).await;
-    // The log now contains the end of the downgrade. A later entry of another version would make etcd exit at this
-    // start.
-    cluster.members.push(etcd);
-    let etcd = start_in_place_of(&mut cluster, ETCD_3_6).await;
+    // Restart etcd now that the downgrade has ended. It replays the log from the last raft snapshot, and would exit if
+    // Holdfast had left an entry with cluster version 3.7 there.
+    let etcd = restart_as(etcd, ETCD_3_6).await;
     assert_eq!(cluster_version(&etcd), "3.6.0");
 
     // The cluster version rises again, as with etcd.
-    cluster.members.push(etcd);
-    let ours = start_in_place_of(&mut cluster, HOLDFAST).await;
+    let ours = restart_as(etcd, HOLDFAST).await;
     wait_for_version(&ours, "3.7.0").await;
 }
 
@@ -255,25 +240,23 @@ async fn cluster_version_of_older_etcd_data_is_kept_until_the_level_command_rais
         let mut cluster = Cluster::start(&[older], &[]).await;
         wait_for_version(&cluster.members[0], version).await;
         cluster.clients()[0].put("k", "v").await.expect("a put");
-        let ours = start_in_place_of(&mut cluster, HOLDFAST).await;
+        let ours = restart_as(cluster.members.remove(0), HOLDFAST).await;
         tokio::time::sleep(VERSION_CHECK_WAIT).await;
         let output = level(&ours, &[]).success();
         let expected = format!("level {}: etcd", version.trim_end_matches(".0"));
         assert!(output.starts_with(&expected), "{output}");
-        assert!(output.contains("`holdfast level 3.7`"), "{output}");
+        assert_contains(&output, "`holdfast level 3.7`");
 
-        cluster.members.push(ours);
-        let etcd = start_in_place_of(&mut cluster, older).await;
+        let etcd = restart_as(ours, older).await;
         assert_eq!(etcd.client().value_of("k").await, Some("v".into()));
         assert_eq!(cluster_version(&etcd), version);
 
-        // etcd 3.5 has just written its startup entry in a format that makes etcd 3.7 exit.
-        cluster.members.push(etcd);
-        let ours = start_in_place_of(&mut cluster, HOLDFAST).await;
+        // etcd 3.5 logs v2 API requests at startup, and etcd 3.7 exits if it replays them. Holdfast runs between the
+        // two, and must remove those entries with a raft snapshot.
+        let ours = restart_as(etcd, HOLDFAST).await;
         level(&ours, &["3.7"]).success();
         assert_eq!(cluster_version(&ours), "3.7.0");
-        cluster.members.push(ours);
-        let etcd = start_in_place_of(&mut cluster, ETCD_3_7).await;
+        let etcd = restart_as(ours, ETCD_3_7).await;
         assert_eq!(etcd.client().value_of("k").await, Some("v".into()));
     }
 }
@@ -294,18 +277,15 @@ async fn lowered_cluster_version_persists_and_allows_older_etcd() {
     assert_eq!(output["members"][0]["holdfast"], true);
     tokio::time::sleep(VERSION_CHECK_WAIT).await;
     assert_eq!(cluster_version(member), "3.5.0");
-    // The second start reads entries that the first one has not applied.
+    // Start etcd 3.5 twice: the second start replays log entries that the first did not apply, and must accept them.
     for _ in 0..2 {
-        let etcd = start_in_place_of(&mut cluster, ETCD_3_5).await;
+        let etcd = restart_as(cluster.members.remove(0), ETCD_3_5).await;
         assert_eq!(etcd.client().value_of("k").await, Some("v".into()));
         cluster.members.push(etcd);
     }
 
     let of_etcd = level(&cluster.members[0], &[]).failure(1);
-    assert!(
-        of_etcd.contains("is an etcd, which raises its level automatically"),
-        "{of_etcd}"
-    );
+    assert_contains(&of_etcd, "is an etcd, which raises its level automatically");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -314,11 +294,11 @@ async fn unsupported_cluster_version_error_names_the_member() {
     let ours = &cluster.members[0];
     wait_for_version(ours, "3.5.0").await;
     let error = level(ours, &["3.7"]).failure(1);
-    assert!(error.contains("member n2 runs version 3.5."), "{error}");
-    assert!(error.contains("upgrade it first"), "{error}");
+    assert_contains(&error, "member n2 runs version 3.5.");
+    assert_contains(&error, "upgrade it first");
     let error = level(ours, &["3.4"]).failure(1);
-    assert!(error.contains("3.5, the lowest supported level"), "{error}");
+    assert_contains(&error, "3.5, the lowest supported level");
     let error = level(ours, &["newest"]).failure(2);
-    assert!(error.contains("expected a version such as 3.7"), "{error}");
+    assert_contains(&error, "expected a version such as 3.7");
     assert_eq!(cluster_version(ours), "3.5.0");
 }

@@ -5,26 +5,18 @@ use std::time::Duration;
 
 use holdfast_tests::client::Client;
 use holdfast_tests::http;
-use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::member::{Member, Product, both_products};
+use holdfast_tests::requests::{self, op_delete, op_put};
 use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
-use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::watch_create_request::FilterType;
-use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
-    RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchResponse,
-};
+use proto::etcdserverpb::{RequestOp, WatchCreateRequest, WatchResponse};
 use proto::mvccpb::event::EventType;
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// How long a test waits to be sure that no unexpected response arrives.
 const SILENCE: Duration = Duration::from_millis(300);
-
-fn both_products() -> [Product; 2] {
-    [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
-}
 
 async fn put(client: &Client, key: &str, value: &str) -> i64 {
     let response = client.put(key.to_owned(), value.to_owned()).await;
@@ -32,63 +24,21 @@ async fn put(client: &Client, key: &str, value: &str) -> i64 {
 }
 
 async fn delete(client: &Client, key: &str, range_end: &str) -> i64 {
-    let request = DeleteRangeRequest {
-        key: key.to_owned().into(),
-        range_end: range_end.to_owned().into(),
-        prev_kv: false,
-    };
-    let response = client.kv.clone().delete_range(request).await;
+    let response = client.delete(key.to_owned(), range_end.to_owned()).await;
     response
         .expect("a delete")
-        .into_inner()
         .header
         .expect("a header")
         .revision
 }
 
 async fn compact(client: &Client, revision: i64) {
-    let request = CompactionRequest {
-        revision,
-        physical: true,
-    };
-    client
-        .kv
-        .clone()
-        .compact(request)
-        .await
-        .expect("a compaction");
+    client.compact(revision).await.expect("a compaction");
 }
 
-async fn txn(client: &Client, operations: Vec<Operation>) -> i64 {
-    let success = operations.into_iter().map(|operation| RequestOp {
-        request: Some(operation),
-    });
-    let request = TxnRequest {
-        success: success.collect(),
-        ..Default::default()
-    };
-    let response = client.kv.clone().txn(request).await;
-    response
-        .expect("a txn")
-        .into_inner()
-        .header
-        .expect("a header")
-        .revision
-}
-
-fn op_put(key: &str, value: &str) -> Operation {
-    Operation::RequestPut(PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..Default::default()
-    })
-}
-
-fn op_delete(key: &str) -> Operation {
-    Operation::RequestDeleteRange(DeleteRangeRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    })
+async fn txn(client: &Client, operations: Vec<RequestOp>) -> i64 {
+    let response = client.txn(requests::txn(operations)).await;
+    response.expect("a txn").header.expect("a header").revision
 }
 
 fn revision(response: &WatchResponse) -> i64 {
@@ -362,7 +312,7 @@ async fn events_honour_filters_and_prev_kv() {
             vec![op_put("a", "2"), op_put("b", "1"), op_put("x", "1")],
         )
         .await;
-        txn(&client, vec![op_delete("a"), op_put("b", "2")]).await;
+        txn(&client, vec![op_delete("a", ""), op_put("b", "2")]).await;
         delete(&client, "x", "").await;
         let mut received: [Vec<String>; 3] = Default::default();
         for _ in 0..7 {
@@ -397,30 +347,13 @@ async fn lease_revocation_emits_delete_events() {
     for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
-        let grant = LeaseGrantRequest { id: 7, ttl: 60 };
-        client
-            .lease
-            .clone()
-            .lease_grant(grant)
-            .await
-            .expect("granted");
+        client.grant_lease(7, 60).await.expect("granted");
         for key in ["b", "a"] {
-            let request = PutRequest {
-                key: key.into(),
-                lease: 7,
-                ..Default::default()
-            };
-            client.kv.clone().put(request).await.expect("a put");
+            client.put_with_lease(key, "", 7).await.expect("a put");
         }
         let mut stream = WatchSession::open(&client, watch("a", "z", 0)).await;
         stream.created().await;
-        let revoke = LeaseRevokeRequest { id: 7 };
-        client
-            .lease
-            .clone()
-            .lease_revoke(revoke)
-            .await
-            .expect("revoked");
+        client.revoke_lease(7).await.expect("revoked");
         let ended = stream.next().await;
         assert_eq!(events(&ended), ["DELETE a@4", "DELETE b@4"], "{product:?}");
     }
@@ -524,7 +457,7 @@ async fn stream_ends_when_member_stops() {
 async fn large_responses_are_fragmented_on_request() {
     for product in both_products() {
         let flags = ["--max-request-bytes", "100000"];
-        let member = Member::start_on(product, MemberDir::new(), &flags).await;
+        let member = Member::start_with(product, &flags).await;
         let client = member.client();
         let value = "v".repeat(90_000);
         for number in 0..20 {
@@ -567,7 +500,7 @@ async fn idle_watchers_get_periodic_progress_notifications() {
             "--experimental-watch-progress-notify-interval",
         ),
     ] {
-        let member = Member::start_on(product, MemberDir::new(), &[flag, "1s"]).await;
+        let member = Member::start_with(product, &[flag, "1s"]).await;
         let client = member.client();
         put(&client, "other", "1").await;
         let notified = WatchCreateRequest {
@@ -689,7 +622,7 @@ async fn progress_never_overtakes_an_event_of_its_stream() {
     const WATCHERS: usize = 20;
     const WRITES: i64 = 4000;
     let flags = ["--watch-progress-notify-interval", "100ms"];
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let member = Member::start_with(Product::Holdfast, &flags).await;
     let client = member.client();
     let notified = WatchCreateRequest {
         progress_notify: true,
@@ -822,10 +755,7 @@ async fn large_reads_do_not_starve_a_watcher_on_their_connection() {
         let client = client.clone();
         readers.spawn(async move {
             loop {
-                let request = RangeRequest {
-                    key: "large".into(),
-                    ..Default::default()
-                };
+                let request = requests::get("large");
                 let found = client.range(request).await.expect("a response");
                 assert_eq!(found.kvs[0].value.len(), 1 << 20);
             }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::BytesMut;
 use holdfast_tests::dynamic_client::{DynamicClient, framed, read_more};
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -17,7 +16,7 @@ const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 /// A member whose key `k` has this many revisions.
 async fn member_with_history(flags: &[&str], revisions: usize, value_bytes: usize) -> Member {
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), flags).await;
+    let member = Member::start_with(Product::Holdfast, flags).await;
     let client = member.client();
     for _ in 0..revisions {
         let put = client.put("k", vec![b'v'; value_bytes]).await;

@@ -10,13 +10,17 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::{
-    HashKvRequest, HashKvResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    StatusRequest, StatusResponse,
+    self as wire, CompactionRequest, CompactionResponse, DefragmentRequest, DeleteRangeResponse,
+    HashKvRequest, HashKvResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest,
+    LeaseRevokeResponse, MemberListRequest, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 use proto::v3electionpb::election_client::ElectionClient;
 use proto::v3lockpb::lock_client::LockClient;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+
+use crate::requests;
 
 /// If a call takes longer than this, the server is considered hung.
 const CALL_SECONDS_MAX: u64 = 30;
@@ -71,11 +75,7 @@ impl Client {
 
     /// Whether the member serves linearizable reads, even if only to authenticated users.
     pub async fn is_serving(&self) -> bool {
-        let request = RangeRequest {
-            key: Bytes::from_static(b"\0"),
-            ..Default::default()
-        };
-        match self.range(request).await {
+        match self.range(requests::get("\0")).await {
             Ok(_) => true,
             Err(status) => status.message() == "etcdserver: user name is empty",
         }
@@ -90,23 +90,70 @@ impl Client {
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<PutResponse, Status> {
-        let (key, value) = (key.into(), value.into());
+        self.put_with_lease(key, value, 0).await
+    }
+
+    pub async fn put_with_lease(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        lease: i64,
+    ) -> Result<PutResponse, Status> {
         let request = PutRequest {
-            key,
-            value,
-            ..Default::default()
+            lease,
+            ..requests::put(key, value)
         };
         Ok(self.kv.clone().put(request).await?.into_inner())
     }
 
+    /// An empty `range_end` deletes the single key.
+    pub async fn delete(
+        &self,
+        key: impl Into<Bytes>,
+        range_end: impl Into<Bytes>,
+    ) -> Result<DeleteRangeResponse, Status> {
+        let request = requests::delete(key, range_end);
+        Ok(self.kv.clone().delete_range(request).await?.into_inner())
+    }
+
+    pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
+        Ok(self.kv.clone().txn(request).await?.into_inner())
+    }
+
+    /// Compacts physically: the response arrives once the old revisions are removed from the database.
+    pub async fn compact(&self, revision: i64) -> Result<CompactionResponse, Status> {
+        let request = CompactionRequest {
+            revision,
+            physical: true,
+        };
+        Ok(self.kv.clone().compact(request).await?.into_inner())
+    }
+
+    pub async fn defragment(&self) -> Result<(), Status> {
+        let mut maintenance = self.maintenance.clone();
+        maintenance.defragment(DefragmentRequest {}).await.map(drop)
+    }
+
+    pub async fn grant_lease(&self, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Status> {
+        let request = LeaseGrantRequest { id, ttl };
+        Ok(self.lease.clone().lease_grant(request).await?.into_inner())
+    }
+
+    pub async fn revoke_lease(&self, id: i64) -> Result<LeaseRevokeResponse, Status> {
+        let request = LeaseRevokeRequest { id };
+        Ok(self.lease.clone().lease_revoke(request).await?.into_inner())
+    }
+
+    /// Lists the members, linearizably.
+    pub async fn members(&self) -> Result<Vec<wire::Member>, Status> {
+        let request = MemberListRequest { linearizable: true };
+        let response = self.cluster.clone().member_list(request).await?;
+        Ok(response.into_inner().members)
+    }
+
     /// Reads every key at the newest revision.
     pub async fn all_keys(&self) -> RangeResponse {
-        let zero = Bytes::from_static(b"\0");
-        let request = RangeRequest {
-            key: zero.clone(),
-            range_end: zero,
-            ..Default::default()
-        };
+        let request = requests::range("\0", "\0");
         self.range(request).await.expect("every key can be read")
     }
 
@@ -124,10 +171,7 @@ impl Client {
 
     /// Reads the value of a key, linearizably.
     pub async fn value_of(&self, key: &str) -> Option<Bytes> {
-        let request = RangeRequest {
-            key: Bytes::from(key.to_owned()),
-            ..Default::default()
-        };
+        let request = requests::get(key.to_owned());
         let response = self.range(request).await.expect("a range");
         response.kvs.into_iter().next().map(|pair| pair.value)
     }

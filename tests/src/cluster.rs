@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
-    self as wire, AlarmRequest, HashKvRequest, MemberAddRequest, MemberListRequest,
-    MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest,
+    self as wire, AlarmRequest, HashKvRequest, MemberAddRequest, MemberPromoteRequest,
+    MemberRemoveRequest, MoveLeaderRequest, StatusRequest,
 };
 use tonic::{Code, Status};
 
@@ -26,6 +26,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub const CORRUPTION_CHECKS: [&str; 2] = [
     "--experimental-initial-corrupt-check=true",
     "--experimental-corrupt-check-time=1s",
+];
+
+/// Flags that keep the log short, so that a lagging member soon needs a raft snapshot.
+pub const SMALL_LOG: [&str; 4] = [
+    "--snapshot-count",
+    "50",
+    "--experimental-snapshot-catchup-entries",
+    "10",
 ];
 
 /// A running cluster.
@@ -128,19 +136,11 @@ impl Cluster {
     /// Replaces a member: removes it from the cluster, stops it, and starts a learner with a new name and an empty
     /// directory in its place, which is then promoted.
     pub async fn replace(&mut self, index: usize, options: ClusterOptions<'_>) {
-        let old = self.members[index].client().status().await;
-        let id = old.header.expect("a header").member_id;
+        let id = self.members[index].id().await;
         let others = (index + 1) % self.members.len();
         let client = self.members[others].client();
         let remove = MemberRemoveRequest { id };
-        retry(
-            async || match client.cluster.clone().member_remove(remove).await {
-                // An earlier attempt succeeded, but its response was lost.
-                Err(status) if status.code() == Code::NotFound => Ok(()),
-                removed => removed.map(drop),
-            },
-        )
-        .await;
+        retry_delete(async || client.cluster.clone().member_remove(remove).await).await;
         self.members[index].kill_process();
         let dir = MemberDir::new();
         let urls = options.peer_urls(&dir, index);
@@ -215,8 +215,7 @@ impl Cluster {
     /// # Panics
     /// If the transfer keeps failing.
     pub async fn make_leader(&self, index: usize) {
-        let status = self.members[index].client().status().await;
-        let target_id = status.header.expect("a header").member_id;
+        let target_id = self.members[index].id().await;
         retry(async || {
             let mut leader = self.leader().await.client().maintenance;
             leader.move_leader(MoveLeaderRequest { target_id }).await
@@ -349,9 +348,7 @@ fn member_flags(
 
 /// Adds a learner at `url`, and returns all members.
 async fn add_learner(client: &Client, url: &str) -> Result<Vec<wire::Member>, Status> {
-    let mut cluster = client.cluster.clone();
-    let listed = cluster.member_list(MemberListRequest { linearizable: true });
-    let listed = listed.await?.into_inner().members;
+    let listed = client.members().await?;
     // An earlier attempt may have succeeded, but its response was lost.
     if listed.iter().any(|member| member.peer_urls[0] == url) {
         return Ok(listed);
@@ -360,7 +357,8 @@ async fn add_learner(client: &Client, url: &str) -> Result<Vec<wire::Member>, St
         peer_urls: vec![url.to_owned()],
         is_learner: true,
     };
-    Ok(cluster.member_add(request).await?.into_inner().members)
+    let added = client.cluster.clone().member_add(request).await?;
+    Ok(added.into_inner().members)
 }
 
 /// Promotes a learner as soon as it has caught up.

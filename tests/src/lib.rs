@@ -5,6 +5,7 @@
 //! or in the test.
 
 pub mod acknowledged;
+pub mod assertions;
 pub mod calls;
 pub mod client;
 pub mod clocks;
@@ -27,6 +28,7 @@ pub mod offline_tool;
 pub mod proxy;
 pub mod raft_proposal;
 pub mod raw_grpc;
+pub mod requests;
 pub mod rng;
 pub mod tools;
 pub mod watch_session;

@@ -69,6 +69,11 @@ impl Product {
     }
 }
 
+/// The server under test and etcd 3.5, for tests that both must pass.
+pub fn both_products() -> [Product; 2] {
+    [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
+}
+
 /// A running server with its own data directory. Dropping the value kills it; in a failing test this also prints its
 /// log.
 #[derive(Debug)]
@@ -96,6 +101,11 @@ impl Member {
     /// Starts a new cluster of one member and waits until it is ready.
     pub async fn start(product: Product) -> Member {
         Member::start_on(product, MemberDir::new(), &[]).await
+    }
+
+    /// Like [`Member::start`], with additional flags.
+    pub async fn start_with(product: Product, flags: &[&str]) -> Member {
+        Member::start_on(product, MemberDir::new(), flags).await
     }
 
     /// Starts a member on a data directory, with additional flags, and waits until it is ready.
@@ -271,6 +281,12 @@ impl Member {
     /// A client with its own connection.
     pub fn client(&self) -> Client {
         Client::new(&self.url())
+    }
+
+    /// The member's id, from its status.
+    pub async fn id(&self) -> u64 {
+        let status = self.client().status().await;
+        status.header.expect("a header").member_id
     }
 
     /// Lowers the cluster version of a new holdfast cluster, so that etcd 3.5 can open its data.

@@ -115,17 +115,6 @@ impl Network {
         .expect("a neighbour can be set");
     }
 
-    /// Isolates `host` from all other hosts; clients can still reach every host.
-    ///
-    /// # Panics
-    /// If a link cannot be cut.
-    pub fn isolate(&self, host: usize) {
-        for other in (0..self.hosts).filter(|other| *other != host) {
-            self.cut(host, other);
-            self.cut(other, host);
-        }
-    }
-
     /// Restores all links.
     pub fn heal(&self) {
         for from in 0..self.hosts {

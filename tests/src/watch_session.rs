@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
+use crate::calls::with_token;
 use crate::client::Client;
 
 /// If a response takes longer than this, the server is considered hung.
@@ -44,7 +45,7 @@ impl WatchSession {
         token: &str,
         first: WatchCreateRequest,
     ) -> WatchSession {
-        WatchSession::start(client, token, first)
+        WatchSession::try_open(client, token, first)
             .await
             .expect("a stream")
     }
@@ -58,26 +59,13 @@ impl WatchSession {
         token: &str,
         first: WatchCreateRequest,
     ) -> Result<WatchSession, Status> {
-        WatchSession::start(client, token, first).await
-    }
-
-    async fn start(
-        client: &Client,
-        token: &str,
-        first: WatchCreateRequest,
-    ) -> Result<WatchSession, Status> {
         let (requests, receiver) = mpsc::unbounded_channel();
         let first = RequestUnion::CreateRequest(first);
         let first = WatchRequest {
             request_union: Some(first),
         };
         requests.send(first).expect("the receiver is here");
-        let stream = UnboundedReceiverStream::new(receiver);
-        let mut call = tonic::Request::new(stream);
-        if !token.is_empty() {
-            let token = token.parse().expect("a token is ASCII");
-            call.metadata_mut().insert("token", token);
-        }
+        let call = with_token(UnboundedReceiverStream::new(receiver), token);
         let responses = client.watch.clone().watch(call).await?;
         Ok(WatchSession {
             requests: Some(requests),

@@ -77,7 +77,7 @@ impl InjectedFault {
 /// Injects faults into the cluster that it owns.
 pub(super) struct FaultInjector<'n> {
     cluster: Cluster,
-    surroundings: ClusterOptions<'n>,
+    options: ClusterOptions<'n>,
     network: &'n Network,
     rng: Rng,
     faults: Vec<InjectedFault>,
@@ -88,14 +88,14 @@ pub(super) struct FaultInjector<'n> {
 impl<'n> FaultInjector<'n> {
     pub(super) fn new(
         cluster: Cluster,
-        surroundings: ClusterOptions<'n>,
+        options: ClusterOptions<'n>,
         seed: u64,
         plan: &ChaosPlan<'_>,
     ) -> FaultInjector<'n> {
         let injector = FaultInjector {
             cluster,
-            surroundings,
-            network: surroundings.network.expect("each member has its own host"),
+            options,
+            network: options.network.expect("each member has its own host"),
             rng: Rng::new(seed),
             faults: plan.faults.to_vec(),
             concurrent_faults: plan.concurrent_faults,
@@ -223,7 +223,7 @@ impl<'n> FaultInjector<'n> {
     /// Executes an operator action while clients continue.
     async fn run_operator_action(&mut self, fault: InjectedFault, victim: usize) {
         match fault {
-            InjectedFault::Replace => self.cluster.replace(victim, self.surroundings).await,
+            InjectedFault::Replace => self.cluster.replace(victim, self.options).await,
             InjectedFault::RollingRestart => {
                 for index in 0..self.cluster.members.len() {
                     self.restart_as(index, self.cluster.members[index].product())
@@ -247,7 +247,7 @@ impl<'n> FaultInjector<'n> {
                 for index in 0..self.cluster.members.len() {
                     let product = self.other(self.cluster.members[index].product());
                     self.cluster.members[index].set_product(product);
-                    self.cluster.replace(index, self.surroundings).await;
+                    self.cluster.replace(index, self.options).await;
                 }
             }
             _ => unreachable!("a failure"),
@@ -277,7 +277,7 @@ impl<'n> FaultInjector<'n> {
     }
 
     fn with_proxy(&self, change: impl FnOnce(&Proxy)) {
-        if let Some(proxy) = self.surroundings.proxy {
+        if let Some(proxy) = self.options.proxy {
             change(proxy);
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::history::{Action, Call, CallResult, Condition, Keys, Pair, Step};
+use holdfast_tests::requests;
 use holdfast_tests::rng::Rng;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -399,9 +400,7 @@ fn operation(step: &Step) -> RequestOp {
         Step::Put { .. } => Operation::RequestPut(put_request(step)),
         Step::Delete(keys) => Operation::RequestDeleteRange(delete_request(keys)),
     };
-    RequestOp {
-        request: Some(request),
-    }
+    requests::op(request)
 }
 
 fn put_request(step: &Step) -> PutRequest {
@@ -417,11 +416,7 @@ fn put_request(step: &Step) -> PutRequest {
 }
 
 fn delete_request(keys: &Keys) -> DeleteRangeRequest {
-    DeleteRangeRequest {
-        key: keys.first.clone().into(),
-        range_end: keys.end.clone().into(),
-        ..DeleteRangeRequest::default()
-    }
+    requests::delete(keys.first.clone(), keys.end.clone())
 }
 
 fn revision(header: Option<ResponseHeader>) -> i64 {

@@ -6,11 +6,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::tools::EtcdVersion;
-use proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 
 use super::{ETCD_3_5, path_str, size, write};
 
@@ -22,18 +22,15 @@ async fn check_accepts_data_dirs_of_all_products() {
         Product::Etcd(EtcdVersion::V3_4),
     ] {
         let flags = ["--snapshot-count", "100"];
-        let member = Member::start_on(product, MemberDir::new(), &flags).await;
+        let member = Member::start_with(product, &flags).await;
         write(&member.client(), 13).await;
         let data = member.dir().data();
         let error = run(["check", "--data-dir", path_str(&data)]).failure(3);
-        assert!(
-            error.contains("in use by another process; stop the server"),
-            "{error}"
-        );
+        assert_contains(&error, "in use by another process; stop the server");
         let dir = member.kill();
         let contents = dir.contents();
         let output = run(["check", "--data-dir", path_str(&data)]).success();
-        assert!(output.contains("is sound"), "{output}");
+        assert_contains(&output, "is sound");
         assert_eq!(dir.contents(), contents, "{product:?}");
         let again = Member::start_on(product, dir, &[]).await;
         let newest = again.client().all_keys().await;
@@ -49,30 +46,21 @@ async fn check_accepts_data_dirs_of_all_products() {
     }
     let nothing = MemberDir::new();
     let error = run(["check", "--data-dir", path_str(&nothing.data())]).failure(1);
-    assert!(error.contains("contains no member data"), "{error}");
+    assert_contains(&error, "contains no member data");
 }
 
 /// Every corruption must be detected and reported with its file, its page or offset, and its key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_reports_file_and_location_of_corruption() {
     let flags = ["--snapshot-count", "150"];
-    let member = Member::start_on(Product::subject(), MemberDir::new(), &flags).await;
+    let member = Member::start_with(Product::subject(), &flags).await;
     let client = member.client();
     write(&client, 14).await;
-    let grant = LeaseGrantRequest { ttl: 1_000, id: 77 };
+    client.grant_lease(77, 1_000).await.expect("a lease");
     client
-        .lease
-        .clone()
-        .lease_grant(grant)
+        .put_with_lease("leased/needle", "v", 77)
         .await
-        .expect("a lease");
-    let put = PutRequest {
-        key: "leased/needle".into(),
-        value: "v".into(),
-        lease: 77,
-        ..Default::default()
-    };
-    client.kv.clone().put(put).await.expect("a put");
+        .expect("a put");
     let revision = client.all_keys().await.header.expect("a header").revision;
     let has_snapshot = || {
         let names = fs::read_dir(member.dir().data().join("member/snap")).expect("a directory");
@@ -178,7 +166,7 @@ async fn check_reports_file_and_location_of_corruption() {
     for at in [value, 9, 24, 60] {
         let error = with_flip(&segment, at, 0x10, check).failure(3);
         assert!(error.contains(path_str(&segment)), "{error}");
-        assert!(error.contains("offset "), "{error}");
+        assert_contains(&error, "offset ");
     }
     // Synced entries are missing from the log; the applied index in the database reveals the loss.
     let error = with_zeros(&segment, value / 512 * 512, check).failure(3);
@@ -189,7 +177,7 @@ async fn check_reports_file_and_location_of_corruption() {
     let aside = dir.sibling_path("aside");
     fs::rename(&segment, &aside).expect("a rename");
     let error = check().failure(3);
-    assert!(error.contains("there is no log segment"), "{error}");
+    assert_contains(&error, "there is no log segment");
     fs::rename(&aside, &segment).expect("a rename");
 
     // Raft snapshots.

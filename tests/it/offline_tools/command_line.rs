@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{command, run};
@@ -34,7 +35,7 @@ async fn etcdctl_variables_behave_as_in_etcdctl() {
         help.arg("--help").env("ETCDCTL_USER", "root:opensesame");
         let help = help.env("ETCDCTL_PASSWORD", "opensesame").output();
         let help = String::from_utf8(help.expect("it can be run").stdout).expect("text");
-        assert!(help.contains("ETCDCTL_USER"), "{help}");
+        assert_contains(&help, "ETCDCTL_USER");
         assert!(!help.contains("opensesame"), "{help}");
     }
 }
@@ -48,7 +49,7 @@ fn help_lists_every_tool() {
     ] {
         assert!(help.contains(&format!("\n  {tool} ")), "{tool}");
         let own = run([tool, "--help"]).success();
-        assert!(own.contains(&format!("holdfast {tool}")), "{own}");
+        assert_contains(&own, &format!("holdfast {tool}"));
     }
 }
 

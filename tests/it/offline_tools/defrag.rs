@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
-use proto::etcdserverpb::DeleteRangeRequest;
 
 use super::{ETCD_3_5, path_str, size, write};
 
@@ -20,26 +20,13 @@ async fn defrag_shrinks_database_and_keeps_content() {
             .await
             .expect("a put");
     }
-    let delete = DeleteRangeRequest {
-        key: "gone/".into(),
-        range_end: "gone0".into(),
-        prev_kv: false,
-    };
-    client
-        .kv
-        .clone()
-        .delete_range(delete)
-        .await
-        .expect("a delete");
+    client.delete("gone/", "gone0").await.expect("a delete");
     write(&client, 15).await;
     let before = client.all_keys().await;
     let data = member.dir().data();
     let defrag = || run(["defrag", "--data-dir", path_str(&data)]);
     let error = defrag().failure(3);
-    assert!(
-        error.contains("in use by another process; stop the server"),
-        "{error}"
-    );
+    assert_contains(&error, "in use by another process; stop the server");
 
     member.lower_for_etcd_3_5().await;
     let dir = member.stop();

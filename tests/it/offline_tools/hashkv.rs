@@ -1,5 +1,6 @@
 //! Tests of `holdfast hashkv`.
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::run;
 
@@ -59,7 +60,7 @@ async fn offline_hashkv_matches_online_hashkv() {
             } else {
                 error.failure(2)
             };
-            assert!(error.contains(expected), "{error}");
+            assert_contains(&error, expected);
         }
     }
 }

@@ -19,9 +19,10 @@ use holdfast_tests::client::Client;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{CommandOutput, run};
+use holdfast_tests::requests;
 use holdfast_tests::rng::Rng;
 use holdfast_tests::tools::EtcdVersion;
-use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest};
+use proto::etcdserverpb::{CompactionRequest, PutRequest};
 
 const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
 
@@ -61,21 +62,11 @@ fn try_restore(backup: &str, data: &Path, flags: &[&str]) -> CommandOutput {
 async fn write(client: &Client, seed: u64) {
     let mut rng = Rng::new(seed);
     let mut kv = client.kv.clone();
-    let grant = LeaseGrantRequest { ttl: 5_000, id: 0 };
-    let lease = client
-        .lease
-        .clone()
-        .lease_grant(grant)
-        .await
-        .expect("a lease");
-    let lease = lease.into_inner().id;
+    let lease = client.grant_lease(0, 5_000).await.expect("a lease").id;
     for number in 0..240 {
         let key = format!("key/{:02}", rng.below(40));
         if rng.one_in(8) {
-            let delete = DeleteRangeRequest {
-                key: key.into(),
-                ..Default::default()
-            };
+            let delete = requests::delete(key, "");
             kv.delete_range(delete).await.expect("a delete");
         } else {
             let put = PutRequest {

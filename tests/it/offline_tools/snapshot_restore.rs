@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::etcdctl::etcdutl;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::member_dir::MemberDir;
@@ -71,9 +72,8 @@ async fn data_restored_by_etcd_tools_survives_restarts() {
                 .await
                 .expect("a put");
             assert_eq!(client.value_of("before").await, Some("x".into()));
-            let list = MemberListRequest { linearizable: true };
-            let listed = client.cluster.clone().member_list(list).await;
-            assert_eq!(listed.expect("a list").into_inner().members.len(), 1);
+            let listed = client.members().await;
+            assert_eq!(listed.expect("a list").len(), 1);
             ours.terminate();
             dir = ours.into_dir();
         }
@@ -307,7 +307,7 @@ async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
     ] {
         let dir = MemberDir::new();
         let error = try_restore(&backup, &dir.data(), flags).failure(2);
-        assert!(error.contains("--bump-revision"), "{error}");
+        assert_contains(&error, "--bump-revision");
         assert!(!dir.data().exists());
     }
 }
@@ -358,11 +358,8 @@ async fn corrupt_backup_is_rejected_without_leftovers() {
         let data = dir.sibling_path("restored");
         let error = try_restore(path_str(&path), &data, &[]).failure(3);
         assert!(error.contains(path_str(&path)), "{error}");
-        assert!(error.contains(expected), "{error}");
-        assert!(
-            error.contains("save a new backup with `holdfast snapshot save`"),
-            "{error}"
-        );
+        assert_contains(&error, expected);
+        assert_contains(&error, "save a new backup with `holdfast snapshot save`");
         let left: Vec<_> = fs::read_dir(dir.sibling_path("."))
             .expect("a directory")
             .filter_map(|entry| entry.expect("a name").file_name().into_string().ok())
@@ -371,7 +368,7 @@ async fn corrupt_backup_is_rejected_without_leftovers() {
         assert_eq!(left, Vec::<String>::new());
         if expected == DAMAGED {
             let error = run(["snapshot", "status", path_str(&path)]).failure(3);
-            assert!(error.contains(expected), "{error}");
+            assert_contains(&error, expected);
         }
     };
     for size in [
@@ -409,9 +406,9 @@ async fn corrupt_backup_is_rejected_without_leftovers() {
         fs::write(&path, &backup[..size]).expect("a file");
         let data = dir.sibling_path("restored");
         let error = try_restore(path_str(&path), &data, &["--skip-hash-check"]).failure(3);
-        assert!(error.contains("pages, but it has"), "{error}");
+        assert_contains(&error, "pages, but it has");
         let error = run(["snapshot", "status", path_str(&path)]).failure(3);
-        assert!(error.contains("pages, but it has"), "{error}");
+        assert_contains(&error, "pages, but it has");
         assert!(!data.exists());
     }
     fs::write(&path, &backup[..length - 32]).expect("a file");
@@ -431,14 +428,11 @@ async fn restore_never_overwrites_existing_data() {
     let dir = member.stop();
     let contents = dir.contents();
     let error = try_restore(&backup, &dir.data(), &[]).failure(1);
-    assert!(
-        error.contains("is not empty: it contains member"),
-        "{error}"
-    );
+    assert_contains(&error, "is not empty: it contains member");
     let wal = dir.data().join("member/wal");
     let fresh = dir.sibling_path("fresh");
     let error = try_restore(&backup, &fresh, &["--wal-dir", path_str(&wal)]).failure(1);
-    assert!(error.contains("wal is not empty"), "{error}");
+    assert_contains(&error, "wal is not empty");
     assert!(!fresh.exists());
     assert_eq!(dir.contents(), contents);
 
@@ -457,7 +451,7 @@ async fn restore_never_overwrites_existing_data() {
     ] {
         let other = dir.sibling_path("other");
         let error = try_restore(&backup, &other, flags).failure(2);
-        assert!(error.contains(expected), "{error}");
+        assert_contains(&error, expected);
         assert!(!other.exists());
     }
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::etcdctl::{etcdctl, etcdutl};
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::member_dir::MemberDir;
@@ -94,10 +95,7 @@ async fn offline_backup_matches_online_backup() {
         run(["snapshot", "save", &target, "--data-dir", path_str(data)])
     };
     let error = copy(&busy).failure(3);
-    assert!(
-        error.contains("is in use by another process; stop the server"),
-        "{error}"
-    );
+    assert_contains(&error, "is in use by another process; stop the server");
     assert!(!target.exists());
     let dir = member.stop();
     copy(&dir.data()).success();
@@ -123,15 +121,9 @@ async fn snapshot_save_rejects_bad_endpoints() {
     };
     let nobody = format!("127.0.0.1:{}", free_port());
     let error = save(&nobody).failure(1);
-    assert!(
-        error.contains("set --endpoints to a running one"),
-        "{error}"
-    );
+    assert_contains(&error, "set --endpoints to a running one");
     let error = save("127.0.0.1:1,127.0.0.1:2").failure(2);
-    assert!(
-        error.contains("a snapshot comes from a single member"),
-        "{error}"
-    );
+    assert_contains(&error, "a snapshot comes from a single member");
     assert!(!target.exists());
     assert!(!dir.sibling_path("backup.part").exists());
 }
