@@ -84,7 +84,7 @@ lint: deps fmt ## Check formatting, clippy and rustdoc; a warning is an error
 	@$(TIMED) "rustdoc" $(MAKE) doc
 
 .PHONY: bench
-bench: etcd release ## Benchmark against etcd on this machine; prints the table in docs/performance.md
+bench: etcd release ## Benchmark against etcd on this machine; prints the table in docs/reference/performance.md
 	@cargo build --release -p holdfast-tests --bin bench
 	@$(CARGO_TARGET_DIR)/release/bench --seconds 3
 

@@ -1,4 +1,4 @@
-//! Compares the rules in `docs/compatibility.md` with the tests. The page lists each rule on a line with its label. A
+//! Compares the rules in `docs/reference/compatibility.md` with the tests. The page lists each rule on a line with its label. A
 //! test names the rules that it checks in a comment or table, as in `[KV-17]` or `[D18]`.
 
 use std::collections::BTreeSet;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use holdfast_tests::tools::checkout;
 
-const PAGE: &str = "docs/compatibility.md";
+const PAGE: &str = "docs/reference/compatibility.md";
 
 #[test]
 fn every_compatibility_rule_is_referenced_by_a_test() {

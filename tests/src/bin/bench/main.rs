@@ -3,7 +3,7 @@
 //! measurement is the server's CPU time per operation; the client itself needs a few microseconds per operation. For
 //! the watch loads, an operation is an event that reaches its watcher.
 //!
-//!     make bench                                      # the table of docs/performance.md
+//!     make bench                                      # the table of docs/reference/performance.md
 //!     cargo run --release -p holdfast-tests --bin bench -- --help
 
 mod calls;
