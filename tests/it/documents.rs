@@ -51,20 +51,23 @@ const SYSTEM_PROGRAMS: [&str; 11] = [
     "systemctl",
 ];
 
+/// The pages at the top of the checkout, and all below `docs`.
 fn pages() -> Vec<Page> {
+    let is_page = |path: &&PathBuf| {
+        path.extension().is_some_and(|extension| extension == "md")
+            && (path.starts_with("docs") || TOP_PAGES.iter().any(|name| *path == Path::new(name)))
+    };
+    let paths: BTreeSet<&PathBuf> = tree().iter().filter(is_page).collect();
     let top = checkout();
-    let mut paths: Vec<PathBuf> = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"]
-        .map(PathBuf::from)
-        .into();
-    for entry in fs::read_dir(top.join("docs"))
-        .expect("a directory")
-        .flatten()
-    {
-        paths.push(Path::new("docs").join(entry.file_name()));
-    }
-    paths.sort();
     paths.iter().map(|path| Page::read(&top, path)).collect()
 }
+
+const TOP_PAGES: [&str; 4] = [
+    "README.md",
+    "ARCHITECTURE.md",
+    "CHANGELOG.md",
+    "SECURITY.md",
+];
 
 /// Every command in the documentation, from code blocks and inline code, with its location.
 fn all_commands(pages: &[Page]) -> Vec<(String, String)> {
@@ -549,7 +552,7 @@ fn doc_pages_referenced_in_code_exist() {
     for rest in source().split("docs/").skip(1) {
         let name: String = rest
             .chars()
-            .take_while(|c| c.is_ascii_lowercase() || *c == '-' || *c == '.')
+            .take_while(|c| c.is_ascii_lowercase() || "-./".contains(*c))
             .collect();
         if let Some(page) = name
             .split_inclusive(".md")
