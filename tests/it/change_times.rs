@@ -84,7 +84,7 @@ async fn revision_timestamps_and_cluster_incarnation_id_survive_replacing_all_me
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn timestamps_lapse_under_etcd_and_incarnation_id_changes_on_force_new_cluster() {
+async fn writes_through_etcd_have_no_time_and_force_new_cluster_changes_the_incarnation() {
     let member = Member::start(Product::Holdfast).await;
     let first = incarnation(member.client()).await;
     let (before, revision) = write_and_wait(&member).await;

@@ -180,19 +180,19 @@ async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
     let client = cluster.members[0].client();
 
     // 1. A client that waits for a lock through another member gets the lock when the first client releases it.
-    let mut holder = EtcdctlProcess::etcdctl(VERSION, &endpoints[0], ["lock", "door"]);
-    assert!(holder.line().starts_with("door/"));
-    let mut waiter = EtcdctlProcess::etcdctl(VERSION, &endpoints[1], ["lock", "door"]);
-    let both = requests::range("door/", "door0");
+    let mut holder = EtcdctlProcess::etcdctl(VERSION, &endpoints[0], ["lock", "mutex"]);
+    assert!(holder.line().starts_with("mutex/"));
+    let mut waiter = EtcdctlProcess::etcdctl(VERSION, &endpoints[1], ["lock", "mutex"]);
+    let both = requests::range("mutex/", "mutex0");
     let two_keys = async || match client.range(both.clone()).await?.count {
         2 => Ok(()),
         _ => Err(tonic::Status::unknown("no client waits")),
     };
     retry(two_keys).await;
     holder.interrupt();
-    assert!(waiter.line().starts_with("door/"));
+    assert!(waiter.line().starts_with("mutex/"));
     waiter.interrupt();
-    let output = etcdctl(VERSION, &endpoints[2], ["lock", "door", "echo", "mine"]);
+    let output = etcdctl(VERSION, &endpoints[2], ["lock", "mutex", "echo", "mine"]);
     assert_eq!(output.trim(), "mine");
 
     // 2. An observer on another member sees the elected leader.

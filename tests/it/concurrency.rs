@@ -191,7 +191,7 @@ async fn waiter_with_deleted_key_does_not_get_the_lock() {
 /// [E7] If a waiter's key is deleted, a later key of the same lease gets its own place in the queue and does not
 /// replace the deleted key. etcd would grant both locks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recreated_key_does_not_revive_an_earlier_waiter() {
+async fn lock_waiter_whose_key_was_deleted_fails_even_if_the_key_is_recreated() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     for lease in [1, 2, 3] {

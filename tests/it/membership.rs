@@ -31,8 +31,8 @@ async fn add(client: &Client, url: &str, is_learner: bool) -> Result<MemberAddRe
     response.map(tonic::Response::into_inner)
 }
 
-/// [M2], [M4] While one of three members is down, not even a learner can be added. A learner gets no vote before it has
-/// caught up with the leader, and every member returns that error. [CL-6], [CL-7]
+/// [M2], [M4] While one of three members is down, not even a learner can be added. Every member refuses to promote a
+/// learner that has not caught up with the leader. [CL-6], [CL-7]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_is_promoted_only_when_in_sync() {
     let mut cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
@@ -133,8 +133,8 @@ async fn learner_status_reports_is_learner() {
     }
 }
 
-/// etcd 3.5 exits with "removed all voters", on every member and at every later start. The last voting member must also
-/// stay if the API does not check the change, however it gets into the log.
+/// A log entry that removes the last voter must have no effect, even if it bypassed the API's checks. etcd 3.5 exits on
+/// such an entry with "removed all voters", on every member and at every later start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_voter_cannot_be_removed() {
     let flags = ["--strict-reconfig-check=false"];

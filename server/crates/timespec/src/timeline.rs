@@ -89,7 +89,7 @@ struct TimeInterval {
     after: u64,
     until: u64,
     position: Result<Range<usize>, LocateError>,
-    /// Whether a clock ran through this interval. A time that lies in two exclusive intervals is ambiguous.
+    /// Whether the interval conflicts with others: a time that lies in two exclusive intervals is ambiguous.
     is_exclusive: bool,
 }
 
