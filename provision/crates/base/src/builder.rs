@@ -14,6 +14,8 @@ pub const PACKAGE: &str = "holdfast-image";
 /// The environment variable with the path of the calling `provision`, which is the binary that is installed in the
 /// image.
 pub const CALLER_ENV: &str = "PROVISION_PROGRAM";
+/// The description of the image that is built unless another is named.
+pub const DEFAULT_IMAGE: &str = "images/single";
 
 /// The builder's subcommands.
 #[derive(Debug, Subcommand)]
@@ -57,9 +59,10 @@ pub struct DiffArguments {
 /// Arguments of `image base`.
 #[derive(Debug, Args)]
 pub struct BaseArguments {
-    /// Directory with the system description
-    #[arg(long, value_name = "DIR", default_value = "images/debian-12")]
-    pub system: PathBuf,
+    /// Directory with the system description [default: images/debian-12, or images/debian-13 if this build of Holdfast
+    /// needs a newer glibc]
+    #[arg(long, value_name = "DIR")]
+    pub system: Option<PathBuf>,
     /// Output and cache directories.
     #[command(flatten)]
     pub places: OutputDirs,
@@ -80,7 +83,7 @@ pub struct OutputDirs {
 #[derive(Debug, Args)]
 pub struct BuildArguments {
     /// Directory with the image description
-    #[arg(long, value_name = "DIR", default_value = "images/single")]
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_IMAGE)]
     pub image: PathBuf,
     /// Output and cache directories.
     #[command(flatten)]
@@ -152,7 +155,7 @@ pub struct TestArguments {
     #[arg(value_name = "IMAGE")]
     pub image_file: PathBuf,
     /// Directory with the image description, including its checks and budget
-    #[arg(long, value_name = "DIR", default_value = "images/single")]
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_IMAGE)]
     pub image: PathBuf,
     /// Directory for logs, transcript.txt (every command run in the guests), report.json and report.junit.xml
     #[arg(long, value_name = "DIR", default_value = "target/image-test")]

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use provision_base::builder::{
-    BaseArguments, BuildArguments, BuilderCommand, CALLER_ENV, DiffArguments, ExportArguments,
-    OutputDirs, SignArguments, StartArguments, TestArguments, VerifyArguments,
+    BaseArguments, BuildArguments, BuilderCommand, CALLER_ENV, DEFAULT_IMAGE, DiffArguments,
+    ExportArguments, OutputDirs, SignArguments, StartArguments, TestArguments, VerifyArguments,
 };
 use provision_base::elf::libc_version;
 use provision_base::output::Output;
@@ -161,7 +161,7 @@ fn verify(arguments: &VerifyArguments, output: &Output) -> Result<(), ImageError
 fn diff(arguments: &DiffArguments, output: &Output) -> Result<(), ImageError> {
     let _lock = DirLock::acquire(&arguments.work)?;
     let read = |system: &Path| {
-        let step = Step::start("diff", format!("reads {}", system.display()));
+        let step = Step::start("diff", format!("Reading {}", system.display()));
         let content = SystemContent::read(system, &arguments.work)?;
         step.done(format!("{} files", content.entries.len()));
         Ok(content)
@@ -182,8 +182,15 @@ fn diff(arguments: &DiffArguments, output: &Output) -> Result<(), ImageError> {
 }
 
 fn base(arguments: &BaseArguments, output: &Output) -> Result<(), ImageError> {
-    let dir = built_in::resolve_dir(&arguments.system, &built_in_store(&arguments.places))?;
-    let system = BaseSystem::read(&dir)?;
+    let store = built_in_store(&arguments.places);
+    let system = if let Some(dir) = &arguments.system {
+        BaseSystem::read(&built_in::resolve_dir(dir, &store)?)?
+    } else {
+        // The other binaries may still be compiling. They are linked against the same glibc as this one.
+        let libc = needed_libc(Path::new("/proc/self/exe"));
+        let image = built_in::resolve_dir(Path::new(DEFAULT_IMAGE), &store)?;
+        ImageDescription::read(&image)?.select_system(libc)?.system
+    };
     let OutputDirs { out, cache } = &arguments.places;
     let made = base::build(&system, out, cache)?;
     output.line(&made.disk.display().to_string());

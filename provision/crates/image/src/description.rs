@@ -197,12 +197,8 @@ impl BaseSystem {
         let invalid = |message| ImageError::invalid(&path, message);
         let raw: RawSystem = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         let like = raw.like.as_ref();
-        let like = like.map(|like| Self::read(&dir.join(like)));
+        let like = like.map(|like| Self::read_parent(&dir.join(like)));
         let like = like.transpose()?;
-        if like.as_ref().is_some_and(|like| like.like.is_some()) {
-            let message = "`like` cannot be chained; name the base system";
-            return Err(invalid(message.to_owned()));
-        }
         let system = Self::from_raw(dir, raw, like).map_err(invalid)?;
         for early in &system.early_files {
             let path = system.file(early);
@@ -212,6 +208,16 @@ impl BaseSystem {
             }
         }
         Ok(system)
+    }
+
+    /// Reads a parent system, which must not have a parent itself. The check comes first, so that a cycle ends here.
+    fn read_parent(dir: &Path) -> Result<Self, ImageError> {
+        let (path, text) = read(dir, "system.toml")?;
+        if toml::from_str::<RawSystem>(&text).is_ok_and(|raw| raw.like.is_some()) {
+            let message = "`like` cannot be chained; name the base system";
+            return Err(ImageError::invalid(&path, message));
+        }
+        Self::read(dir)
     }
 
     fn from_raw(dir: &Path, raw: RawSystem, like: Option<Self>) -> Result<Self, String> {
@@ -421,6 +427,15 @@ mod tests {
             "name = 'a'\nsuite = 'c'\npackages = ['--x']\nsize = '8GiB'",
             Err("package"),
         );
+    }
+
+    #[test]
+    fn system_that_is_like_itself_is_rejected() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let text = "name = 'a'\nsuite = 'b'\npackages = []\nlike = '.'";
+        fs::write(dir.path().join("system.toml"), text).expect("it can be written");
+        let error = BaseSystem::read(dir.path()).expect_err("a cycle");
+        assert!(error.to_string().contains("cannot be chained"), "{error}");
     }
 
     #[test]

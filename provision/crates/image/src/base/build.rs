@@ -55,11 +55,11 @@ pub(crate) fn build(
     if files.disk.exists() && fs::read_to_string(&files.stamp).is_ok_and(|found| found == stamp) {
         skip(
             "base",
-            format!("{}: inputs are unchanged", files.disk.display()),
+            format!("The base system is up to date: {}", files.disk.display()),
         );
         return Ok(files);
     }
-    let step = Step::start("base", "assembles the disk");
+    let step = Step::start("base", "Creating the disk of the base system");
     match assemble(system, &tar, cache, &files) {
         Ok(()) => {
             fs::write(&files.stamp, stamp).map_err(file_error("write", &files.stamp))?;
@@ -106,6 +106,8 @@ fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), 
         .arg(dir)
         .arg("--cache")
         .arg(cache)
+        // The caller prints the result.
+        .stdout(std::process::Stdio::null())
         .status()
         .map_err(|_| ImageError::ToolNotInstalled {
             program: "sudo".to_owned(),

@@ -11,7 +11,7 @@ use super::sources::AptSources;
 use crate::description::BaseSystem;
 use crate::digest;
 use crate::error::{ImageError, file_error};
-use crate::progress::{Step, skip};
+use crate::progress::Step;
 use crate::remove::remove;
 use crate::subprocess::Subprocess;
 use provision_base::clock;
@@ -32,20 +32,12 @@ const SOURCE_DATE_EPOCH: &str = "1686355200";
 pub(super) fn packages(system: &BaseSystem, cache: &Path) -> Result<PathBuf, ImageError> {
     let sources = AptSources::from_host(&system.suite)?;
     let tar = cache.join(format!("tree-{}.tar", &cache_key(system, &sources)?[..16]));
-    let count = system.packages.len();
     if tar.exists() {
-        skip(
-            "base",
-            format!("{count} packages of {}: cached", system.suite),
-        );
         return Ok(tar);
     }
     let part = tar.with_extension("part.tar");
-    let what = format!(
-        "installs {count} packages of {} from {}",
-        system.suite,
-        sources.host()
-    );
+    let (suite, mirror) = (&system.suite, sources.host());
+    let what = format!("Building the base system (Debian {suite} from {mirror})");
     installer(system, &sources, &part)
         .log(&cache.join("mmdebstrap.log"))
         .timeout(INSTALL_TIMEOUT)
