@@ -3,7 +3,6 @@
 pub(crate) mod apply;
 pub(crate) mod bootstrap;
 pub(crate) mod check;
-mod cloud_config;
 pub(crate) mod explain;
 pub(crate) mod first_boot;
 pub(crate) mod grow_disk;

@@ -1,0 +1,128 @@
+//! `provision first-boot`: determines the identity of this host. A systemd unit reruns the command until it succeeds.
+//!
+//! The same image boots on many hosts. The configuration of a single host comes from these sources; for each key the
+//! first one that sets it wins:
+//!
+//! 1. credentials of the unit, from SMBIOS, `fw_cfg` or a container manager: `provision.config`, a part of the
+//!    configuration, and `provision.name`;
+//! 2. `/etc/holdfast/provision.d/50-user-data.toml`, written by cloud-init's `write_files`, or the
+//!    `user-data` of a disk labelled `cidata`, if its first line is `#provision`;
+//! 3. `local-hostname` in the `meta-data` of that disk, or the host name in its `user-data`, if that is cloud-init's;
+//!    on Google's machines, which have no such disk, their metadata `user-data` and `provision-token`, and their name;
+//! 4. `provision.name=` on the kernel command line, which every user of the host can read.
+//!
+//! The `cidata` disk also supplies root's SSH keys and the interface addresses, as Proxmox and virt-install write them.
+//! The host gets its certificates with `provision.token`, which is either a credential or a file on that disk.
+
+mod certificates;
+mod cloud_config;
+mod console;
+mod identity;
+mod inputs;
+mod seed;
+
+use super::bootstrap;
+use crate::commands::CommandError;
+use crate::commands::cluster::join;
+use crate::commands::shared::arguments::{
+    BootstrapArguments, GlobalArguments, JoinArguments, MembershipArguments,
+};
+use crate::commands::shared::first_boot::{mark_done, write};
+use crate::commands::shared::prepare::{WhenMissing, configuration};
+use crate::exit_code::Exit;
+use crate::host::{Host, RealHost, UnitAction, set_host_name};
+use crate::output::Output;
+use crate::paths::{self, SERVER_UNIT};
+use crate::spec::{Cluster, Spec, TimeSpan};
+use certificates::get_certificates;
+use console::{announce, announce_failure, unconfigured};
+use identity::{LOCAL_FILES, identify};
+use inputs::{BootInputs, read_boot_inputs};
+use seed::apply_seed;
+
+/// How long the initial members of a cluster wait for each other: hosts may be created one after the other.
+const BOOTSTRAP_TIMEOUT: TimeSpan = TimeSpan::from_secs(24 * 3600);
+
+pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+    let inputs = read_boot_inputs()?;
+    apply_seed(&inputs.seed, output)?;
+    let identity = identify(&inputs).map_err(CommandError::Usage)?;
+    for (name, text) in &identity.layers {
+        write(&format!("{}/{name}", paths::CONFIG_LAYERS), text, 0o640)?;
+    }
+    let (spec, is_baked_config) = match configuration(global, WhenMissing::Refuse) {
+        Ok(configuration) => (configuration.spec, configuration.drop_ins.is_empty()),
+        // No boot source provided any settings, so the error means that the host has no configuration yet.
+        Err(error) if identity.source == LOCAL_FILES => {
+            return unconfigured(&error.to_string(), output);
+        }
+        Err(error) => {
+            announce_failure(&identity, &error)?;
+            return Err(error);
+        }
+    };
+    if spec.cluster == Cluster::Unset {
+        return unconfigured("cluster.mode is not set", output);
+    }
+    output.progress(&format!("This host is configured by {}", identity.source));
+    // This image contains the complete configuration of one host. Everything is installed; it only remains to start the
+    // server.
+    let result =
+        if identity.source == LOCAL_FILES && is_baked_config && spec.cluster == Cluster::Single {
+            start_as_baked()
+        } else {
+            become_member(global, &inputs, &spec, output)
+        };
+    match &result {
+        Ok(Exit::Done) => mark_done(identity.source)?,
+        // The command has already logged what failed, so the message only refers to the journal.
+        Ok(_) => announce(
+            "This host is not a member yet. The reason: journalctl -u provision-first-boot\n\
+             If it does not continue by itself: systemctl restart provision-first-boot",
+        )?,
+        Err(error) => announce_failure(&identity, error)?,
+    }
+    result
+}
+
+fn start_as_baked() -> Result<Exit, CommandError> {
+    let mut host = RealHost::open(None)?;
+    host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;
+    host.reload_manager()?;
+    host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
+    Ok(Exit::Done)
+}
+
+/// Makes the host a member.
+fn become_member(
+    global: &GlobalArguments,
+    inputs: &BootInputs,
+    spec: &Spec,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if let Some(name) = spec.fixed_name() {
+        set_host_name(name)?;
+    }
+    get_certificates(global, inputs.token.as_deref(), spec, output)?;
+    match &spec.cluster {
+        Cluster::Join { .. } => {
+            // Skip the backup: it would be saved on this host, whose disk may be too small for it.
+            let arguments = JoinArguments {
+                membership: MembershipArguments {
+                    no_backup: true,
+                    ..MembershipArguments::default()
+                },
+                undo: false,
+            };
+            join::run_join(global, &arguments, output)
+        }
+        _ => {
+            let arguments = BootstrapArguments {
+                plan: false,
+                overwrite_drift: false,
+                wait: BOOTSTRAP_TIMEOUT,
+            };
+            bootstrap::run(global, &arguments, output)
+        }
+    }
+}
