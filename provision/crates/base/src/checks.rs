@@ -156,7 +156,11 @@ impl Check {
             Check::Entry(check) => check.name(),
             Check::Unit { name, .. } => format!("unit {name}"),
             Check::Port(port) => format!("port {port}"),
-            Check::Command { argv, .. } => format!("command {}", argv.join(" ")),
+            Check::Command { argv, .. } => {
+                // A script is named by its first line.
+                let command = argv.join(" ");
+                format!("command {}", command.lines().next().unwrap_or_default())
+            }
             Check::Sysctl { key, .. } => format!("sysctl {key}"),
         }
     }
