@@ -474,9 +474,9 @@ fn configuration(members: usize) -> String {
         })
         .collect();
     // Use the dev profile, because the production checks would only measure the load of neighbouring guests.
-    // Defragmentation needs no settling time in this test.
+    // Defragmentation needs no settling time in this test. The default quota does not fit the guests.
     format!(
-        "profile = \"dev\"\n[defrag]\nsettle = \"1s\"\n\
+        "profile = \"dev\"\n[defrag]\nsettle = \"1s\"\n[storage]\nquota = \"256MiB\"\n\
          [cluster]\nmode = \"static\"\nmembers = [\n{members}]\n"
     )
 }
