@@ -11,6 +11,9 @@ export PATH := $(CURDIR)/target/programs/bin:$(PATH)
 # BUILD=trial compiles fastest.
 BUILD ?= release
 PROGRAMS := $(CARGO_TARGET_DIR)/$(BUILD)
+# The default for the targets with which people try the product out.
+QUICK_BUILD := $(if $(filter file,$(origin BUILD)),trial,$(BUILD))
+# Always selected together: Cargo derives features from the selection, and recompiles dependencies when they differ.
 CRATES := -p holdfast -p provision -p provision-image
 PROVISION := $(PROGRAMS)/provision
 IMAGES := target/images$(if $(filter debug,$(BUILD)),-of-tests)$(if $(filter trial,$(BUILD)),-to-try)
@@ -34,12 +37,13 @@ BUILT_BY_CLIPPY := $(filter clippy-driver,$(RUSTC_WORKSPACE_WRAPPER))
 
 .PHONY: run
 run: ## Start a development member with etcd's defaults
-	cargo run --release -p holdfast
+	cargo build --profile $(QUICK_BUILD:debug=dev) $(CRATES) --bin holdfast
+	$(CARGO_TARGET_DIR)/$(QUICK_BUILD)/holdfast
 
 .PHONY: release
-release: ## Build the release binaries; QUICK=yes skips PGO: a third of the time, but a slower server
-	$(if $(QUICK),cargo build --release -p holdfast,packaging/tools/build-server)
-	cargo build --release -p provision -p provision-image
+release: ## Build the release binaries: target/release
+	MAKEFLAGS= cargo build --release $(CRATES) $(if $(PGO),--bin provision --bin provision-image)
+	$(if $(PGO),packaging/tools/build-server)
 
 .PHONY: deb
 deb: programs ## Build the Debian packages for hosts and for the image builder: target/deb
@@ -47,13 +51,13 @@ deb: programs ## Build the Debian packages for hosts and for the image builder: 
 	    $(PROVISION) package --holdfast $(PROGRAMS)/holdfast --out target/deb
 
 .PHONY: image
-image: programs ## Bake the single-node image: target/images/holdfast-single.qcow2
+image: programs-and-base ## Bake the single-node image: target/images/holdfast-single.qcow2
 	@$(PROVISION) image build --image images/single $(BAKE)
 
 .PHONY: appliance
 appliance: ## Bake the single-node image, boot it, put and get a key through it
-	@$(MAKE) deps-bake etcdctl
-	@$(MAKE) BUILD=$(if $(filter file,$(origin BUILD)),trial,$(BUILD)) booted-image
+	@$(MAKE) deps-bake
+	@$(MAKE) BUILD=$(QUICK_BUILD) booted-image
 
 .PHONY: booted-image
 booted-image: image
@@ -90,21 +94,25 @@ bench: etcd release ## Benchmark against etcd on this machine; prints the table 
 
 ##@ Images, hosts and packages
 
+.PHONY: release-pgo
+release-pgo: ## Build binaries and packages for publication, the server with PGO; PGO=yes does this for other targets
+	@$(MAKE) PGO=yes deb
+
 .PHONY: appliance-remove
 appliance-remove: appliance-stop ## Stop the appliance and remove its disk with all keys
 	rm -rf target/appliance
 
 .PHONY: image-cluster
-image-cluster: programs ## Bake the image for cluster hosts: target/images/holdfast-cluster.qcow2
+image-cluster: programs-and-base ## Bake the image for cluster hosts: target/images/holdfast-cluster.qcow2
 	@$(PROVISION) image build --image images/cluster $(BAKE)
 
 .PHONY: image-raw
-image-raw: programs ## Bake the single-node image as both qcow2 and raw
+image-raw: programs-and-base ## Bake the single-node image as both qcow2 and raw
 	@$(PROVISION) image build --image images/single $(BAKE) --raw
 
 .PHONY: image-base
-image-base: programs ## Build only the base system of the image
-	@$(PROVISION) image base --out $(IMAGES)
+image-base: builder ## Build only the base system of the image
+	@$(PROGRAMS)/provision-image base --out $(IMAGES)
 
 .PHONY: image-inputs
 image-inputs: programs ## Prepare the files that `packer build packer/image` uploads
@@ -172,9 +180,18 @@ test-deb: programs ## Install, upgrade, remove and purge the packages in a conta
 .PHONY: programs
 programs: $(if $(filter debug,$(BUILD)),binaries,$(BUILD))
 
+# The base system needs only the small image builder, so it is built while the other binaries compile.
+.PHONY: programs-and-base
+programs-and-base: builder
+	@$(MAKE) --jobs=2 --assume-old=builder programs image-base
+
+.PHONY: builder
+builder: $(if $(filter debug,$(BUILD)),binaries)
+	$(if $(filter debug,$(BUILD)),,cargo build --profile $(BUILD) $(CRATES) --bin provision-image)
+
 .PHONY: trial
 trial:
-	cargo build --profile trial $(CRATES)
+	MAKEFLAGS= cargo build --profile trial $(CRATES)
 
 # Reuses the test build: `cargo build` selects other features and would recompile everything.
 .PHONY: binaries
