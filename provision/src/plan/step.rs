@@ -91,11 +91,14 @@ impl Phase {
         }
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    /// The name in JSON or in text output.
+    pub(crate) fn name(self, is_json: bool) -> &'static str {
         match self {
             Phase::Verify => "verify",
             Phase::User => "user",
-            Phase::Dirs => "folders",
+            // Scripts depend on the name in JSON.
+            Phase::Dirs if is_json => "folders",
+            Phase::Dirs => "directories",
             Phase::Files => "files",
             Phase::Pki => "pki",
             Phase::Units => "units",

@@ -163,7 +163,7 @@ fn fresh_host_plans_match_golden() {
         let lines: Vec<String> = plan
             .steps
             .iter()
-            .map(|step| format!("{:<8} {step}\n", step.phase().name()))
+            .map(|step| format!("{:<8} {step}\n", step.phase().name(false)))
             .collect();
         check_golden(&golden().join(case).join("plan"), &lines.concat());
     }
@@ -261,6 +261,10 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
 
 #[test]
 fn units_pass_systemd_analyze_verify() {
+    prerequisites::require!(prerequisites::Need::Flag(
+        "systemd-analyze",
+        "--recursive-errors"
+    ));
     for case in all_cases() {
         let (_dir, paths) = units(case);
         let finished = ChildCommand::new("systemd-analyze")
@@ -278,6 +282,7 @@ fn units_pass_systemd_analyze_verify() {
 
 #[test]
 fn services_stay_within_systemd_analyze_security_exposure_limit() {
+    prerequisites::require!(prerequisites::Need::Flag("systemd-analyze", "--offline"));
     for case in CASES {
         let (_dir, paths) = units(case);
         for path in paths

@@ -68,7 +68,7 @@ pub(crate) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
         }
         output.step(&StepLine {
             status: StepStatus::Pending,
-            phase: step.phase().name(),
+            phase: step.phase().name(output.is_json()),
             detail: &step.to_string(),
             elapsed: None,
             facts,
@@ -178,7 +178,7 @@ pub(crate) fn execute_plan(
             } else {
                 StepStatus::Changed
             },
-            phase: executed.step.phase().name(),
+            phase: executed.step.phase().name(output.is_json()),
             detail: &executed.step.to_string(),
             elapsed: Some(executed.elapsed),
             facts: executed.step.to_json(),
