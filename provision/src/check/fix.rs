@@ -4,6 +4,7 @@
 //! Some things are deliberately never changed: swap (without swap, a host that is short of memory would run out of
 //! memory), file systems, firewalls, and anything that belongs to other software.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -81,11 +82,14 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
     let machine = &measured.machine;
     let mut fixes = Vec::new();
     if is_bad(CheckId::DiskScheduler) {
-        let leaves = measured
-            .wal_storage
-            .as_ref()
-            .map_or(&[][..], |storage| &storage.leaves);
-        for leaf in leaves {
+        let storages = measured.wal_storage.iter();
+        let storages = storages.chain(measured.data_storage.iter().flatten());
+        // The log and the database may share a disk.
+        let leaves: BTreeMap<_, _> = storages
+            .flat_map(|storage| &storage.leaves)
+            .map(|leaf| (&leaf.name, leaf))
+            .collect();
+        for leaf in leaves.into_values() {
             let Some(scheduler) = &leaf.scheduler else {
                 continue;
             };
@@ -271,8 +275,6 @@ fn under_root(root: &Path, path: &str) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::super::device::{LeafDevice, LeafKind, Scheduler};
     use super::super::evaluate::evaluate;
     use super::super::evaluate::tests::healthy_host;
@@ -316,6 +318,23 @@ mod tests {
         );
         let skip = "[preflight]\nskip = [{ name = \"mem.thp\", reason = \"measured\" }]\n";
         assert_eq!(proposed_fixes(skip, always), [""; 0]);
+    }
+
+    #[test]
+    fn scheduler_of_data_disk_is_fixed_once() {
+        for is_shared_with_log in [false, true] {
+            let fixes = proposed_fixes("", |measured| {
+                let healthy = measured.wal_storage.clone();
+                with_scheduler(&["mq-deadline", "bfq"])(measured);
+                measured.data_storage = Some(measured.wal_storage.clone());
+                if !is_shared_with_log {
+                    measured.wal_storage = healthy;
+                }
+            });
+            let expected =
+                "/sys/block/sda/queue/scheduler: mq-deadline instead of bfq, now and at every boot";
+            assert_eq!(fixes, [expected]);
+        }
     }
 
     #[test]
