@@ -98,6 +98,10 @@ impl ClusterQuery<'_> {
                     .map_err(|it| short_error(&it))?;
                 let before = clock::now();
                 let status = client.status().map_err(|it| short_error(&it))?;
+                // Another member may have taken over the address, and a URL such as localhost reaches this host's own.
+                if status.member_id != member.id {
+                    return Err(format!("another member responds at {address}"));
+                }
                 Ok((status, before.elapsed()))
             });
             match result {
@@ -136,5 +140,27 @@ fn short_error(error: &MemberError) -> String {
             format!("no response within {:.1} s", timeout.as_secs_f64())
         }
         other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::member::test_server::TestServer;
+
+    #[test]
+    fn status_of_another_member_is_rejected() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let (_server, spec) = TestServer::start_single(dir.path());
+        let query = ClusterQuery {
+            spec: &spec,
+            peers: &[],
+            timeout: Duration::from_secs(30),
+        };
+        let mut member = query.members_from_local().expect("members").remove(0);
+        query.first_status(&member).expect("its own status");
+        member.id ^= 1;
+        let error = query.first_status(&member).expect_err("another ID");
+        assert!(error.starts_with("another member responds at"), "{error}");
     }
 }

@@ -30,13 +30,29 @@ impl TestServer {
         TestServer::start_binary(&server_binary(), name, dir, environment)
     }
 
+    /// Starts a healthy single member on free ports, and returns it with its host's configuration.
+    pub(crate) fn start_single(dir: &Path) -> (TestServer, Spec) {
+        let [client, peer] = free_ports().map(|port| format!("http://127.0.0.1:{port}"));
+        let config = format!("[listen]\nclient = [\"{client}\"]\npeer = [\"{peer}\"]\n");
+        let spec = spec::parse(&config, None).expect("configuration");
+        let environment = [
+            ("ETCD_LISTEN_CLIENT_URLS", client.clone()),
+            ("ETCD_ADVERTISE_CLIENT_URLS", client),
+            ("ETCD_LISTEN_PEER_URLS", peer),
+        ];
+        let mut server = TestServer::start("n1", dir, &environment);
+        server.wait_until_healthy(&MemberAddress::local(&spec));
+        (server, spec)
+    }
+
     /// Like `start`, but runs etcd 3.5.
     pub(crate) fn start_etcd<N: AsRef<OsStr>>(
         name: &str,
         dir: &Path,
         environment: &[(N, String)],
     ) -> TestServer {
-        TestServer::start_binary(&etcd(), name, dir, environment)
+        let etcd = prerequisites::etcd_dir("3.5").join("etcd");
+        TestServer::start_binary(&etcd, name, dir, environment)
     }
 
     fn start_binary<N: AsRef<OsStr>>(
@@ -151,19 +167,4 @@ fn server_binary() -> PathBuf {
         .map(|dir| dir.join("holdfast"))
         .find(|program| program.is_file());
     found.expect("the server is missing: run `cargo build -p holdfast` first, or set HOLDFAST_BIN")
-}
-
-/// etcd 3.5, as installed by `tests/tools/install-etcd`.
-fn etcd() -> PathBuf {
-    let tools = std::env::var_os("ETCD_TOOLS_DIR").map_or_else(
-        || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/etcd"),
-        PathBuf::from,
-    );
-    let program = tools.join("3.5/etcd");
-    assert!(
-        program.is_file(),
-        "{} is missing: run `tests/tools/install-etcd 3.5` first",
-        program.display()
-    );
-    program
 }
