@@ -230,7 +230,11 @@ fn exchange(
     let body = serde_json::to_string(&request).expect("a request can be serialized");
     match round_trip(signer, config, body, token) {
         Ok(SigningResponse::Granted(granted)) if granted.leaves.len() == expected => Ok(granted),
-        Ok(SigningResponse::Granted(_)) => Err(refused(signer, "it returned too few certificates")),
+        Ok(SigningResponse::Granted(granted)) => {
+            let found = granted.leaves.len();
+            let why = format!("it returned {found} certificates instead of {expected}");
+            Err(refused(signer, &why))
+        }
         Ok(SigningResponse::Refused(why)) => Err(refused(signer, &why)),
         Err(error) => Err(PkiError::SignerUnreachable {
             signer: signer.authority(),
