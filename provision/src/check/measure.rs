@@ -13,7 +13,7 @@ use super::device::{PathStorage, existing_ancestor, inspect_storage};
 use super::firewall::{Firewall, firewall};
 use super::fsync::{FsyncRound, probe, probe_commits};
 use super::load::{MemberLoad, load};
-use super::machine::{Machine, machine};
+use super::machine::{Machine, Virtualization, machine};
 use super::peers::{PeerLink, peers};
 use super::ports::{Port, PortUse, ports};
 use super::report::baseline_file;
@@ -53,6 +53,16 @@ pub(crate) struct Measurements {
     pub(crate) load: Option<MemberLoad>,
 }
 
+impl Measurements {
+    /// Whether the kernel, and so its settings, belong to another host.
+    pub(crate) fn is_container(&self) -> bool {
+        matches!(
+            self.machine.virtualization,
+            Some(Virtualization::Container(_))
+        )
+    }
+}
+
 /// The other members of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OtherMembers {
@@ -68,6 +78,8 @@ pub(crate) struct DiskSpace {
     pub(crate) total: ByteSize,
     /// The space available to the service user, plus the size of the existing database.
     pub(crate) available: ByteSize,
+    /// The size of the existing database.
+    pub(crate) database: ByteSize,
 }
 
 /// Measures this host for `spec`. The disk probes take up to ten seconds and leave no file. `progress` is called before
@@ -92,28 +104,49 @@ pub(crate) fn measure(
     progress("checking the remaining settings");
     let ports = ports(&listen_ports(spec), proc);
     Measurements {
-        unix_seconds: clock::unix_seconds(),
-        wal_storage: storage_of(spec.wal_path()),
-        data_storage: data_storage(spec),
         fsync_rounds,
         commits,
         baseline: baseline(&baseline_file()),
-        space: space(spec.data_dir.as_path()).map_err(|error| error.to_string()),
-        machine: machine(proc, Path::new("/sys")),
         clock: clock_sync(),
         load: own_server_load(spec, ports.as_deref(), proc),
         ports,
         firewall: firewall(spec),
-        data: data_state(
-            spec.data_dir.as_path(),
-            spec.wal_dir.as_ref().map(|dir| dir.as_path()),
-        ),
         peers,
         names: resolve_names(spec, &others.peers),
         own_addresses: own_addresses(),
         host_name: host_name(),
         certificates: spec.tls.is_on().then(|| certificates(spec)),
         srv: others.srv_domain.as_deref().map(srv_targets),
+        ..measure_machine(spec)
+    }
+}
+
+/// Reads only the sizes and kernel settings of the machine and its disks, which needs no probe and no network.
+pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
+    let not_measured = || Err("not measured".to_owned());
+    Measurements {
+        unix_seconds: clock::unix_seconds(),
+        wal_storage: storage_of(spec.wal_path()),
+        data_storage: data_storage(spec),
+        fsync_rounds: not_measured(),
+        commits: not_measured(),
+        baseline: None,
+        space: space(spec.data_dir.as_path()).map_err(|error| error.to_string()),
+        machine: machine(Path::new("/proc"), Path::new("/sys")),
+        clock: ClockSync::Unknown,
+        load: None,
+        ports: None,
+        firewall: Firewall::Absent,
+        data: data_state(
+            spec.data_dir.as_path(),
+            spec.wal_dir.as_ref().map(|dir| dir.as_path()),
+        ),
+        peers: Vec::new(),
+        names: Vec::new(),
+        own_addresses: BTreeSet::new(),
+        host_name: None,
+        certificates: None,
+        srv: None,
     }
 }
 
@@ -169,5 +202,6 @@ pub(crate) fn space(path: &Path) -> std::io::Result<DiskSpace> {
         total: ByteSize::from_bytes(found.blocks().saturating_mul(unit)),
         available: ByteSize::from_bytes(found.blocks_available().saturating_mul(unit))
             .plus(ByteSize::from_bytes(database)),
+        database: ByteSize::from_bytes(database),
     })
 }

@@ -145,7 +145,7 @@ checks! {
         question: "Does the database fit in memory?",
         why: "The database is read through the page cache. What does not fit is read from disk, at the disk's speed.",
         measured: "MemTotal of /proc/meminfo.",
-        threshold: "ok: at least 2 GiB, and at least the quota plus 1 GiB. Warns below. Fails below half the quota.",
+        threshold: "ok: at least 1.75 GiB, which a machine with 2 GiB reports, and at least the quota plus 1 GiB. Warns below. Fails below half the quota.",
         fix: "Add memory, or lower storage.quota.",
         source: ETCD_HARDWARE,
     }
@@ -208,7 +208,7 @@ checks! {
         question: "Do the clocks of the members agree?",
         why: "Members whose clocks differ warn about each other, reject each other's new certificates as not yet valid, and write logs that cannot be correlated.",
         measured: "The Date header of each member's HTTP responses, requested up to 25 times within two seconds. Each response bounds the difference by the second it names and the times of request and response; together they narrow it to a few hundredths of a second.",
-        threshold: "ok: within 100 ms. Warns above. Fails above 1 s. Not determined: before the members run, or over TLS.",
+        threshold: "ok: within 100 ms. Warns above. Fails above 1 s. Not determined: before the members run, or with TLS before they accept this host's certificate.",
         fix: "Configure the same time sources on all hosts (clock.sync).",
         source: "TiUP: 500 ms; etcd warns above 1 s",
     }
@@ -361,7 +361,7 @@ checks! {
         question: "Is the machine large enough for its load?",
         why: "The first signs of a machine that is too small are slow followers and leader changes.",
         measured: "CPUs, memory and synced writes against four classes. The load is preflight.load, or what a running member reports: client connections, requests per second (now and since its start) and bytes in use.",
-        threshold: "small: up to 100 clients, 200 requests/s, 100 MB: 2 CPUs, 7 GiB, 150 synced writes/s. medium: 500, 1,000, 500 MB: 4, 14 GiB, 450. large: 1,500, 10,000, 1 GB: 8, 28 GiB, 750. xlarge above: 16, 56 GiB, 1,500. Warns when the load's class is above the machine's.",
+        threshold: "small: up to 100 clients, 200 requests/s, 100 MiB: 2 CPUs, 7 GiB, 150 synced writes/s. medium: 500, 1,000, 500 MiB: 4, 14 GiB, 450. large: 1,500, 10,000, 1 GiB: 8, 28 GiB, 750. xlarge above: 16, 56 GiB, 1,500. Warns when the load's class is above the machine's.",
         fix: "Use a larger machine, or set preflight.load to the load that it is intended for.",
         source: "etcd's hardware guide; synced writes are a tenth of its IOPS, which are for many parallel writers",
     }

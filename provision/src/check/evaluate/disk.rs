@@ -17,7 +17,9 @@ const FSYNC_IOPS_MIN: f64 = 50.0;
 /// No disk syncs faster than this; a shorter time means that a cache acknowledges the writes.
 const FSYNC_IMPLAUSIBLE: Duration = Duration::from_micros(10);
 /// Disk space for log segments and snapshots.
-const DISK_SPARE: ByteSize = ByteSize::from_gib(1);
+pub(super) const DISK_SPARE: ByteSize = ByteSize::from_gib(1);
+/// How many times a full database should fit on the disk.
+pub(super) const DATABASE_COPIES: u64 = 3;
 /// Schedulers that do not delay requests to divide the disk between processes.
 pub(in crate::check) const LOW_LATENCY_SCHEDULERS: [&str; 3] = ["none", "mq-deadline", "kyber"];
 
@@ -267,7 +269,7 @@ pub(super) fn usable(
 
 pub(super) fn free(spec: &Spec, measured: &Measurements) -> Finding {
     let id = CheckId::DiskFree;
-    let good = spec.quota.times(3).plus(DISK_SPARE);
+    let good = spec.quota.times(DATABASE_COPIES).plus(DISK_SPARE);
     let least = spec.quota.times(2);
     let threshold = format!(
         "{} (3 times the quota plus 1 GiB), fails below 2 times the quota",

@@ -12,8 +12,9 @@ use crate::check::ports::{Port, PortUse};
 use crate::spec::{ByteSize, CheckId, Spec};
 
 /// Memory that a member and its host need in addition to the database.
-const MEMORY_SPARE: ByteSize = ByteSize::from_gib(1);
-const MEMORY_MIN: ByteSize = ByteSize::from_gib(2);
+pub(super) const MEMORY_SPARE: ByteSize = ByteSize::from_gib(1);
+/// A machine with 2 GiB reports less, because the firmware and the kernel reserve some.
+const MEMORY_MIN: ByteSize = ByteSize::from_mib(1792);
 const QUOTA_ADVISED_MAX: ByteSize = ByteSize::from_gib(8);
 const NOFILE_OK: u64 = 65_536;
 const NOFILE_MIN: u64 = 4_096;
@@ -26,14 +27,24 @@ pub(super) fn memory(spec: &Spec, measured: &Measurements) -> Finding {
     let id = CheckId::MemoryTotal;
     let good = MEMORY_MIN.max(spec.quota.plus(MEMORY_SPARE));
     let threshold = format!(
-        "{} (the quota plus 1 GiB), fails below half the quota",
-        good.rounded()
+        "{} ({}), fails below half the quota",
+        good.rounded(),
+        if good == MEMORY_MIN {
+            "a machine with 2 GiB"
+        } else {
+            "the quota plus 1 GiB"
+        }
     );
     let Some(memory) = measured.machine.memory else {
         return unknown(id, &threshold, "/proc/meminfo cannot be read");
     };
     let (verdict, advice) = if memory >= good {
         (Verdict::Ok, "")
+    } else if good == MEMORY_MIN && memory >= spec.quota {
+        (
+            Verdict::Warn,
+            "add memory: this is only enough for a small load",
+        )
     } else if memory >= ByteSize::from_bytes(spec.quota.bytes() / 2) {
         (
             Verdict::Warn,

@@ -4,6 +4,7 @@ mod certificates;
 mod disk;
 mod machine;
 mod network;
+mod quota;
 mod sizing;
 mod trend;
 
@@ -14,6 +15,7 @@ use super::measure::Measurements;
 use crate::spec::{CheckId, Day, Profile, Spec};
 pub(in crate::check) use disk::LOW_LATENCY_SCHEDULERS;
 pub(in crate::check) use machine::SLOW_GOVERNORS;
+pub(crate) use quota::fitting_quota;
 
 /// The findings in the order of the report.
 pub(crate) fn evaluate(spec: &Spec, measured: &Measurements) -> Vec<Finding> {

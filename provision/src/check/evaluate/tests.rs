@@ -30,6 +30,7 @@ pub(in crate::check) fn healthy_host() -> Measurements {
         baseline: None,
         space: Ok(DiskSpace {
             total: ByteSize::from_gib(100),
+            database: ByteSize::from_bytes(0),
             available: ByteSize::from_gib(50),
         }),
         machine: Machine {
@@ -332,6 +333,7 @@ fn space_and_memory_thresholds_scale_with_quota() {
         move |measured: &mut Measurements| {
             measured.space = Ok(DiskSpace {
                 total: ByteSize::from_gib(100),
+                database: ByteSize::from_bytes(0),
                 available: ByteSize::from_gib(gib),
             });
         }

@@ -101,7 +101,7 @@ pub(crate) fn findings_and_fixes(
 }
 
 /// Prints the fixes, and applies them unless only the plan is wanted.
-fn run_fixes(fixes: &[Fix], mode: FixMode, output: &Output) -> Result<(), HostError> {
+pub(crate) fn run_fixes(fixes: &[Fix], mode: FixMode, output: &Output) -> Result<(), HostError> {
     let status = match mode {
         FixMode::Apply => StepStatus::Changed,
         FixMode::No | FixMode::Plan => StepStatus::Pending,

@@ -20,6 +20,7 @@ mod console;
 mod identity;
 mod inputs;
 mod seed;
+mod tuning;
 
 use super::bootstrap;
 use crate::commands::CommandError;
@@ -28,17 +29,20 @@ use crate::commands::shared::arguments::{
     BootstrapArguments, GlobalArguments, JoinArguments, MembershipArguments,
 };
 use crate::commands::shared::first_boot::{mark_done, write};
-use crate::commands::shared::prepare::{WhenMissing, configuration};
+use crate::commands::shared::plan;
+use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host, prepare};
 use crate::exit_code::Exit;
-use crate::host::{Host, RealHost, UnitAction, set_host_name};
+use crate::host::{Host, UnitAction, set_host_name};
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
+use crate::plan::Goal;
 use crate::spec::{Cluster, Spec, TimeSpan};
 use certificates::get_certificates;
 use console::{announce, announce_failure, unconfigured};
 use identity::{LOCAL_FILES, identify};
 use inputs::{BootInputs, read_boot_inputs};
 use seed::apply_seed;
+use tuning::{forget_quota, tune};
 
 /// How long the initial members of a cluster wait for each other: hosts may be created one after the other.
 const BOOTSTRAP_TIMEOUT: TimeSpan = TimeSpan::from_secs(24 * 3600);
@@ -65,11 +69,11 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         return unconfigured("cluster.mode is not set", output);
     }
     output.progress(&format!("This host is configured by {}", identity.source));
-    // This image contains the complete configuration of one host. Everything is installed; it only remains to start the
-    // server.
+    // This image contains the complete configuration of one host. Everything is installed; it only remains to tune the
+    // host and start the server.
     let result =
         if identity.source == LOCAL_FILES && is_baked_config && spec.cluster == Cluster::Single {
-            start_as_baked()
+            start_as_baked(global, output)
         } else {
             become_member(global, &inputs, &spec, output)
         };
@@ -85,11 +89,20 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     result
 }
 
-fn start_as_baked() -> Result<Exit, CommandError> {
-    let mut host = RealHost::open(None)?;
-    host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;
-    host.reload_manager()?;
-    host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
+fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+    tune(global, output)?;
+    let _lock = lock_host(global)?;
+    let mut prepared = prepare(global, WhenMissing::Refuse)?;
+    let plan = plan::make(&prepared, Goal::Configured, false);
+    if plan.conflicts.is_empty() {
+        plan::execute_plan(&mut prepared, &plan, output)?;
+    } else {
+        forget_quota()?;
+        output.progress("The image has files that were edited by hand, so its quota stays as it is; see: provision plan");
+        prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;
+        prepared.host.reload_manager()?;
+    }
+    prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
     Ok(Exit::Done)
 }
 
@@ -104,6 +117,7 @@ fn become_member(
         set_host_name(name)?;
     }
     get_certificates(global, inputs.token.as_deref(), spec, output)?;
+    tune(global, output)?;
     match &spec.cluster {
         Cluster::Join { .. } => {
             // Skip the backup: it would be saved on this host, whose disk may be too small for it.
