@@ -38,6 +38,11 @@ build {
     destination = "${local.staging}/provision-first-boot.service"
   }
 
+  provisioner "file" {
+    source      = "${path.root}/../../images/debian-12/files/etc/profile.d/holdfast.sh"
+    destination = "${local.staging}/holdfast.sh"
+  }
+
   provisioner "shell" {
     execute_command = local.as_root
     inline = [
@@ -45,6 +50,7 @@ build {
       "install -m 0755 ${local.staging}/holdfast ${local.staging}/provision /usr/bin/",
       "install -D -m 0640 ${local.staging}/provision.toml /etc/holdfast/provision.toml",
       "install -m 0644 ${local.staging}/provision-first-boot.service /etc/systemd/system/",
+      "install -m 0644 ${local.staging}/holdfast.sh /etc/profile.d/",
       "systemctl enable provision-first-boot.service",
       "provision apply --root /",
       "provision image sysprep",

@@ -61,6 +61,8 @@ enum Command {
     GrowData,
     /// Show configuration, units, member, backups and maintenance at a glance
     Status(host::status::StatusArguments),
+    /// Print the member's state and the most useful commands; run at login on a host from an image
+    Greet,
     /// Write status, checks, settings, logs and more into one file, to read or send when something is wrong
     Report(host::report::ReportArguments),
     /// Return free space of the database to the disk, if it is worth it
@@ -129,6 +131,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::FirstBoot => host::first_boot::run(global, &output),
         Command::GrowData => host::grow_disk::run(global, &output),
         Command::Status(arguments) => host::status::run(global, arguments, &output),
+        Command::Greet => host::greet::run(global, &output),
         Command::Report(arguments) => host::report::run(global, arguments, &output),
         Command::Defrag(arguments) => defrag::run(global, arguments, &output),
         Command::Restart(arguments) => cluster::restart::run(global, arguments, &output),

@@ -58,7 +58,7 @@ pub(crate) use server_tool::{
 };
 pub(crate) use set_aside::{is_set_aside, set_aside};
 pub(crate) use sysprep::generalize_guest;
-pub(crate) use systemd::unit_failure;
+pub(crate) use systemd::{unit_failure, unit_state};
 pub(crate) use tree::{SavedOwnership, chown_like, copy_tree, exchange, tree_bytes};
 
 use crate::member::MemberAddress;

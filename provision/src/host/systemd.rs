@@ -176,6 +176,11 @@ pub(super) fn server_state(name: &str) -> Result<ServerState, HostError> {
     })
 }
 
+/// The `ActiveState` of a unit; `None` if systemd does not report it.
+pub(crate) fn unit_state(name: &str) -> Option<String> {
+    Some(server_state(name).ok()?.active_state)
+}
+
 /// How a unit failed, with the last log line of its program; `None` if it did not fail.
 pub(crate) fn unit_failure(name: &str) -> Option<String> {
     let state = server_state(name).ok()?;

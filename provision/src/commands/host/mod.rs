@@ -5,6 +5,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod check;
 pub(crate) mod explain;
 pub(crate) mod first_boot;
+pub(crate) mod greet;
 pub(crate) mod grow_disk;
 pub(crate) mod image;
 pub(crate) mod init_config;

@@ -327,13 +327,17 @@ fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) -> bool {
     healthy
 }
 
-fn describe(status: &MemberStatus) -> String {
-    let role = match status.leader_id {
+pub(super) fn role(status: &MemberStatus) -> &'static str {
+    match status.leader_id {
         Some(leader) if leader == status.member_id => "leader",
         Some(_) if status.is_learner => "learner",
         Some(_) => "follower",
         None => "without a leader",
-    };
+    }
+}
+
+fn describe(status: &MemberStatus) -> String {
+    let role = role(status);
     let errors = if status.errors.is_empty() {
         String::new()
     } else {
