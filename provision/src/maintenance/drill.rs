@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use proto::etcdserverpb::ResponseHeader;
 use serde::{Deserialize, Serialize};
 
 use super::MaintenanceError;
@@ -16,7 +17,7 @@ use crate::host::{
     CheckSummary, KeyHash, RestoreOptions, ScratchMember, ScratchOptions, ServerTool, chown_like,
     file_error,
 };
-use crate::member::{MemberAddress, MemberClient, MemberStatus};
+use crate::member::{MemberAddress, MemberClient};
 use crate::spec::ByteSize;
 
 /// The name and cluster token of the test member, which never contacts other members.
@@ -152,13 +153,13 @@ pub(crate) fn drill(
         force_new_cluster: false,
     })?;
     let timeout = STARTUP_TIMEOUT.min(deadline.remaining());
-    let (mut client, status) = match wait_for_leadership(&mut member, timeout) {
+    let (mut client, header, _) = match wait_for_leadership(&mut member, timeout) {
         Ok(ready) => ready,
         Err(why) => return Ok(Err(why)),
     };
     let served = client.count_keys()?;
     drop(client);
-    if let Err(why) = compare_served(&checked, &status, served) {
+    if let Err(why) = compare_served(&checked, header.revision, served) {
         return Ok(Err(why));
     }
     if !member.stop() {
@@ -191,10 +192,10 @@ fn mismatch<T>(what: &str, found: impl Debug, expected: impl Debug) -> Result<T,
 /// Checks that the running member serves at least the data that it was restored from.
 fn compare_served(
     checked: &CheckSummary,
-    status: &MemberStatus,
+    revision: i64,
     served: Option<u64>,
 ) -> Result<(), String> {
-    let revision = u64::try_from(status.revision).unwrap_or(0);
+    let revision = u64::try_from(revision).unwrap_or(0);
     if revision < checked.revision {
         return mismatch("the revision served", revision, checked.revision);
     }
@@ -207,11 +208,12 @@ fn compare_served(
     }
 }
 
-/// Waits until a test member has elected itself leader. The error says why the member did not become leader.
+/// Waits until a test member has elected itself leader. Returns a client without a user, a response header, and whether
+/// authentication is enabled. The error says why the member did not become leader.
 pub(crate) fn wait_for_leadership(
     member: &mut ScratchMember,
     timeout: Duration,
-) -> Result<(MemberClient, MemberStatus), String> {
+) -> Result<(MemberClient, ResponseHeader, bool), String> {
     // Loopback connections do not need TLS.
     let address = MemberAddress {
         url: member.client().clone(),
@@ -222,8 +224,8 @@ pub(crate) fn wait_for_leadership(
             return Some(Err(why));
         }
         let mut client = connect(&address).ok()?;
-        let status = client.status().ok()?;
-        status.leader_id.is_some().then_some(Ok((client, status)))
+        let (header, has_auth) = client.auth_status().ok()?;
+        Some(Ok((client, header, has_auth)))
     });
     result.unwrap_or_else(|| {
         Err(format!(
@@ -236,7 +238,6 @@ pub(crate) fn wait_for_leadership(
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::tests::status;
     use super::*;
 
     #[test]
@@ -245,13 +246,7 @@ mod tests {
             keys: 5,
             revision: 12,
         };
-        let compare = |revision, served| {
-            let restored = MemberStatus {
-                revision,
-                ..status(1, Some(1), 1)
-            };
-            compare_served(&checked, &restored, served)
-        };
+        let compare = |revision, served| compare_served(&checked, revision, served);
         assert_eq!(compare(12, Some(5)), Ok(()));
         assert_eq!(compare(12, None), Ok(()));
         assert_eq!(compare(13, Some(4)), Ok(()));

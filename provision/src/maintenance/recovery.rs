@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use proto::etcdserverpb::ResponseHeader;
+
 use super::MaintenanceError;
 use super::backup::{check_free_space, remove_tree};
 use super::backup_name::format_compact;
@@ -13,7 +15,6 @@ use crate::host::{
     CheckSummary, RestoreOptions, ScratchMember, ScratchOptions, ServerTool, chown_like, copy_tree,
     exchange, file_error, sync_parent, tree_bytes,
 };
-use crate::member::MemberStatus;
 use crate::spec::ByteSize;
 
 /// Directory of the member's data, inside the data directory.
@@ -222,7 +223,7 @@ fn remove_part_copies(dir: &Path) -> Result<(), MaintenanceError> {
 }
 
 /// Starts the stopped member once, on loopback where clients cannot reach it, to remove the other members from its
-/// data. Returns the member's status.
+/// data. Returns the member's IDs and revision.
 ///
 /// # Errors
 /// When the member does not start, has less data than `before`, or still lists other members.
@@ -233,7 +234,7 @@ pub(crate) fn force_new_cluster(
     log: &Path,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<MemberStatus, MaintenanceError> {
+) -> Result<ResponseHeader, MaintenanceError> {
     let ids = owner(dirs.data)?;
     let mut member = ScratchMember::start(&ScratchOptions {
         tool,
@@ -248,11 +249,12 @@ pub(crate) fn force_new_cluster(
     let failed = |why: String| {
         MaintenanceError::Refused(format!("the member could not continue alone: {why}"))
     };
-    let (mut client, status) =
+    let (mut client, status, has_auth) =
         wait_for_leadership(&mut member, deadline.remaining()).map_err(failed)?;
-    let members = client.members()?;
-    if members.len() != 1 {
-        return Err(failed(format!("it still lists {} members", members.len())));
+    // With authentication, listing the members needs a user; the member has completed a linearizable read alone.
+    let members = if has_auth { 1 } else { client.members()?.len() };
+    if members != 1 {
+        return Err(failed(format!("it still lists {members} members")));
     }
     if u64::try_from(status.revision).unwrap_or(0) < before.revision {
         return Err(failed(format!(

@@ -4,8 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use proto::etcdserverpb::auth_client::AuthClient;
+use proto::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
+
 use crate::fixture::{
-    CommandOutput, Host, Member, cluster, flip_bit, free_port, holdfast, run_command,
+    CommandOutput, Host, Member, call, cluster, flip_bit, free_port, holdfast, run_command,
     single_member, start, wait_for,
 };
 
@@ -238,4 +241,28 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     assert_eq!(alone.revision(), revision);
     assert!(alone.get("key-9").is_some());
     alone.fill(1, 1);
+}
+
+/// The restore drill waits for its temporary member in the same way.
+#[test]
+fn quorum_is_recovered_with_authentication_enabled() {
+    let (_dir, mut member) = single_member(3, 10);
+    let (host, revision) = (Host::for_member(&member, ""), member.revision());
+    let enabled = call(&member.url, async |channel| {
+        let (mut auth, root) = (AuthClient::new(channel), || "root".to_owned());
+        let mut user = AuthUserAddRequest {
+            name: root(),
+            ..Default::default()
+        };
+        user.options.get_or_insert_default().no_password = true;
+        auth.user_add(user).await?;
+        let (user, role) = (root(), root());
+        auth.user_grant_role(AuthUserGrantRoleRequest { user, role })
+            .await?;
+        auth.auth_enable(AuthEnableRequest {}).await
+    });
+    enabled.expect("authentication is enabled");
+    member.stop(nix::sys::signal::Signal::SIGTERM);
+    let recovered = run(&host, "recover-quorum", &member.data, &CONFIRM).expect(0);
+    assert_eq!(recovered.result()["revision"], revision);
 }

@@ -1,8 +1,11 @@
 //! Calls that read the keys and the list of members.
 
+use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::{Member, MemberListRequest, RangeRequest};
+use proto::etcdserverpb::{
+    AuthStatusRequest, Member, MemberListRequest, RangeRequest, ResponseHeader,
+};
 
 use super::{MemberClient, MemberError, READ_TIMEOUT};
 use crate::member::PeerMember;
@@ -40,6 +43,14 @@ impl MemberClient {
             is_learner: member.is_learner,
         };
         Ok(members.into_iter().map(convert).collect())
+    }
+
+    /// The header of a linearizable read, and whether authentication is enabled. Unlike `Status`, the call needs no user.
+    pub(crate) fn auth_status(&mut self) -> Result<(ResponseHeader, bool), MemberError> {
+        let mut auth = AuthClient::new(self.channel.clone());
+        let call = auth.auth_status(AuthStatusRequest {});
+        let response = self.call("Auth.AuthStatus", self.read_timeout, call)?;
+        Ok((response.header.unwrap_or_default(), response.enabled))
     }
 
     /// The number of keys; `None` if authentication is enabled and this client has no user.
