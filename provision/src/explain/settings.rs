@@ -60,7 +60,7 @@ pub(super) fn explanation(name: &str) -> Result<Option<Explanation>, ExplainErro
 /// Reads keys and the comments above them. A comment applies to the keys below it, up to the next comment or blank
 /// line.
 fn settings(text: &str) -> Vec<Setting> {
-    let mut settings = Vec::new();
+    let mut settings: Vec<Setting> = Vec::new();
     let mut section = String::new();
     let mut comment: Vec<&str> = Vec::new();
     let mut above_is_comment = false;
@@ -68,7 +68,11 @@ fn settings(text: &str) -> Vec<Setting> {
     for line in text.lines() {
         let commented = line.strip_prefix("# ");
         if is_in_list {
-            is_in_list = commented.unwrap_or(line) != "]";
+            let item = commented.unwrap_or(line).trim();
+            is_in_list = item != "]";
+            if let Some(setting) = settings.last_mut() {
+                setting.value = format!("{} {item}", setting.value);
+            }
             continue;
         }
         if let Some(name) = line.strip_prefix('[') {
