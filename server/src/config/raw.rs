@@ -191,7 +191,8 @@ fn reject_stray_characters(settings: &SettingMap) -> Result<(), ConfigError> {
         } else {
             vec![text]
         };
-        let reject = |reason| Err(ConfigError::invalid_value(source, name, text, reason));
+        let shown = unsupported::display_value(name, text);
+        let reject = |reason| Err(ConfigError::invalid_value(source, name, &shown, reason));
         if parts.iter().any(|part| part.ends_with('\r')) {
             return reject(
                 "it ends in a carriage return, probably from Windows line endings; save the file \

@@ -1175,6 +1175,18 @@ fn discovery_requires_token_and_endpoints() {
 }
 
 #[test]
+fn stray_character_error_masks_secret_values() {
+    for flag in [
+        "--discovery-password=sesame\r",
+        "--discovery-user=root:ses\"ame",
+    ] {
+        let error = flags_error(&[flag]);
+        assert_contains(&error, "=***: ");
+        assert!(!error.contains("ses"), "{error}");
+    }
+}
+
+#[test]
 fn discovery_srv_excludes_initial_cluster() {
     let config = with_flags(&["--discovery-srv=example.com", "--discovery-srv-name=east"]);
     let expected = DiscoverySrv {
