@@ -56,15 +56,16 @@ fn run() -> ExitCode {
     } else if arguments == ["version"] {
         arguments[0] = "--version".into();
     }
-    let word = arguments.first().and_then(|word| word.to_str());
-    if let Some(tool) = word.and_then(Tool::from_name) {
-        return commands::run(tool, &arguments[1..]);
+    if let Some((word, rest)) = tools::split_command(&arguments) {
+        if let Some(tool) = Tool::from_name(word) {
+            return commands::run(tool, &rest);
+        }
+        if let Some(advice) = tools::advice_for(word) {
+            print_error(&format!("holdfast: {advice}"));
+            return ExitCode::from(ConfigError::EXIT_CODE);
+        }
     }
-    if let Some(advice) = word.and_then(tools::advice_for) {
-        print_error(&format!("holdfast: {advice}"));
-        return ExitCode::from(ConfigError::EXIT_CODE);
-    }
-    if word == Some("serve") {
+    if arguments.first().is_some_and(|word| word == "serve") {
         arguments.remove(0);
     }
     let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();

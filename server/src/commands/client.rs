@@ -1,7 +1,9 @@
 //! Client connections of the tools, configured with etcdctl's flags and variables.
 
+use std::fs::File;
 use std::future::Future;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, BufRead, BufReader, IsTerminal, Write};
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -14,6 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::CommandError;
+use super::host::{self, HostDefaults};
 use crate::config::DiscoveryTls;
 use crate::startup::client::{ClientTimeouts, DialTarget, error_chain};
 
@@ -24,16 +27,14 @@ const TIMEOUTS: ClientTimeouts = ClientTimeouts {
     keepalive_timeout: Duration::from_secs(20),
 };
 
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+
 /// Endpoints and credentials.
 #[derive(clap::Args)]
 pub(super) struct ClientArguments {
-    /// URLs of members, separated by commas; can be repeated.
-    #[arg(
-        long,
-        env = "ETCDCTL_ENDPOINTS",
-        value_name = "URL",
-        default_value = "127.0.0.1:2379"
-    )]
+    /// URLs of members, separated by commas; can be repeated. The default is the member of a host that provision
+    /// manages, with the host's certificates, and otherwise 127.0.0.1:2379.
+    #[arg(long, env = "ETCDCTL_ENDPOINTS", value_name = "URL")]
     endpoints: Vec<String>,
     /// CA certificates that verify the member.
     #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE")]
@@ -76,9 +77,22 @@ pub(super) struct Connection {
 }
 
 impl ClientArguments {
+    /// The lists of endpoints as the user wrote them, or else the default.
+    fn endpoint_lists(&self) -> Vec<&str> {
+        if !self.endpoints.is_empty() {
+            return self.endpoints.iter().map(String::as_str).collect();
+        }
+        // If the host's file cannot be used, `target` reports that before anything connects.
+        let own = host::defaults().ok().and_then(HostDefaults::endpoint);
+        vec![own.unwrap_or(DEFAULT_ENDPOINT)]
+    }
+
     /// All configured endpoints.
     pub(super) fn endpoints(&self) -> impl Iterator<Item = &str> {
-        let endpoints = self.endpoints.iter().flat_map(|list| list.split(','));
+        let endpoints = self
+            .endpoint_lists()
+            .into_iter()
+            .flat_map(|list| list.split(','));
         let endpoints = endpoints.map(str::trim);
         endpoints.filter(|endpoint| !endpoint.is_empty())
     }
@@ -86,39 +100,75 @@ impl ClientArguments {
     /// Returns the single endpoint, for tools that accept only one. `reason` tells the user why several endpoints are
     /// rejected.
     pub(super) fn endpoint(&self, reason: &str) -> Result<&str, CommandError> {
-        match &self.endpoints[..] {
+        match self.endpoint_lists()[..] {
             [endpoint] if !endpoint.contains(',') => Ok(endpoint),
-            all => Err(CommandError::usage(format!(
+            ref all => Err(CommandError::usage(format!(
                 "--endpoints={}: {reason}",
                 all.join(",")
             ))),
         }
     }
 
+    /// Checks all endpoints and their certificate files, and prompts for the password if it is missing.
+    pub(super) fn prepare(&self) -> Result<(), CommandError> {
+        if self.endpoints().next().is_none() {
+            return Err(CommandError::usage("--endpoints is empty"));
+        }
+        for endpoint in self.endpoints() {
+            self.target(endpoint)?;
+        }
+        self.user().map(drop)
+    }
+
+    pub(super) fn has_user(&self) -> bool {
+        self.user.is_some()
+    }
+
     /// Connects to `endpoint` and authenticates if a user is set.
     pub(super) async fn connect(&self, endpoint: &str) -> Result<Connection, CommandError> {
-        let user = self.user()?;
+        let mut connection = self.dial(endpoint).await?;
+        let logged_in = self.log_in(&mut connection).await;
+        logged_in.map_err(|status| connection.call_error("authenticate", &status))?;
+        Ok(connection)
+    }
+
+    /// Connects to `endpoint` without authenticating.
+    pub(super) async fn dial(&self, endpoint: &str) -> Result<Connection, CommandError> {
         let target = self.target(endpoint)?;
+        self.user()?;
         let is_tls = target.is_tls();
         let channel = target.connect(TIMEOUTS).await;
         let channel = channel.map_err(|error| {
+            let advice = if error.contains("certificate") {
+                "check --cacert, and the names in the member's certificate"
+            } else {
+                "set --endpoints to a running one"
+            };
             CommandError::environment(format!(
-                "cannot connect to a member at {endpoint}: {error}; set --endpoints to a running \
-                 one"
+                "cannot connect to a member at {endpoint}: {error}; {advice}"
             ))
         })?;
-        let mut connection = Connection {
+        Ok(Connection {
             endpoint: endpoint.to_owned(),
             channel,
             is_tls,
             token: None,
-        };
+        })
+    }
+
+    /// Gets a new token if a user is set. As in etcdctl, the user is ignored while authentication is disabled.
+    pub(super) async fn log_in(&self, connection: &mut Connection) -> Result<(), Status> {
+        let user = self
+            .user()
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if let Some((name, password)) = user {
-            let token = authenticate(connection.channel.clone(), name, password).await;
-            let token = token.map_err(|status| connection.call_error("authenticate", &status))?;
-            connection.token = Some(token);
+            connection.token = match authenticate(connection.channel.clone(), name, password).await
+            {
+                Err(status) if status.message().ends_with("authentication is not enabled") => None,
+                token => Some(token?),
+            };
         }
-        Ok(connection)
+        Ok(())
     }
 
     /// Connects to the first member that can be reached.
@@ -135,7 +185,7 @@ impl ClientArguments {
 
     /// The names and values of the flags that reproduce this connection, for printing a command.
     pub(super) fn flags_without_password(&self) -> Vec<(&'static str, String)> {
-        let mut flags = vec![("endpoints", self.endpoints.join(","))];
+        let mut flags = vec![("endpoints", self.endpoint_lists().join(","))];
         for (name, path) in [
             ("cacert", &self.cacert),
             ("cert", &self.cert),
@@ -171,12 +221,34 @@ impl ClientArguments {
         }
     }
 
+    /// The host's certificates, if they are meant for `endpoint`: it is the host's member, or another member that the
+    /// host's member has listed. They are never used for other endpoints that the user names.
+    fn host_tls(&self, endpoint: &str) -> Result<DiscoveryTls, CommandError> {
+        let host = match host::defaults() {
+            Ok(host) => host,
+            Err(error) if self.endpoints.is_empty() => return Err(error),
+            Err(_) => return Ok(DiscoveryTls::default()),
+        };
+        let is_meant = host.is_own(endpoint) || self.endpoints().all(|named| host.is_own(named));
+        Ok(if is_meant {
+            host.tls()
+        } else {
+            DiscoveryTls::default()
+        })
+    }
+
     fn target(&self, text: &str) -> Result<DialTarget, CommandError> {
+        let host = self.host_tls(text)?;
         let tls = DiscoveryTls {
-            ca_file: self.cacert.clone(),
-            key_pair: self.cert.clone().zip(self.key.clone()),
+            ca_file: self.cacert.clone().or(host.ca_file),
+            key_pair: self.cert.clone().zip(self.key.clone()).or(host.key_pair),
             skip_verify: false,
         };
+        if !text.starts_with("http://") {
+            let pair = tls.key_pair.iter().flat_map(|(cert, key)| [key, cert]);
+            pair.chain(&tls.ca_file)
+                .try_for_each(|path| host::require_access(path))?;
+        }
         let tls = Some(&tls).filter(|tls| **tls != DiscoveryTls::default());
         DialTarget::new(text, tls)
             .map_err(|reason| CommandError::usage(format!("--endpoints={text}: {reason}")))
@@ -219,18 +291,25 @@ impl Connection {
     }
 }
 
-/// Reads a password from the terminal without echo; `None` if standard input is not a terminal.
+/// Reads a password from the terminal without echo; `None` if nobody would see the prompt.
 fn prompt_password(user: &str) -> Option<String> {
-    let stdin = Some(io::stdin()).filter(IsTerminal::is_terminal)?;
-    let original = tcgetattr(&stdin).ok()?;
+    let terminal = if io::stdin().is_terminal() {
+        File::from(io::stdin().as_fd().try_clone_to_owned().ok()?)
+    } else if io::stderr().is_terminal() {
+        // Standard input may carry a value.
+        File::open("/dev/tty").ok()?
+    } else {
+        return None;
+    };
+    let original = tcgetattr(&terminal).ok()?;
     let mut silent = original.clone();
     silent.local_flags.remove(LocalFlags::ECHO);
     silent.local_flags.insert(LocalFlags::ECHONL);
-    tcsetattr(&stdin, SetArg::TCSANOW, &silent).ok()?;
+    tcsetattr(&terminal, SetArg::TCSANOW, &silent).ok()?;
     // Ignore a write error, because the password can be typed even if the prompt cannot be shown.
     let _ = write!(io::stderr(), "Password of {user}: ");
-    let line = io::stdin().lines().next();
-    tcsetattr(&stdin, SetArg::TCSANOW, &original).ok()?;
+    let line = BufReader::new(&terminal).lines().next();
+    tcsetattr(&terminal, SetArg::TCSANOW, &original).ok()?;
     line?.ok()
 }
 
@@ -243,7 +322,10 @@ pub(super) fn block_on<T>(
         .build();
     let runtime = runtime
         .map_err(|error| CommandError::environment(format!("cannot start the client: {error}")))?;
-    runtime.block_on(work)
+    let result = runtime.block_on(work);
+    // Do not wait for the DNS lookups of endpoints that were skipped.
+    runtime.shutdown_background();
+    result
 }
 
 async fn authenticate(

@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Parser;
+use serde_json::json;
 use storage::disk::real::RealDisk;
 use storage::disk::{Disk, OpenMode};
 use storage::{StorageError, Store};
 
+use super::output_format::{Report, binary_size};
 use super::{CommandError, ToolExit, parse};
 use crate::startup::data_dir::DataDirPaths;
 use member::DEFRAGMENTED_PREFIX;
@@ -18,9 +20,12 @@ use member::DEFRAGMENTED_PREFIX;
 #[derive(Parser)]
 #[command(name = "holdfast defrag", disable_version_flag = true)]
 struct Arguments {
-    /// The member's data directory.
+    /// The member's data directory. It has no default, because this tool rewrites the database.
     #[arg(long, env = "ETCD_DATA_DIR", value_name = "DIR")]
     data_dir: PathBuf,
+    /// Print one JSON object.
+    #[arg(long)]
+    json: bool,
 }
 
 pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
@@ -28,10 +33,16 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let path = DataDirPaths::in_dir(&arguments.data_dir, None).db;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let (before, after) = defragment(&disk, &path)?;
-    Ok(format!(
-        "{}: {before} bytes before, {after} bytes after\n",
-        path.display()
-    ))
+    let file = path.display().to_string();
+    let report = Report {
+        text: format!(
+            "{file}: {} before, {} after\n",
+            binary_size(before),
+            binary_size(after)
+        ),
+        json: json!({ "file": file, "bytes_before": before, "bytes_after": after }),
+    };
+    Ok(report.format(arguments.json))
 }
 
 /// Defragments the database file. Returns the file's size before and after.

@@ -10,8 +10,7 @@ use storage::disk::real::RealDisk;
 use storage::open_read_only;
 
 use super::output_format::{self, Column, ColumnValue, OutputFormat};
-use super::{CommandError, ToolExit, parse};
-use crate::startup::data_dir::DataDirPaths;
+use super::{CommandError, ToolExit, host, parse};
 
 /// Print the hash of all keys and their history up to a revision. Members with the same hash, hash revision and compact
 /// revision have the same data. Entries that are only in the write-ahead log, as after a crash, are not included.
@@ -21,8 +20,8 @@ struct Arguments {
     /// A database file or snapshot, instead of a data directory.
     #[arg(value_name = "FILE", conflicts_with = "data_dir")]
     file: Option<PathBuf>,
-    /// The data directory of a stopped member.
-    #[arg(long, value_name = "DIR", required_unless_present = "file")]
+    /// The data directory of a stopped member; on a host that provision manages, the default is that of its member.
+    #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Last revision to include; 0 is the newest.
     #[arg(long, default_value_t = 0, value_name = "N")]
@@ -34,9 +33,10 @@ struct Arguments {
 
 pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast hashkv", arguments)?;
-    let in_dir = |dir: PathBuf| DataDirPaths::in_dir(&dir, None).db;
-    let path = arguments.file.or(arguments.data_dir.map(in_dir));
-    let path = path.expect("clap requires one of them");
+    let path = match arguments.file {
+        Some(file) => file,
+        None => host::data_paths(arguments.data_dir.as_deref(), None)?.db,
+    };
     if arguments.rev < 0 {
         let text = format!("--rev {}: expected a revision, or 0", arguments.rev);
         return Err(CommandError::usage(text).into());

@@ -3,17 +3,21 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use clap::{Parser, Subcommand};
 use mvcc::{KeyValue, RecordKey};
 use prost::Message;
 use proto::etcdserverpb::InternalRaftRequest;
+use serde_json::{Value, json};
 use state_machine::schema;
 use storage::disk::real::RealDisk;
 use storage::page::PageNumber;
 use storage::wal::{LogItem, Record, Records};
 use storage::{Committed, StorageError, open_read_only, raft_snapshot};
 
-use super::{CommandError, ToolExit, parse};
+use super::output_format::{Report, binary_size};
+use super::{CommandError, ToolExit, host, parse};
 use crate::startup::data_dir::DataDirPaths;
 
 /// Maximum bytes of a key or value in a line.
@@ -23,12 +27,15 @@ const DISPLAY_BYTES_MAX: usize = 64;
 #[derive(Parser)]
 #[command(name = "holdfast inspect", disable_version_flag = true)]
 struct Arguments {
-    /// The member's data directory.
+    /// The member's data directory; on a host that provision manages, the default is that of its member.
     #[arg(long, env = "ETCD_DATA_DIR", value_name = "DIR")]
-    data_dir: PathBuf,
+    data_dir: Option<PathBuf>,
     /// The directory of the write-ahead log, if it is not in the data directory.
     #[arg(long, env = "ETCD_WAL_DIR", value_name = "DIR")]
     wal_dir: Option<PathBuf>,
+    /// Print one JSON object.
+    #[arg(long, global = true)]
+    json: bool,
     #[command(subcommand)]
     what: InspectCommand,
 }
@@ -65,20 +72,20 @@ enum InspectCommand {
 
 pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast inspect", arguments)?;
-    let paths = DataDirPaths::in_dir(&arguments.data_dir, arguments.wal_dir.as_deref());
-    let text = match arguments.what {
+    let paths = host::data_paths(arguments.data_dir.as_deref(), arguments.wal_dir.as_deref())?;
+    let report = match arguments.what {
         InspectCommand::Database => database(&paths),
-        InspectCommand::Page { number } => return Ok(page(&paths, PageNumber(number))?),
+        InspectCommand::Page { number } => page(&paths, PageNumber(number)),
         InspectCommand::Bucket { name, limit } => bucket(&paths, &name, limit),
         InspectCommand::Log { from, limit } => log(&paths, from, limit),
         InspectCommand::Snapshots => snapshots(&paths),
     };
-    Ok(text?)
+    Ok(report?.format(arguments.json))
 }
 
-type TextResult = Result<String, StorageError>;
+type ReportResult = Result<Report, CommandError>;
 
-fn database(paths: &DataDirPaths) -> TextResult {
+fn database(paths: &DataDirPaths) -> ReportResult {
     let (committed, _lock) = open_read_only(&RealDisk, &paths.db)?;
     let summary = storage::check(&committed)?;
     let meta = committed.meta();
@@ -89,10 +96,12 @@ fn database(paths: &DataDirPaths) -> TextResult {
     text += &format!("pages             {}\n", meta.high_water.0);
     text += &format!("pages in use      {}\n", summary.reachable_pages);
     text += &format!("pages free        {}\n", summary.free_pages);
-    if let Ok(position) = state_machine::read_position(&committed) {
+    let position = state_machine::read_position(&committed).ok();
+    if let Some(position) = &position {
         text += &format!("consistent index  {}\n", position.index);
         text += &format!("term              {}\n", position.term);
     }
+    let mut buckets = Vec::new();
     for name in committed.bucket_names()? {
         let name = String::from_utf8_lossy(&name).into_owned();
         let Some(bucket) = committed.bucket(&name)? else {
@@ -105,12 +114,28 @@ fn database(paths: &DataDirPaths) -> TextResult {
             pairs += 1;
             bytes += (key.len() + value.len()) as u64;
         }
-        text += &format!("bucket {name:<16} {pairs:>10} keys {bytes:>12} bytes\n");
+        text += &format!(
+            "bucket {name:<16} {pairs:>10} keys {:>12}\n",
+            binary_size(bytes)
+        );
+        buckets.push(json!({ "name": name, "keys": pairs, "bytes": bytes }));
     }
-    Ok(text)
+    let json = json!({
+        "file": paths.db.display().to_string(),
+        "page_size": meta.page_size,
+        "transaction": meta.transaction,
+        "root": meta.root.0,
+        "pages": meta.high_water.0,
+        "pages_in_use": summary.reachable_pages,
+        "pages_free": summary.free_pages,
+        "consistent_index": position.as_ref().map(|position| position.index),
+        "term": position.as_ref().map(|position| position.term),
+        "buckets": buckets,
+    });
+    Ok(Report { text, json })
 }
 
-fn page(paths: &DataDirPaths, number: PageNumber) -> Result<String, CommandError> {
+fn page(paths: &DataDirPaths, number: PageNumber) -> ReportResult {
     let (committed, _lock) = open_read_only(&RealDisk, &paths.db)?;
     let last = committed.meta().high_water.0 - 1;
     if number.0 > last {
@@ -121,22 +146,29 @@ fn page(paths: &DataDirPaths, number: PageNumber) -> Result<String, CommandError
         );
         return Err(CommandError::usage(text));
     }
-    Ok(storage::describe_page(&committed, number)?)
+    let text = storage::describe_page(&committed, number)?;
+    let lines: Vec<&str> = text.lines().map(str::trim_start).collect();
+    let json = json!({ "page": number.0, "lines": lines });
+    Ok(Report { text, json })
 }
 
-fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> TextResult {
+fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> ReportResult {
     let (committed, _lock) = open_read_only(&RealDisk, &paths.db)?;
     let Some(bucket) = committed.bucket(name)? else {
-        return Ok(format!(
-            "no bucket {name:?}; the buckets are {}\n",
-            bucket_list(&committed)?
-        ));
+        return Ok(Report {
+            text: format!(
+                "no bucket {name:?}; the buckets are {}\n",
+                bucket_list(&committed)?
+            ),
+            json: json!({ "exists": false, "pairs": [], "more": false }),
+        });
     };
-    let mut text = String::new();
+    let (mut text, mut pairs, mut more) = (String::new(), Vec::new(), false);
     for (number, pair) in bucket.range(&[])?.enumerate() {
         let (key, value) = pair?;
         if number == limit {
             text += "... more; use --limit\n";
+            more = true;
             break;
         }
         let described = match name {
@@ -152,11 +184,14 @@ fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> TextResult {
             _ => format!("{} = {}", escape_prefix(&key), escape_prefix(&value)),
         };
         text += &format!("{described}\n");
+        let [key, value] = [&key[..], &value[..]].map(|bytes| BASE64_STANDARD.encode(bytes));
+        pairs.push(json!({ "key": key, "value": value, "description": described }));
     }
-    Ok(text)
+    let json = json!({ "exists": true, "pairs": pairs, "more": more });
+    Ok(Report { text, json })
 }
 
-fn bucket_list(committed: &Committed) -> TextResult {
+fn bucket_list(committed: &Committed) -> Result<String, StorageError> {
     let names = committed.bucket_names()?;
     let names: Vec<_> = names
         .iter()
@@ -194,9 +229,8 @@ fn meta_value(key: &[u8], value: &[u8]) -> String {
     format!("{} = {value}", escape_prefix(key))
 }
 
-fn log(paths: &DataDirPaths, from: u64, limit: usize) -> TextResult {
-    let mut text = String::new();
-    let mut lines = 0;
+fn log(paths: &DataDirPaths, from: u64, limit: usize) -> ReportResult {
+    let (mut text, mut records, mut more) = (String::new(), Vec::new(), false);
     for located in Records::open(&RealDisk, &paths.wal)? {
         let located = located?;
         let description = match &located.item {
@@ -207,15 +241,48 @@ fn log(paths: &DataDirPaths, from: u64, limit: usize) -> TextResult {
             LogItem::Record { record, .. } => describe_log_record(record),
             LogItem::Torn(how) => format!("torn      {how}"),
         };
-        if lines == limit {
+        if records.len() == limit {
             text += "... more; use --from and --limit\n";
+            more = true;
             break;
         }
-        lines += 1;
         let file = located.file.file_name().unwrap_or_default().display();
         text += &format!("{file}+{:<9} {description}\n", located.offset);
+        let mut record = log_item_json(&located.item);
+        record["file"] = file.to_string().into();
+        record["offset"] = located.offset.into();
+        records.push(record);
     }
-    Ok(text)
+    let json = json!({ "records": records, "more": more });
+    Ok(Report { text, json })
+}
+
+fn log_item_json(item: &LogItem) -> Value {
+    let record = match item {
+        LogItem::Record { record, .. } => record,
+        LogItem::Torn(how) => return json!({ "type": "torn", "description": how }),
+    };
+    let hex = |id: u64| format!("{id:x}");
+    match record {
+        Record::Metadata(metadata) => {
+            json!({ "type": "metadata", "member": hex(metadata.node_id.0), "cluster": hex(metadata.cluster_id.0) })
+        }
+        Record::Crc(value) => json!({ "type": "crc", "crc": value }),
+        Record::State(state) => {
+            json!({ "type": "state", "term": state.term.0, "vote": hex(state.vote.0), "commit": state.commit.0 })
+        }
+        Record::Snapshot(mark) => {
+            json!({ "type": "snapshot", "index": mark.index.0, "term": mark.term.0 })
+        }
+        Record::Entry(entry) => json!({
+            "type": "entry",
+            "index": entry.index.0,
+            "term": entry.term.0,
+            "kind": format!("{:?}", entry.kind),
+            "bytes": entry.data.len(),
+            "description": describe_entry(entry),
+        }),
+    }
 }
 
 fn describe_log_record(record: &Record) -> String {
@@ -273,8 +340,8 @@ fn describe_entry(entry: &storage::wal::Entry) -> String {
     escape_prefix(&entry.data)
 }
 
-fn snapshots(paths: &DataDirPaths) -> TextResult {
-    let mut text = String::new();
+fn snapshots(paths: &DataDirPaths) -> ReportResult {
+    let (mut text, mut snapshots) = (String::new(), Vec::new());
     for name in raft_snapshot::list(&RealDisk, &paths.snap)? {
         match raft_snapshot::load(&RealDisk, &paths.snap, name) {
             Ok(snapshot) => {
@@ -288,11 +355,22 @@ fn snapshots(paths: &DataDirPaths) -> TextResult {
                     voters.join(","),
                     snapshot.data.len()
                 );
+                snapshots.push(json!({
+                    "file": name.file_name(),
+                    "index": snapshot.index.0,
+                    "term": snapshot.term.0,
+                    "voters": voters,
+                    "bytes": snapshot.data.len(),
+                }));
             }
-            Err(error) => text += &format!("{} {error}\n", name.file_name()),
+            Err(error) => {
+                text += &format!("{} {error}\n", name.file_name());
+                snapshots.push(json!({ "file": name.file_name(), "error": error.to_string() }));
+            }
         }
     }
-    Ok(text)
+    let json = json!({ "snapshots": snapshots });
+    Ok(Report { text, json })
 }
 
 /// The first [`DISPLAY_BYTES_MAX`] of `bytes`, escaped.

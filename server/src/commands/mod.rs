@@ -5,8 +5,10 @@ mod client;
 mod defrag;
 mod failure;
 mod hashkv;
+mod host;
 mod inspect;
 mod keys;
+mod kv;
 mod level;
 mod output_format;
 mod settings;
@@ -39,6 +41,8 @@ enum ToolExit {
     Arguments(clap::Error),
     /// The tool failed.
     Failed(CommandError),
+    /// Standard output could not be written.
+    Output(std::io::Error),
 }
 
 impl<F: Into<CommandError>> From<F> for ToolExit {
@@ -49,7 +53,14 @@ impl<F: Into<CommandError>> From<F> for ToolExit {
 
 /// Runs a tool. `arguments` does not include the names of program and tool.
 pub fn run(tool: Tool, arguments: &[OsString]) -> ExitCode {
+    // The client prints its results itself, because they need not be text.
+    let printed = |()| String::new();
     let result = match tool {
+        Tool::Get => kv::get::run(arguments).map(printed),
+        Tool::Put => kv::put::run(arguments).map(printed),
+        Tool::Del => kv::del::run(arguments).map(printed),
+        Tool::Watch => kv::watch::run(arguments).map(printed),
+        Tool::Status => kv::status::run(arguments).map(printed),
         Tool::Snapshot => snapshot::run(arguments),
         Tool::History => keys::history::run(arguments),
         Tool::Diff => keys::diff::run(arguments),
@@ -71,6 +82,7 @@ pub fn run(tool: Tool, arguments: &[OsString]) -> ExitCode {
                 (_, true) => ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2)),
             }
         }
+        Err(ToolExit::Output(error)) => exit_code(Err(error)),
         Err(ToolExit::Failed(failure)) => {
             print_error(&format!("holdfast {}: {failure}", tool.name()));
             ExitCode::from(failure.exit_code())
@@ -83,10 +95,30 @@ fn parse<A: Parser>(name: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
     let named = [OsString::from(name)]
         .into_iter()
         .chain(arguments.iter().cloned());
-    let mut command = without_empty_variables(A::command());
+    let mut command = with_json_flag(without_empty_variables(A::command()));
     let matches = command.try_get_matches_from_mut(named);
     let parsed = matches.and_then(|matches| A::from_arg_matches(&matches));
     parsed.map_err(|error| ToolExit::Arguments(error.format(&mut command)))
+}
+
+/// Adds `--json`, which means `--write-out=json`, to every command that has `--write-out`.
+fn with_json_flag(command: clap::Command) -> clap::Command {
+    const WRITE_OUT: &str = "write_out";
+    let command = command.mut_subcommands(with_json_flag);
+    if !command
+        .get_arguments()
+        .any(|argument| argument.get_id() == WRITE_OUT)
+    {
+        return command;
+    }
+    let json = clap::Arg::new("json")
+        .long("json")
+        .help("The same as --write-out=json")
+        .action(clap::ArgAction::SetTrue)
+        .overrides_with(WRITE_OUT);
+    command.arg(json).mut_arg(WRITE_OUT, |format| {
+        format.default_value_if("json", "true", "json")
+    })
 }
 
 /// Treats empty environment variables as unset, as etcd's tools do. Shell profiles and compose files often set

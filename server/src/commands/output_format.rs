@@ -24,6 +24,24 @@ pub(super) enum TextOrJson {
     Json,
 }
 
+/// A result both as text and as JSON.
+#[derive(Debug)]
+pub(super) struct Report {
+    /// The text, with a final line break.
+    pub(super) text: String,
+    pub(super) json: serde_json::Value,
+}
+
+impl Report {
+    pub(super) fn format(self, as_json: bool) -> String {
+        if as_json {
+            format!("{}\n", self.json)
+        } else {
+            self.text
+        }
+    }
+}
+
 /// A value with its name in each format.
 pub(super) struct Column {
     /// The title in the table.
@@ -86,7 +104,13 @@ pub(super) fn format_columns(format: OutputFormat, columns: &[Column]) -> String
             let members: Vec<String> = columns.iter().map(member).collect();
             format!("{{{}}}\n", members.join(","))
         }
-        OutputFormat::Table => table(columns),
+        OutputFormat::Table => {
+            let titles: Vec<&str> = columns.iter().map(|c| c.title).collect();
+            table(
+                &titles,
+                &[columns.iter().map(|c| c.value.human_readable()).collect()],
+            )
+        }
         OutputFormat::Fields => columns
             .iter()
             .map(|c| format!("\"{}\" : {}\n", c.field, c.value.exact()))
@@ -94,28 +118,31 @@ pub(super) fn format_columns(format: OutputFormat, columns: &[Column]) -> String
     }
 }
 
-fn table(columns: &[Column]) -> String {
-    let cells: Vec<(String, String)> = columns
-        .iter()
-        .map(|c| (c.title.to_uppercase(), c.value.human_readable()))
-        .collect();
-    let widths: Vec<usize> = cells
-        .iter()
-        .map(|(title, value)| title.chars().count().max(value.chars().count()))
-        .collect();
+/// Formats a table as etcd's tools do. Each row has a value for each title.
+pub(super) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
+    let width = |(index, title): (usize, &&str)| {
+        let values = rows.iter().map(|row| row[index].chars().count());
+        values.fold(title.chars().count(), usize::max)
+    };
+    let widths: Vec<usize> = titles.iter().enumerate().map(width).collect();
     let rule = |left: &str, middle: &str, right: &str| {
         let bars: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
         format!("{left}{}{right}\n", bars.join(middle))
     };
     let row = |texts: Vec<String>| format!("│ {} │\n", texts.join(" │ "));
-    let pairs = || cells.iter().zip(&widths);
-    let titles = pairs().map(|((title, _), width)| format!("{title:^width$}"));
-    let values = pairs().map(|((_, value), width)| format!("{value:>width$}"));
+    let titles = titles.iter().zip(&widths);
+    let titles = titles.map(|(title, width)| format!("{:^width$}", title.to_uppercase()));
+    let rows = rows.iter().map(|values| {
+        let values = values.iter().zip(&widths);
+        row(values
+            .map(|(value, width)| format!("{value:>width$}"))
+            .collect())
+    });
     [
         rule("┌", "┬", "┐"),
         row(titles.collect()),
         rule("├", "┼", "┤"),
-        row(values.collect()),
+        rows.collect(),
         rule("└", "┴", "┘"),
     ]
     .concat()
@@ -136,7 +163,8 @@ pub(super) fn binary_size(bytes: u64) -> String {
     format!("{}.{} {unit}", tenths / 10, tenths % 10)
 }
 
-/// A size in decimal units: below ten with one decimal place, otherwise with none.
+/// A size in decimal units: below ten with one decimal place, otherwise with none. Only for output that must equal that
+/// of etcd's tools.
 pub(super) fn decimal_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {

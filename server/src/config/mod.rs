@@ -5,7 +5,7 @@
 
 mod address;
 mod discovery;
-mod duration;
+pub(crate) mod duration;
 mod effective;
 mod error;
 mod file;

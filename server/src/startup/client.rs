@@ -49,14 +49,7 @@ impl DialTarget {
     /// # Errors
     /// An invalid endpoint, or certificate files that cannot be used.
     pub(crate) fn new(endpoint: &str, tls: Option<&DiscoveryTls>) -> Result<DialTarget, String> {
-        let is_url = endpoint.contains("://") || endpoint.starts_with("unix");
-        let url = match tls {
-            _ if is_url => endpoint.to_owned(),
-            Some(_) => format!("https://{endpoint}"),
-            None => format!("http://{endpoint}"),
-        };
-        let address =
-            Address::parse_remote(&normalize_url(&url)).map_err(|error| error.to_string())?;
+        let address = DialTarget::address(endpoint, tls.is_some())?;
         let tls = if address.is_secure() {
             let mut config = client_config(tls.unwrap_or(&DiscoveryTls::default()))?;
             config.alpn_protocols = vec![HTTP_2.to_vec()];
@@ -65,6 +58,18 @@ impl DialTarget {
             None
         };
         Ok(DialTarget { address, tls })
+    }
+
+    /// Parses an endpoint. `is_tls` applies if it has no scheme.
+    pub(crate) fn address(endpoint: &str, is_tls: bool) -> Result<Address, String> {
+        let url = if endpoint.contains("://") || endpoint.starts_with("unix") {
+            endpoint.to_owned()
+        } else if is_tls {
+            format!("https://{endpoint}")
+        } else {
+            format!("http://{endpoint}")
+        };
+        Address::parse_remote(&normalize_url(&url)).map_err(|error| error.to_string())
     }
 
     pub(crate) fn is_tls(&self) -> bool {

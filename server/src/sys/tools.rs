@@ -1,8 +1,25 @@
 //! The names of the command-line tools. `commands` runs them.
 
+use std::ffi::OsString;
+
+/// Flags without a value that users may write before a tool's name. None of them takes a value in the server.
+const SWITCHES: [&str; 6] = [
+    "--json",
+    "--prefix",
+    "--debug",
+    "--hex",
+    "--insecure-skip-tls-verify",
+    "--insecure-transport",
+];
+
 /// A command-line tool; `name_and_summary` has its name and purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tool {
+    Get,
+    Put,
+    Del,
+    Watch,
+    Status,
     Snapshot,
     History,
     Diff,
@@ -16,17 +33,45 @@ pub enum Tool {
     Settings,
 }
 
+/// Splits a command line at its first word that is neither a flag nor a flag's value, which the server never accepts.
+/// Returns that word and the other arguments: as in etcdctl, `--endpoints=X get k` is `get --endpoints=X k`.
+#[must_use]
+pub fn split_command(arguments: &[OsString]) -> Option<(&str, Vec<OsString>)> {
+    let is_flag = |word: &OsString| word.as_encoded_bytes().starts_with(b"-");
+    let takes_value = |word: &OsString| {
+        is_flag(word)
+            && !word.as_encoded_bytes().contains(&b'=')
+            && !SWITCHES.iter().any(|switch| word == switch)
+    };
+    let is_command = |index: &usize| {
+        !is_flag(&arguments[*index]) && !arguments[..*index].last().is_some_and(takes_value)
+    };
+    let index = (0..arguments.len()).find(is_command)?;
+    let (flags, word, rest) = (
+        &arguments[..index],
+        arguments[index].to_str()?,
+        &arguments[index + 1..],
+    );
+    // The flags of `snapshot` belong to its subcommands.
+    let has_subcommand =
+        word == Tool::Snapshot.name() && rest.first().is_some_and(|next| !is_flag(next));
+    let (subcommand, rest) = rest.split_at(usize::from(has_subcommand));
+    Some((word, [subcommand, flags, rest].concat()))
+}
+
 /// A hint for a command that users may try with `holdfast`, but that belongs to another program.
 #[must_use]
 pub fn advice_for(word: &str) -> Option<String> {
     const ETCDCTL: &str = "etcdctl works with Holdfast unchanged; it is in the package etcd-client and in etcd's releases";
     let command = match word {
-        "put" | "get" | "del" | "txn" | "watch" | "lease" | "lock" | "elect" | "member"
-        | "endpoint" | "alarm" | "auth" | "user" | "role" | "compaction" | "move-leader" => {
-            format!("`etcdctl {word}`")
-        }
-        "status" | "health" => {
-            format!("`provision status` on a host that it manages, or `etcdctl endpoint {word}`")
+        "txn" | "lease" | "lock" | "elect" | "member" | "alarm" | "auth" | "user" | "role"
+        | "compaction" | "move-leader" | "make-mirror" | "downgrade" => format!("`etcdctl {word}`"),
+        "endpoint" => "`holdfast status`, or `etcdctl endpoint`".to_owned(),
+        "health" => "`holdfast status`, or `etcdctl endpoint health`".to_owned(),
+        "delete" | "rm" => {
+            return Some(format!(
+                "there is no command \"{word}\"; use `holdfast del`"
+            ));
         }
         _ => return None,
     };
@@ -37,7 +82,12 @@ pub fn advice_for(word: &str) -> Option<String> {
 
 impl Tool {
     /// All tools, in the order of the help.
-    pub const ALL: [Tool; 11] = [
+    pub const ALL: [Tool; 16] = [
+        Tool::Get,
+        Tool::Put,
+        Tool::Del,
+        Tool::Watch,
+        Tool::Status,
         Tool::Snapshot,
         Tool::History,
         Tool::Diff,
@@ -71,6 +121,11 @@ impl Tool {
 
     fn name_and_summary(self) -> (&'static str, &'static str) {
         match self {
+            Tool::Get => ("get", "print keys and their values"),
+            Tool::Put => ("put", "write a key"),
+            Tool::Del => ("del", "delete keys"),
+            Tool::Watch => ("watch", "print the changes of keys as they happen"),
+            Tool::Status => ("status", "show the status of members"),
             Tool::Snapshot => ("snapshot", "save, inspect and restore backups"),
             Tool::History => ("history", "show the past versions of keys"),
             Tool::Diff => ("diff", "show what has changed in keys since a time"),
@@ -94,6 +149,37 @@ impl Tool {
                 "settings",
                 "show the settings that flags, variables and a configuration file give a server",
             ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_before_a_command_move_behind_it() {
+        for (line, expected) in [
+            ("get k --prefix", Some("get k --prefix")),
+            (
+                "--endpoints=a --user put --json get k",
+                Some("get --endpoints=a --user put --json k"),
+            ),
+            (
+                "-w json snapshot status f",
+                Some("snapshot status -w json f"),
+            ),
+            ("--name get", None),
+            ("--client-cert-auth --data-dir status", None),
+        ] {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let split = split_command(&words).map(|(word, rest)| {
+                format!(
+                    "{word} {}",
+                    rest.join(" ".as_ref() as &std::ffi::OsStr).display()
+                )
+            });
+            assert_eq!(split.as_deref(), expected, "{line}");
         }
     }
 }

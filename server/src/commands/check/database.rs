@@ -39,6 +39,24 @@ pub(super) struct DatabaseSummary {
     pub(super) applied: u64,
 }
 
+impl DatabaseSummary {
+    pub(super) fn json(&self) -> serde_json::Value {
+        serde_json::json!({
+            "page_size": self.page_size,
+            "pages_in_use": self.pages.reachable_pages,
+            "pages_free": self.pages.free_pages,
+            "pairs": self.pages.pairs,
+            "keys": self.live_keys,
+            "records": self.records,
+            "revision": self.revision.0,
+            "compact_revision": self.compacted.map(|revision| revision.0),
+            "leases": self.leases,
+            "leased_keys": self.leased_keys,
+            "applied_index": self.applied,
+        })
+    }
+}
+
 impl fmt::Display for DatabaseSummary {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (used, free) = (self.pages.reachable_pages, self.pages.free_pages);

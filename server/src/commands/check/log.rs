@@ -28,6 +28,20 @@ pub(super) struct LogSummary {
     torn: Option<String>,
 }
 
+impl LogSummary {
+    pub(super) fn json(&self) -> serde_json::Value {
+        serde_json::json!({
+            "records": self.records,
+            "segments": self.segments,
+            "last_index": self.last,
+            "commit_index": self.commit,
+            "torn_write": self.torn,
+            "snapshots": self.snapshots,
+            "snapshot_index": self.newest_snapshot,
+        })
+    }
+}
+
 impl fmt::Display for LogSummary {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(

@@ -9,11 +9,13 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Parser;
+use serde_json::json;
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 use storage::{StorageError, open_read_only};
 
-use super::{CommandError, ToolExit, parse};
+use super::output_format::Report;
+use super::{CommandError, ToolExit, host, parse};
 use crate::startup::data_dir::DataDirPaths;
 
 /// The advice printed when a member's data is damaged.
@@ -28,22 +30,25 @@ const ADVICE: &str =
 #[derive(Parser)]
 #[command(name = "holdfast check", disable_version_flag = true)]
 struct Arguments {
-    /// The member's data directory.
+    /// The member's data directory; on a host that provision manages, the default is that of its member.
     #[arg(long, env = "ETCD_DATA_DIR", value_name = "DIR")]
-    data_dir: PathBuf,
+    data_dir: Option<PathBuf>,
     /// The directory of the write-ahead log, if it is not in the data directory.
     #[arg(long, env = "ETCD_WAL_DIR", value_name = "DIR")]
     wal_dir: Option<PathBuf>,
+    /// Print one JSON object.
+    #[arg(long)]
+    json: bool,
 }
 
 pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast check", arguments)?;
-    let paths = DataDirPaths::in_dir(&arguments.data_dir, arguments.wal_dir.as_deref());
-    Ok(check(&RealDisk, &paths)?)
+    let paths = host::data_paths(arguments.data_dir.as_deref(), arguments.wal_dir.as_deref())?;
+    Ok(check(&RealDisk, &paths)?.format(arguments.json))
 }
 
 /// Checks database, log and raft snapshots, first separately and then against each other.
-pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<String, CommandError> {
+pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<Report, CommandError> {
     let exists = |path| {
         disk.exists(path)
             .map_err(StorageError::io("look for", path))
@@ -65,10 +70,11 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<String, Com
     let contents =
         check_contents(&committed, &paths.db).map_err(|failure| failure.with_advice(ADVICE))?;
     let log = log::check_log(disk, paths, &committed, contents.applied)?;
-    Ok(format!(
-        "{} is sound\n{contents}{log}",
-        paths.data.display()
-    ))
+    let data_dir = paths.data.display().to_string();
+    Ok(Report {
+        text: format!("{data_dir} is sound\n{contents}{log}"),
+        json: json!({ "data_dir": data_dir, "database": contents.json(), "log": log.json() }),
+    })
 }
 
 /// Appends [`ADVICE`] to errors that report damage; other errors already include advice.

@@ -4,12 +4,14 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use serde_json::json;
 use state_machine::{MemberId, NewCluster};
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 
 use super::rebuild::{HashCheck, RestorePlan, RevisionBump, rebuild};
 use crate::commands::CommandError;
+use crate::commands::output_format::Report;
 use crate::config::identity::{NodeIdentity, cluster_id};
 use crate::config::{InitialMember, PeerUrl};
 use crate::startup::bootstrap::{QueryError, first_members, own_member};
@@ -52,6 +54,9 @@ pub(super) struct Arguments {
     /// Mark older revisions as compacted, so that watches from them are canceled. Requires --bump-revision.
     #[arg(long)]
     mark_compacted: bool,
+    /// Print one JSON object.
+    #[arg(long)]
+    json: bool,
     /// Accepted for compatibility with etcdutl; no effect.
     #[arg(long, hide = true)]
     initial_memory_map_size: Option<u64>,
@@ -62,11 +67,20 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let revision = rebuild(&disk, &plan)?;
     let (member, cluster) = (plan.identity.member, plan.identity.cluster.0);
-    Ok(format!(
-        "restored {} into {}\nmember {member} of the new cluster {cluster:x}; revision {revision}\n",
-        plan.snapshot.display(),
-        plan.data_dir.display()
-    ))
+    let [file, data_dir] = [&plan.snapshot, &plan.data_dir].map(|path| path.display().to_string());
+    let report = Report {
+        text: format!(
+            "restored {file} into {data_dir}\nmember {member} of the new cluster {cluster:x}; revision {revision}\n"
+        ),
+        json: json!({
+            "file": file,
+            "data_dir": data_dir,
+            "member": member.to_string(),
+            "cluster": format!("{cluster:x}"),
+            "revision": revision.0,
+        }),
+    };
+    Ok(report.format(arguments.json))
 }
 
 fn resolve_host(host: &str, port: u16) -> Result<Vec<SocketAddr>, QueryError> {

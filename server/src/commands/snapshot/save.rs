@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use serde_json::json;
 use sha2::{Digest, Sha256};
 use storage::disk::real::RealDisk;
 use storage::{BackupReader, Committed, open_read_only};
@@ -10,6 +11,7 @@ use super::fetch;
 use super::file::{SnapshotWriter, is_standard_output};
 use crate::commands::CommandError;
 use crate::commands::client::ClientArguments;
+use crate::commands::output_format::Report;
 use crate::startup::data_dir::DataDirPaths;
 
 /// Bytes per read from a database.
@@ -28,6 +30,9 @@ pub(super) struct Arguments {
     /// are not included.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Print one JSON object.
+    #[arg(long)]
+    json: bool,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
@@ -48,7 +53,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     if !version.is_empty() {
         text.push_str(&format!("Server version {version}\n"));
     }
-    Ok(text)
+    let version = Some(version).filter(|version| !version.is_empty());
+    let json = json!({ "file": target.display().to_string(), "version": version });
+    Ok(Report { text, json }.format(arguments.json))
 }
 
 /// Copies the newest state of a stopped member's database.

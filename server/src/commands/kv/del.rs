@@ -1,0 +1,67 @@
+//! `holdfast del`: deletes keys.
+
+use std::ffi::OsString;
+
+use clap::Parser;
+use proto::etcdserverpb::DeleteRangeRequest;
+
+use super::failover::kv_client;
+use super::output::{JsonObject, key_and_value, pair_json, print_line, print_lines};
+use super::{ClusterArguments, RangeArguments, parse};
+use crate::commands::ToolExit;
+use crate::commands::client::{Connection, block_on};
+use crate::commands::output_format::TextOrJson;
+
+/// Delete a key or a range of keys, and print their number. `holdfast undo` brings them back.
+#[derive(Parser)]
+#[command(name = "holdfast del", disable_version_flag = true)]
+struct Arguments {
+    #[command(flatten)]
+    keys: RangeArguments,
+    /// All keys from KEY on, in byte order.
+    #[arg(long, conflicts_with_all = ["prefix", "range_end"])]
+    from_key: bool,
+    /// Also print the deleted keys and their values.
+    #[arg(long)]
+    prev_kv: bool,
+    /// Accepted for compatibility with etcdctl, which otherwise pauses before it deletes a range; no effect.
+    #[arg(long, hide = true)]
+    range: bool,
+    #[command(flatten)]
+    cluster: ClusterArguments,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
+    write_out: TextOrJson,
+}
+
+pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
+    let arguments: Arguments = parse("del", arguments)?;
+    let (key, range_end) = arguments.keys.bounds(arguments.from_key)?;
+    let request = DeleteRangeRequest {
+        key: key.clone(),
+        range_end,
+        prev_kv: arguments.prev_kv,
+    };
+    let call = async |connection: &Connection| {
+        kv_client(connection)
+            .delete_range(connection.request(request))
+            .await
+    };
+    let response = block_on(arguments.cluster.write("delete the keys", &key, call))?;
+    let previous = response.prev_kvs.iter();
+    match arguments.write_out {
+        TextOrJson::Simple => {
+            let count = response.deleted.to_string();
+            print_lines(
+                [count.as_bytes()]
+                    .into_iter()
+                    .chain(previous.flat_map(key_and_value)),
+            )
+        }
+        TextOrJson::Json => print_line(
+            &JsonObject::response(response.header.as_ref())
+                .scalar("deleted", response.deleted)
+                .list("prev_kvs", previous.map(pair_json)),
+        ),
+    }
+}
