@@ -1,6 +1,6 @@
 //! Checks the documentation: commands, settings, flags, links and names in README and docs must exist.
 //!
-//! Commands are in blocks of type `sh`. Those in [`ONLINE_COMMANDS`] and [`OFFLINE_COMMANDS`] are executed, in a temporary
+//! Commands are in blocks of type `sh`. Those in the lists below are executed, in a temporary
 //! directory and on a separate member. For all others, the program, its subcommands and its flags are looked up in the
 //! output of `--help`. Blocks of type `toml` are host configurations, which `provision render` must accept.
 
@@ -15,18 +15,69 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool;
 use holdfast_tests::tools::{self, EtcdVersion, checkout, etcd_program};
 
-/// Commands that are executed on a running member.
-const ONLINE_COMMANDS: [&str; 4] = [
-    "etcdctl put greeting hello",
-    "etcdctl get greeting",
-    "curl http://localhost:2379/health",
-    r#"curl http://localhost:2379/v3/kv/range -d '{"key": "Z3JlZXRpbmc="}'"#,
+/// Commands that are executed on a running member, in this order, each with a part of its output. `undo` gets `--yes`.
+const ONLINE_COMMANDS: &[(&str, &str)] = &[
+    // Getting started.
+    ("holdfast put greeting hello", "OK"),
+    ("holdfast get greeting", "hello"),
+    ("holdfast status", "127.0.0.1"),
+    ("holdfast del greeting", "1"),
+    ("holdfast history greeting", "revision 3"),
+    ("holdfast undo greeting --to-revision 2", "Undone: 1 of 1"),
+    ("etcdctl get greeting", "hello"),
+    ("etcdctl put greeting hello", "OK"),
+    ("curl http://localhost:2379/health", r#""health":"true""#),
+    (
+        r#"curl http://localhost:2379/v3/kv/range -d '{"key": "Z3JlZXRpbmc="}'"#,
+        "aGVsbG8=",
+    ),
+    (
+        r#"curl http://localhost:2379/v3/holdfast/changes -d '{"key": "Z3JlZXRpbmc="}'"#,
+        "DELETE",
+    ),
+    (
+        r#"curl http://localhost:2379/v3/holdfast/usage -d '{"top": 5}'"#,
+        r#""keys":"1""#,
+    ),
+];
+
+/// Like [`ONLINE_COMMANDS`]; before each, `/app/config` is deleted. It existed "10 minutes ago", and is in `backup.db`.
+const RECOVERY_COMMANDS: &[(&str, &str)] = &[
+    ("holdfast snapshot save incident.db", ""),
+    (r#"holdfast diff /app/ --since "10 minutes ago""#, "deleted"),
+    ("holdfast history /app/config", "replicas=3"),
+    (
+        r#"holdfast undo /app/ --prefix --to "10 minutes ago""#,
+        "Undone: 1 of 1",
+    ),
+    (
+        "holdfast undo /app/ --prefix --from-snapshot backup.db",
+        "Undone: 1 of 1",
+    ),
+];
+
+/// Like [`ONLINE_COMMANDS`], after the recovery.
+const AUTHENTICATION_COMMANDS: &[(&str, &str)] = &[
+    ("etcdctl user add root:SECRET", "created"),
+    ("etcdctl user grant-role root root", "granted"),
+    ("etcdctl role add reader", "created"),
+    (
+        "etcdctl role grant-permission reader read /app/ --prefix",
+        "updated",
+    ),
+    ("etcdctl user add ann:PASSWORD", "created"),
+    ("etcdctl user grant-role ann reader", "granted"),
+    ("etcdctl auth enable", "Enabled"),
+    ("holdfast get /app/config --user ann:PASSWORD", "replicas=3"),
+    ("etcdctl auth disable --user root:SECRET", "Disabled"),
 ];
 
 /// Commands that are executed on the data of that member after it has stopped, or that need no member.
-const OFFLINE_COMMANDS: [&str; 9] = [
+const OFFLINE_COMMANDS: &[&str] = &[
     "holdfast --help",
     "holdfast snapshot status backup.db -w table",
+    "holdfast snapshot restore incident.db --data-dir copy.etcd",
+    "holdfast snapshot restore backup.db --data-dir restored.etcd --bump-revision 1000000000 --mark-compacted",
     "holdfast check --data-dir /var/lib/holdfast",
     "holdfast hashkv --data-dir /var/lib/holdfast",
     "holdfast inspect --data-dir /var/lib/holdfast database",
@@ -37,13 +88,15 @@ const OFFLINE_COMMANDS: [&str; 9] = [
 ];
 
 /// System programs that commands may call; their arguments are not checked.
-const SYSTEM_PROGRAMS: [&str; 11] = [
+const SYSTEM_PROGRAMS: &[&str] = &[
     "apt",
     "cat",
     "curl",
     "echo",
+    "export",
     "firewall-cmd",
     "journalctl",
+    "kubeadm",
     "networkctl",
     "packer",
     "sha256sum",
@@ -96,12 +149,6 @@ const CHECKED_PROGRAMS: [&str; 5] = ["holdfast", "provision", "etcdctl", "make",
 async fn documented_commands_work() {
     let pages = pages();
     let known: BTreeSet<String> = all_commands(&pages).into_iter().map(|(_, c)| c).collect();
-    for command in ONLINE_COMMANDS.iter().chain(&OFFLINE_COMMANDS) {
-        assert!(
-            known.contains(*command),
-            "no page contains the command {command}"
-        );
-    }
     let work_dir = tempfile::tempdir().expect("a temporary directory");
     let programs = [
         ("holdfast", tools::holdfast()),
@@ -124,14 +171,28 @@ async fn documented_commands_work() {
         assert!(output.status.success(), "{here}\n{text}{errors}");
         text
     };
-    let printed = ONLINE_COMMANDS.map(|command| run(command, Path::new("")));
-    assert!(printed[1].contains("hello"), "{printed:?}");
-    assert!(printed[2].contains(r#""health":"true""#), "{printed:?}");
-    assert!(printed[3].contains("aGVsbG8="), "{printed:?}");
-    let save = format!("holdfast snapshot save backup.db --endpoints {url}");
-    run(&save, Path::new(""));
+    let in_docs = |command: &str| assert!(known.contains(command), "no page has {command}");
+    let online = |command: &str| run(command, Path::new(""));
+    let check = |(command, expected): (&str, &str), time: &str| {
+        in_docs(command);
+        let command = command.replace("10 minutes ago", time);
+        let printed = online(&command.replace("holdfast undo", "holdfast undo --yes"));
+        assert!(printed.contains(expected), "{command}\n{printed}");
+    };
+    ONLINE_COMMANDS.iter().for_each(|step| check(*step, ""));
+    online("holdfast put /app/config replicas=3 && holdfast snapshot save backup.db");
+    // Times have a resolution of one second.
+    let before_deletion = online("sleep 1; date +@%s");
+    for step in RECOVERY_COMMANDS {
+        online("holdfast del /app/config");
+        check(*step, before_deletion.trim());
+    }
+    for step in AUTHENTICATION_COMMANDS {
+        check(*step, "");
+    }
     let dir = member.stop();
     for command in OFFLINE_COMMANDS {
+        in_docs(command);
         run(command, &dir.data());
     }
 }
@@ -209,7 +270,7 @@ impl HelpCache {
         let mut rest = arguments;
         while let Some((word, after)) = rest.split_first() {
             let subcommands = subcommands(&self.text_for(&called));
-            if word.starts_with('-') || subcommands.is_empty() {
+            if word.starts_with('-') || word == "TOOL" || subcommands.is_empty() {
                 break;
             }
             if !subcommands.contains(word) {
@@ -565,4 +626,91 @@ fn doc_pages_referenced_in_code_exist() {
             );
         }
     }
+}
+
+/// The tables of flags and settings are generated from the output of the binaries. `make manual` rewrites them.
+#[test]
+fn generated_reference_pages_are_current() {
+    for (name, tables) in [
+        ("flags.md", flag_tables()),
+        ("provision-toml.md", setting_tables()),
+    ] {
+        let path = checkout().join("docs/reference").join(name);
+        let page = fs::read_to_string(&path).expect("a page");
+        let (introduction, old) = page.split_once("-->\n").expect("a marker");
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            fs::write(&path, format!("{introduction}-->\n{tables}")).expect("written");
+        } else {
+            assert!(old == tables, "{name} is stale; run `make manual`");
+        }
+    }
+}
+
+/// A table for each section of `holdfast --help`.
+fn flag_tables() -> String {
+    let help = HelpCache::default().text_for(&["holdfast".to_owned()]);
+    let mut tables = String::new();
+    for section in help.split("\n\n") {
+        let Some((title, flags)) = section.split_once(":\n  --") else {
+            continue;
+        };
+        tables += &format!("\n## {title}\n\n| flag | default | meaning |\n|---|---|---|\n");
+        for flag in flags.split("\n  --") {
+            let (name, rest) = flag.split_once(char::is_whitespace).expect("a help text");
+            let (meaning, default) = match rest.trim().split_once("[default: ") {
+                Some((meaning, default)) => (meaning, code(&default[..default.len() - 1])),
+                None => (rest, String::new()),
+            };
+            tables += &row(&code(&format!("--{name}")), &default, meaning.trim());
+        }
+    }
+    assert!(tables.contains("`--data-dir=DIR`"), "{help}");
+    tables
+}
+
+/// A table for each section of `provision.toml`, from `provision explain`.
+fn setting_tables() -> String {
+    let explain = |name: &[&str]| -> Vec<serde_json::Value> {
+        let mut command = Command::new(tools::provision());
+        let output = command.args(["explain", "--json"]).args(name).output();
+        let text = String::from_utf8(output.expect("it can be run").stdout).expect("text");
+        let lines = text.lines().map(serde_json::from_str);
+        lines.collect::<Result<_, _>>().expect("JSON")
+    };
+    let (mut tables, mut last_title, mut last_purpose) = <(String, String, String)>::default();
+    for topic in explain(&[]) {
+        let name = topic["name"].as_str().expect("a name");
+        let explained = &explain(&[name])[0]["result"];
+        if explained["kind"] != "setting" {
+            continue;
+        }
+        let title = match name.split_once('.') {
+            Some((section, _)) => format!("[{section}]"),
+            None => "Above the first section".to_owned(),
+        };
+        if title != last_title {
+            tables += &format!("\n## {title}\n\n| key | default | meaning |\n|---|---|---|\n");
+        }
+        let part = |heading: &str| explained["parts"][heading].as_str();
+        let value = |heading: &str| Some(code(part(heading)?.split_once(" = ")?.1));
+        let purpose = part("purpose").expect("a comment").to_owned();
+        let is_repeated = purpose == last_purpose;
+        let mut meaning = if is_repeated { "See above." } else { &purpose }.to_owned();
+        if let Some(example) = value("not set by default; for example") {
+            meaning += &format!("<br>Example: {example}");
+        }
+        tables += &row(&code(name), &value("default").unwrap_or_default(), &meaning);
+        (last_title, last_purpose) = (title, purpose);
+    }
+    assert!(tables.contains("`storage.quota`"), "{tables}");
+    tables
+}
+
+fn code(text: &str) -> String {
+    format!("`{text}`")
+}
+
+fn row(name: &str, default: &str, meaning: &str) -> String {
+    let cells = [name, default, meaning].map(|cell| cell.replace('|', "\\|"));
+    format!("| {} |\n", cells.join(" | "))
 }
