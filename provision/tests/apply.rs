@@ -5,6 +5,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::Path;
 use std::process::Command;
 
+use prerequisites::{Need, require};
+
 /// The account files of `systemd-sysusers`.
 const ACCOUNTS: [&str; 5] = [
     "etc/passwd",
@@ -86,6 +88,7 @@ fn check_fails_cleanly(wrapper: &[&str], tree: &Path, words: &str) {
 #[test]
 fn permission_denied_changes_nothing() {
     const OTHER_UID: u32 = 12_345;
+    require!(Need::Root, "systemctl", "systemd-sysusers", "setpriv");
     // Without these capabilities root is subject to file permissions like any user.
     let wrapper = [
         "setpriv",
@@ -103,6 +106,7 @@ fn permission_denied_changes_nothing() {
 
 #[test]
 fn read_only_file_system_changes_nothing() {
+    require!(Need::Root, "systemctl", "systemd-sysusers");
     let tree = tree();
     let script =
         "mount --bind \"$TREE\" \"$TREE\" && mount -o remount,bind,ro \"$TREE\" && exec \"$@\"";
@@ -115,6 +119,7 @@ fn read_only_file_system_changes_nothing() {
 
 #[test]
 fn symlinks_at_target_paths_are_not_followed() {
+    require!("systemctl", "systemd-sysusers");
     let outside = tempfile::tempdir().expect("temporary directory");
     let file = outside.path().join("file");
     std::fs::write(&file, "somebody's").expect("file");
@@ -141,6 +146,7 @@ fn symlinks_at_target_paths_are_not_followed() {
 
 #[test]
 fn full_disk_rolls_back_and_rerun_succeeds() {
+    require!(Need::Root, "systemctl", "systemd-sysusers");
     let whole = tree();
     let (code, output) = apply(&[], whole.path());
     assert_eq!(code, 0, "{output}");

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use holdfast_tests::curl::try_curl;
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member::{Member, Product, free_port, subject_and};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::{Need, require};
 
 use crate::tls::Certificates;
 
@@ -72,19 +73,6 @@ fn certificates() -> Certificates {
     certificates
 }
 
-fn has_ipv6() -> bool {
-    let has = std::net::TcpListener::bind("[::1]:0").is_ok();
-    let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
-    assert!(
-        has || !is_ci,
-        "CI=true, but this host has no IPv6 on loopback"
-    );
-    if !has {
-        eprintln!("NOT TESTED: this host has no IPv6 on loopback");
-    }
-    has
-}
-
 /// Checks that both etcd and our server admit exactly the expected clients.
 async fn compare(
     what: &str,
@@ -93,7 +81,7 @@ async fn compare(
     expected: &[&str],
     start: impl Fn(Product) -> ConfiguredServer,
 ) {
-    for product in [Product::subject(), Product::Etcd(etcd)] {
+    for product in subject_and(etcd) {
         let admitted = start(product).admitted_clients(certificates).await;
         assert_eq!(admitted, expected, "{what}: {product:?}");
     }
@@ -132,9 +120,7 @@ fn sample(version: EtcdVersion, dir: &MemberDir, port: u16, tls: &str) -> String
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_sample_config_admits_same_clients_as_etcd() {
-    if !has_ipv6() {
-        return;
-    }
+    require!("curl", "openssl", Need::Ipv6);
     let certificates = certificates();
     let path = |name: &str| certificates.path(name);
     let pair = format!(
@@ -178,9 +164,7 @@ async fn etcd_sample_config_admits_same_clients_as_etcd() {
 /// no other flags.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubeadm_flags_admit_same_clients_as_etcd() {
-    if !has_ipv6() {
-        return;
-    }
+    require!("curl", "openssl", Need::Ipv6);
     let certificates = certificates();
     let newer = [
         "--feature-gates=InitialCorruptCheck=true",
@@ -242,9 +226,7 @@ async fn kubeadm_flags_admit_same_clients_as_etcd() {
 /// The cookbook writes flags with one dash, an empty `-wal-dir`, and `-client-cert-auth` only if it is enabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chef_cookbook_flags_admit_same_clients_as_etcd() {
-    if !has_ipv6() {
-        return;
-    }
+    require!("curl", "openssl", Need::Ipv6);
     let certificates = certificates();
     for requires_cert in [true, false] {
         let start = |product| {

@@ -13,6 +13,7 @@ use holdfast_tests::offline_tool::run;
 use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
+use prerequisites::require;
 use proto::authpb::permission::Type::{Read, Readwrite, Write};
 use proto::authpb::{Permission, UserAddOptions};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -869,6 +870,7 @@ async fn leases_expire_after_restore_with_auth_enabled() {
 /// tokens are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_survive_migration_to_and_from_etcd() {
+    require!(EtcdVersion::V3_5);
     let ours = Product::Holdfast;
     let theirs = Product::Etcd(EtcdVersion::V3_5);
     for (from, to) in [(ours, theirs), (theirs, ours)] {
@@ -891,6 +893,7 @@ async fn users_survive_migration_to_and_from_etcd() {
 /// A session of an operator with etcdctl.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_manages_users_and_roles() {
+    require!(EtcdVersion::V3_5);
     for product in both_products() {
         let (member, _) = start(product).await;
         let run = |user: &str, arguments: &str| {
@@ -1006,6 +1009,7 @@ fn openssl(dir: &MemberDir, arguments: &str) {
 /// [AU-11], [AU-12]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jwt_is_valid_until_auth_revision_changes() {
+    require!("openssl");
     let keys = MemberDir::new();
     openssl(&keys, "genpkey -quiet -algorithm RSA -out RS256");
     openssl(
@@ -1028,7 +1032,7 @@ async fn jwt_is_valid_until_auth_revision_changes() {
         // etcd supports EdDSA from 3.6 on.
         let products = match method {
             "EdDSA" => vec![Product::Holdfast],
-            _ => both_products().to_vec(),
+            _ => both_products(),
         };
         for product in products {
             let flags = [
@@ -1064,6 +1068,7 @@ async fn jwt_is_valid_until_auth_revision_changes() {
 /// [AU-11]: a private key includes the public key. All formats that openssl writes are accepted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jwt_private_key_alone_signs_and_verifies() {
+    require!("openssl");
     let keys = MemberDir::new();
     let other = "-out other";
     openssl(&keys, "genrsa -traditional -out RS256 2048");
@@ -1085,7 +1090,7 @@ async fn jwt_private_key_alone_signs_and_verifies() {
         }
         let products = match method {
             "EdDSA" => vec![Product::Holdfast],
-            _ => both_products().to_vec(),
+            _ => both_products(),
         };
         for product in products {
             let flags = [MIN_BCRYPT_COST[0], MIN_BCRYPT_COST[1], &setting];
@@ -1119,6 +1124,7 @@ async fn jwt_private_key_alone_signs_and_verifies() {
 /// [AU-11], [AU-12]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn login_fails_without_signing_key_or_token_provider() {
+    require!("openssl");
     let keys = MemberDir::new();
     openssl(&keys, "genpkey -quiet -algorithm RSA -out key");
     openssl(&keys, "pkey -in key -pubout -out pub");
@@ -1136,7 +1142,7 @@ async fn login_fails_without_signing_key_or_token_provider() {
         let products = if setting.is_empty() {
             vec![Product::Holdfast]
         } else {
-            both_products().to_vec()
+            both_products()
         };
         for product in products {
             let setting = format!("--auth-token={setting}");
@@ -1163,6 +1169,7 @@ async fn login_fails_without_signing_key_or_token_provider() {
 /// response that returns a token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn passwords_and_tokens_never_leak() {
+    require!("curl");
     let keys = MemberDir::new();
     std::fs::write(keys.sibling_path("HS256"), "very-secret-key").expect("written");
     let signed = keys.sibling_path("HS256");

@@ -9,6 +9,7 @@ use holdfast_tests::curl::curl;
 use holdfast_tests::dynamic_client::framed;
 use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::requests;
+use prerequisites::require;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Allowed growth of the server's memory use.
@@ -177,6 +178,7 @@ async fn a_transaction_of_very_many_ranges_is_refused() {
 /// Deeply nested JSON, and bodies without an end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_rejects_malformed_json() {
+    require!("curl");
     let member = Member::start(Product::subject()).await;
     let url = format!("{}/v3/kv/txn", member.url());
     let file = tempfile::NamedTempFile::new().expect("a temporary file");

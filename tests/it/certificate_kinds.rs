@@ -6,6 +6,7 @@ use holdfast_tests::curl::try_curl;
 use holdfast_tests::member::{Member, Product, both_products, free_port};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 
 use crate::tls::{Certificates, P256, TlsMember};
 
@@ -36,6 +37,7 @@ fn signed(certificates: &Certificates, name: &str, authority: &str, extensions: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_certificates_are_validated_like_etcd() {
+    require!("curl", "openssl");
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     certificates.create_ca("foreign");
@@ -122,6 +124,7 @@ async fn client_certificates_are_validated_like_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_server_key_types_are_supported() {
+    require!("curl", "openssl");
     let certificates = Certificates::new();
     let kinds = [
         ("p384", "-newkey ec -pkeyopt ec_paramgen_curve:P-384"),
@@ -143,6 +146,7 @@ async fn all_server_key_types_are_supported() {
 /// If a data directory holds the certificate that etcd generated and its P-521 key, the server keeps using both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_auto_tls_certificate_is_reused() {
+    require!(EtcdVersion::V3_5, "curl");
     let url = format!("https://127.0.0.1:{}", free_port());
     let flags = [
         "--auto-tls",

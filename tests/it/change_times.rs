@@ -7,11 +7,11 @@ use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::clocks::FakeClocks;
 use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
-use holdfast_tests::file_system::FileSystem;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::run;
 use holdfast_tests::tools::EtcdVersion;
 use nix::sys::signal::Signal;
+use prerequisites::require;
 use proto::holdfastpb::past_client::PastClient;
 use proto::holdfastpb::{PastPositionRequest, PastRevisionRequest, PastUnknown};
 
@@ -85,6 +85,7 @@ async fn revision_timestamps_and_cluster_incarnation_id_survive_replacing_all_me
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_through_etcd_have_no_time_and_force_new_cluster_changes_the_incarnation() {
+    require!(EtcdVersion::V3_7);
     let member = Member::start(Product::Holdfast).await;
     let first = incarnation(member.client()).await;
     let (before, revision) = write_and_wait(&member).await;
@@ -109,6 +110,7 @@ async fn writes_through_etcd_have_no_time_and_force_new_cluster_changes_the_inca
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revision_at_time_under_etcd_leader_comes_from_most_up_to_date_member() {
+    require!(EtcdVersion::V3_7);
     let flags = ["--election-timeout=5000", "--heartbeat-interval=100"];
     let mut cluster = Cluster::start(&[Product::Holdfast, Product::Holdfast, ETCD], &flags).await;
     cluster.make_leader(2).await;
@@ -125,7 +127,7 @@ async fn revision_at_time_under_etcd_leader_comes_from_most_up_to_date_member() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revision_lookup_by_time_fails_only_for_times_when_the_clock_was_wrong() {
-    let Some(clocks) = FileSystem::or_skip(FakeClocks::new(1), "a clock that is stepped") else {
+    let Some(clocks) = FakeClocks::new(1) else {
         return;
     };
     let options = ClusterOptions {
@@ -163,7 +165,8 @@ async fn revision_lookup_by_time_fails_only_for_times_when_the_clock_was_wrong()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_wrong_clock_uses_majority_time_for_timestamps() {
-    let Some(clocks) = FileSystem::or_skip(FakeClocks::new(2), "a wrong clock") else {
+    require!(EtcdVersion::V3_7);
+    let Some(clocks) = FakeClocks::new(2) else {
         return;
     };
     let options = ClusterOptions {

@@ -18,7 +18,6 @@ use std::time::Duration;
 use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{CORRUPTION_CHECKS, Cluster, ClusterOptions, retry};
-use holdfast_tests::file_system::FileSystem;
 use holdfast_tests::history::{self, Action, Call, Change, History, Keys};
 use holdfast_tests::linearizable::{is_linearizable, operations};
 use holdfast_tests::member::Product;
@@ -27,6 +26,7 @@ use holdfast_tests::proxy::Proxy;
 use holdfast_tests::requests;
 use holdfast_tests::rng;
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::has;
 use proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
     AuthenticateRequest, LeaseLeasesRequest,
@@ -171,17 +171,12 @@ fn migration_from_etcd_and_back_under_load() {
 }
 
 fn run_in_namespace(plan: &ChaosPlan<'_>) {
-    let is_there = |product: &Product| match product {
-        Product::Etcd(release) => release.is_installed(),
-        Product::Holdfast => true,
-    };
     let other = plan.other.map(Product::Etcd);
-    if !plan.products.iter().chain(&other).all(is_there) {
+    if !plan.products.iter().chain(&other).copied().all(has) {
         return;
     }
     let seed = rng::seed(plan.seed);
-    let made = Network::new(plan.products.len());
-    let Some(network) = FileSystem::or_skip(made, "a cluster in trouble") else {
+    let Some(network) = Network::new(plan.products.len()) else {
         return;
     };
     let run = || {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::tools::{EtcdVersion, checkout, etcd_program};
+use prerequisites::{Need, require};
 
 /// Runs etcdctl and returns its output, whether it succeeds or not.
 fn run_etcdctl(version: EtcdVersion, endpoint: &str, line: &str, input: &str) -> String {
@@ -77,6 +78,7 @@ fn sort_members(line: &str) -> String {
 /// Runs every command of etcdctl against etcd and against the server under test, and compares the output.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_output_matches_etcd() {
+    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
     for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
         let cheap = ["--bcrypt-cost", "4"];
         let ours = Member::start_with(Product::subject(), &cheap).await;
@@ -159,6 +161,7 @@ async fn etcdctl_output_matches_etcd() {
 /// The commands that keep running: watch, lock, elect, make-mirror, snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_long_running_commands_work() {
+    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
     let member = Member::start(Product::subject()).await;
     let other = Member::start(Product::Etcd(EtcdVersion::V3_5)).await;
     let endpoint = member.endpoint();
@@ -211,11 +214,6 @@ async fn etcdctl_long_running_commands_work() {
 
 /// Runs a program from `tests/clients`, which prints `ok` at its end.
 async fn run_client_script(program: PathBuf, name: &str) {
-    assert!(
-        program.exists(),
-        "{} is missing: `make clients` installs it",
-        program.display()
-    );
     for product in both_products() {
         let member = Member::start(product).await;
         let output = Command::new(&program)
@@ -236,6 +234,7 @@ async fn run_client_script(program: PathBuf, name: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn python_client_works() {
+    require!(Need::Clients);
     run_client_script(
         checkout().join("target/clients/python/bin/python"),
         "client.py",
@@ -245,6 +244,7 @@ async fn python_client_works() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn python_gateway_client_works() {
+    require!(Need::Clients);
     run_client_script(
         checkout().join("target/clients/python/bin/python"),
         "gateway_client.py",
@@ -254,19 +254,14 @@ async fn python_gateway_client_works() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_client_works() {
-    let path = std::env::var_os("PATH").expect("a path");
-    let node = std::env::split_paths(&path).map(|dir| dir.join("node"));
-    let node = node.into_iter().find(|path| path.exists());
-    run_client_script(
-        node.unwrap_or_else(|| PathBuf::from("/usr/bin/node")),
-        "client.js",
-    )
-    .await;
+    require!(Need::Clients, "node");
+    run_client_script(PathBuf::from("node"), "client.js").await;
 }
 
 /// [HT-17]: Prometheus' own tool accepts the metrics.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promtool_accepts_the_metrics() {
+    require!("promtool");
     let member = Member::start(Product::subject()).await;
     member.client().put("a", "1").await.expect("a put");
     let page = holdfast_tests::http::request("GET", &member.endpoint(), "/metrics").body;
@@ -276,7 +271,7 @@ async fn promtool_accepts_the_metrics() {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("promtool can be run: `make deps` installs it");
+        .expect("promtool can be run");
     use std::io::Write;
     let mut pipe = child.stdin.take().expect("a pipe");
     pipe.write_all(page.as_bytes()).expect("promtool reads");

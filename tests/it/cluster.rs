@@ -8,6 +8,7 @@ use holdfast_tests::etcdctl::{EtcdctlProcess, etcdctl};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::{available, require};
 use serde_json::Value;
 
 use proto::etcdserverpb::{
@@ -21,7 +22,7 @@ const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_can_be_renewed_through_every_member() {
-    for products in [[OURS, OURS, OURS], [OURS, ETCD, OURS]] {
+    for products in available([[OURS, OURS, OURS], [OURS, ETCD, OURS]]) {
         let cluster = Cluster::start(&products, &[]).await;
         let clients = cluster.clients();
         clients[0].grant_lease(77, 3).await.expect("a lease");
@@ -74,6 +75,7 @@ async fn leases_can_be_renewed_through_every_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_cluster_commands_work() {
+    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
     let mut cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster
         .members
@@ -175,6 +177,7 @@ async fn etcdctl_cluster_commands_work() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
     const VERSION: EtcdVersion = EtcdVersion::V3_5;
+    require!(EtcdVersion::V3_5);
     let cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster.members.iter().map(Member::endpoint).collect();
     let client = cluster.members[0].client();
@@ -223,6 +226,7 @@ async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
 /// The speed depends on the machine, so the test allows `etcdctl check perf` to report that the speed is too low.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_check_perf_runs_and_cleans_up() {
+    require!(EtcdVersion::V3_5);
     let cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster.members.iter().map(Member::endpoint).collect();
     let arguments = [

@@ -41,8 +41,7 @@ async fn leader_exits_on_full_disk_and_later_catches_up() {
 
 async fn check_full_disk(leader: usize) {
     let images = tempfile::tempdir().expect("a temporary directory");
-    let made = FileSystem::ext4(&images.path().join("image"), DISK_MEBIBYTES);
-    let Some(disk) = FileSystem::or_skip(made, "a full disk in a cluster") else {
+    let Some(disk) = FileSystem::ext4(&images.path().join("image"), DISK_MEBIBYTES) else {
         return;
     };
     let data = disk.path().join("data");
@@ -106,8 +105,7 @@ async fn check_slow_disk(leader: usize) {
     /// The duration of a sync on the slow disk. It is much longer than any commit of the other members, but shorter
     /// than the election timeout.
     const SYNC: Duration = Duration::from_millis(300);
-    let made = LossyFileSystem::new();
-    let Some(disk) = FileSystem::or_skip(made, "a slow disk in a cluster") else {
+    let Some(disk) = LossyFileSystem::new() else {
         return;
     };
     let data = disk.path().join("data");
@@ -135,8 +133,7 @@ async fn wall_clock_jumps_do_not_affect_leases_or_leader() {
     /// The shortest TTL that the timeouts below allow.
     const SHORT_SECONDS: i64 = 8;
     const HOUR_SECONDS: i64 = 3600;
-    let made = FakeClocks::new(THREE.len());
-    let Some(clocks) = FileSystem::or_skip(made, "wall clocks that jump") else {
+    let Some(clocks) = FakeClocks::new(THREE.len()) else {
         return;
     };
     let options = ClusterOptions {

@@ -8,6 +8,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::member::{Product, free_port};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 
 const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
 /// On a loaded machine, a server may take this long to start.
@@ -94,9 +95,7 @@ fn as_utf_16(text: &str) -> Vec<u8> {
 
 #[tokio::test]
 async fn config_file_is_interpreted_like_etcd() {
-    if !EtcdVersion::V3_7.is_installed() {
-        return;
-    }
+    require!(EtcdVersion::V3_7);
     // Keys in other letter case, repeated keys, and other notations of numbers and booleans.
     let files = [
         (

@@ -8,6 +8,7 @@ use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::requests;
 use holdfast_tests::rng::Rng;
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
@@ -29,47 +30,53 @@ enum Shutdown {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_3_5_opens_our_data_after_stop() {
+    require!(EtcdVersion::V3_5);
     check_handover(Product::subject(), ETCD_3_5, Shutdown::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_3_5_opens_our_data_after_kill() {
+    require!(EtcdVersion::V3_5);
     check_handover(Product::subject(), ETCD_3_5, Shutdown::Killed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn opens_etcd_3_5_data_after_stop() {
+    require!(EtcdVersion::V3_5);
     check_handover(ETCD_3_5, Product::subject(), Shutdown::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn opens_etcd_3_5_data_after_kill() {
+    require!(EtcdVersion::V3_5);
     check_handover(ETCD_3_5, Product::subject(), Shutdown::Killed).await;
 }
 
 /// The newest release, with the cluster version of new clusters, in both directions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_dir_is_interchangeable_with_etcd_3_7() {
-    if EtcdVersion::V3_7.is_installed() {
-        for end in [Shutdown::Stopped, Shutdown::Killed] {
-            check_handover(Product::subject(), ETCD_3_7, end).await;
-            check_handover(ETCD_3_7, Product::subject(), end).await;
-        }
+    require!(EtcdVersion::V3_5, EtcdVersion::V3_7);
+    for end in [Shutdown::Stopped, Shutdown::Killed] {
+        check_handover(Product::subject(), ETCD_3_7, end).await;
+        check_handover(ETCD_3_7, Product::subject(), end).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn opens_etcd_3_4_data_after_stop() {
+    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
     check_handover(ETCD_3_4, Product::subject(), Shutdown::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn opens_etcd_3_4_data_after_kill() {
+    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
     check_handover(ETCD_3_4, Product::subject(), Shutdown::Killed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_dir_survives_alternating_servers() {
+    require!(EtcdVersion::V3_5);
     let mut rng = Rng::new(3);
     let mut dir = MemberDir::new();
     let mut before: Option<StoreState> = None;
@@ -103,6 +110,7 @@ async fn data_dir_survives_alternating_servers() {
 /// One server is killed during a compaction, and the other one completes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
+    require!(EtcdVersion::V3_5);
     for (from, to) in [
         (Product::subject(), ETCD_3_5),
         (ETCD_3_5, Product::subject()),
@@ -169,6 +177,7 @@ impl CompactionState {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_tools_read_our_database_file() {
+    require!(EtcdVersion::V3_5);
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     write(&client, &mut Rng::new(4)).await;
@@ -182,6 +191,7 @@ async fn etcd_tools_read_our_database_file() {
 /// [MT-25], [MT-26]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdutl_restores_our_snapshot() {
+    require!(EtcdVersion::V3_5);
     let member = Member::start(Product::subject()).await;
     member.lower_for_etcd_3_5().await;
     let client = member.client();

@@ -14,6 +14,7 @@ use holdfast_tests::markdown::{Page, commands, simple_commands};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool;
 use holdfast_tests::tools::{self, EtcdVersion, checkout, etcd_program};
+use prerequisites::require;
 
 /// Commands that are executed on a running member, in this order, each with a part of its output. `undo` gets `--yes`.
 const ONLINE_COMMANDS: &[(&str, &str)] = &[
@@ -147,6 +148,7 @@ const CHECKED_PROGRAMS: [&str; 5] = ["holdfast", "provision", "etcdctl", "make",
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documented_commands_work() {
+    require!(EtcdVersion::V3_5, "curl");
     let pages = pages();
     let known: BTreeSet<String> = all_commands(&pages).into_iter().map(|(_, c)| c).collect();
     let work_dir = tempfile::tempdir().expect("a temporary directory");
@@ -221,6 +223,7 @@ fn shell(work_dir: &Path, url: &str, command: &str) -> Output {
 
 #[test]
 fn documented_programs_subcommands_and_flags_exist() {
+    require!(EtcdVersion::V3_5);
     let help = HelpCache::default();
     let mut wrong = Vec::new();
     for (location, line) in all_commands(&pages()) {

@@ -10,6 +10,7 @@ use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::member::Product;
 use holdfast_tests::requests::{self, op};
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 use proto::etcdserverpb::compare::TargetUnion;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
@@ -84,6 +85,7 @@ async fn check_extreme_numbers(release: EtcdVersion) {
 /// etcd 3.5 logs these requests, which Holdfast does not accept from clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_only_etcd_accepts_apply_identically_in_mixed_cluster() {
+    require!(EtcdVersion::V3_5);
     let etcd = Product::Etcd(EtcdVersion::V3_5);
     let mut cluster = Cluster::start(&[HOLDFAST, etcd, HOLDFAST], &[]).await;
     let endpoint = cluster.members[1].endpoint();

@@ -16,6 +16,7 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool;
 use holdfast_tests::rng::{self, Rng};
+use prerequisites::require;
 use proto::etcdserverpb::HashRequest;
 use tonic::Code;
 
@@ -33,8 +34,7 @@ pub(crate) const NO_SPACE_MESSAGE: &str = "No space left on device";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_database_disk_stops_member_without_data_loss() {
     let images = tempfile::tempdir().expect("a temporary directory");
-    let made = FileSystem::ext4(&images.path().join("image"), 256);
-    let Some(disk) = FileSystem::or_skip(made, "a full disk under the database") else {
+    let Some(disk) = FileSystem::ext4(&images.path().join("image"), 256) else {
         return;
     };
     let dir = MemberDir::with_data_at(disk.path().join("data"));
@@ -56,8 +56,7 @@ async fn full_database_disk_stops_member_without_data_loss() {
 /// [D19] The disk has no space for the next segment of the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_wal_disk_stops_member_without_data_loss() {
-    let made = FileSystem::in_memory(100);
-    let Some(disk) = FileSystem::or_skip(made, "a full disk under the log") else {
+    let Some(disk) = FileSystem::in_memory(100) else {
         return;
     };
     let wal = disk.path().join("wal");
@@ -76,7 +75,7 @@ async fn full_wal_disk_stops_member_without_data_loss() {
 /// would report success.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_wal_sync_stops_member_without_data_loss() {
-    let Some((backing, mut disk)) = failing_disk(24, "a failed sync of the log") else {
+    let Some((backing, mut disk)) = failing_disk(24) else {
         return;
     };
     let wal = disk.path().join("wal");
@@ -90,7 +89,7 @@ async fn failed_wal_sync_stops_member_without_data_loss() {
 /// [D14] Like the previous test, but a sync of the database fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_database_sync_stops_member_without_data_loss() {
-    let Some((backing, mut disk)) = failing_disk(16, "a failed sync of the database") else {
+    let Some((backing, mut disk)) = failing_disk(16) else {
         return;
     };
     let dir = MemberDir::with_data_at(disk.path().join("data"));
@@ -142,9 +141,9 @@ async fn damaged_page_stops_member_and_logs_the_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_acknowledged_write_survives_a_power_loss() {
     const ROUNDS: u64 = 5;
+    require!("python3");
     let images = tempfile::tempdir().expect("a temporary directory");
-    let made = FileSystem::ext4(&images.path().join("image"), 400);
-    let Some(mut disk) = FileSystem::or_skip(made, "a power loss") else {
+    let Some(mut disk) = FileSystem::ext4(&images.path().join("image"), 400) else {
         return;
     };
     let seed = rng::seed(2);
@@ -179,8 +178,7 @@ async fn every_acknowledged_write_survives_a_power_loss() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_loss_of_unsynced_data() {
     const ROUNDS: u64 = 12;
-    let made = LossyFileSystem::new();
-    let Some(mut disk) = FileSystem::or_skip(made, "the loss of what was not synced") else {
+    let Some(mut disk) = LossyFileSystem::new() else {
         return;
     };
     let seed = rng::seed(4);
@@ -355,10 +353,9 @@ impl Fixture {
 }
 
 /// Returns an ext4 file system on a disk that fails after `mebibytes` MiB, together with that backing disk.
-fn failing_disk(mebibytes: u64, test: &str) -> Option<(FileSystem, FileSystem)> {
-    let backing = FileSystem::or_skip(FileSystem::in_memory(mebibytes), test)?;
-    let made = FileSystem::ext4(&backing.path().join("image"), 512);
-    let disk = FileSystem::or_skip(made, test)?;
+fn failing_disk(mebibytes: u64) -> Option<(FileSystem, FileSystem)> {
+    let backing = FileSystem::in_memory(mebibytes)?;
+    let disk = FileSystem::ext4(&backing.path().join("image"), 512)?;
     Some((backing, disk))
 }
 

@@ -11,6 +11,7 @@ use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 use prost::Message;
 use proto::authpb::Permission;
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -193,6 +194,7 @@ fn any_call(rng: &mut Rng, revision: i64) -> Request {
 /// [LE-8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn round_robin_requests_to_three_members_match_etcd() {
+    require!(EtcdVersion::V3_7);
     // Requests would fail during an election, so the test must avoid elections.
     let flags = [
         "--unsafe-no-fsync",

@@ -8,6 +8,7 @@ use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use nix::sys::signal::Signal;
+use prerequisites::require;
 use proto::etcdserverpb::{LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest};
 use proto::v3lockpb::LockRequest;
 use tonic::Status;
@@ -34,6 +35,7 @@ fn peer_connections(member: &Member) -> BTreeSet<String> {
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarded_renewals_reuse_connections_even_after_leader_restart() {
+    require!(EtcdVersion::V3_7);
     // Closed TLS connections may be reset, and the kernel then forgets them at once.
     for https in [false, true] {
         renew_through_a_follower(https).await;

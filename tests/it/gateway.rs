@@ -5,20 +5,13 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use holdfast_tests::curl::{CurlResponse, curl};
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member::{Member, Product, free_port, subject_and};
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 use serde_json::{Value, json};
 
-fn both_products() -> [Product; 2] {
-    [Product::subject(), etcd()]
-}
-
-/// The newest etcd release, because older ones have a different gateway. Falls back to Debian's 3.5, which is available
-/// without Go.
-fn etcd() -> Product {
-    let newest = EtcdVersion::selected(&[EtcdVersion::V3_7]);
-    Product::Etcd(newest.first().copied().unwrap_or(EtcdVersion::V3_5))
-}
+/// Older releases have a different gateway.
+const ETCD: EtcdVersion = EtcdVersion::V3_7;
 
 fn post(member: &Member, path: &str, body: &str) -> CurlResponse {
     curl(&["--data", body, &format!("{}{path}", member.url())])
@@ -55,8 +48,9 @@ fn comparable(mut response: Value) -> Value {
 /// [HT-1], [HT-2], [HT-3], [HT-4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_responses_match_etcd() {
+    require!(EtcdVersion::V3_7, "curl");
     let ours = Member::start(Product::subject()).await;
-    let theirs = Member::start(etcd()).await;
+    let theirs = Member::start(Product::Etcd(ETCD)).await;
     let requests = [
         ("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#),
         (
@@ -181,6 +175,7 @@ async fn gateway_responses_match_etcd() {
 /// [HT-5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_paths_and_methods_return_json_errors() {
+    require!("curl");
     let member = Member::start(Product::Holdfast).await;
     let response = post(&member, "/v3/kv/nonsense", "{}");
     assert_eq!(
@@ -244,7 +239,8 @@ impl StreamingResponse {
 /// [HT-6], [HT-7], [WA-12]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_are_newline_delimited_json() {
-    for product in both_products() {
+    require!("curl");
+    for product in subject_and(ETCD) {
         let member = Member::start(product).await;
         let create = r#"{"create_request":{"key":"Zm9v"}}"#;
         let mut watch = StreamingResponse::open(&member, "/v3/watch", create);
@@ -280,7 +276,8 @@ async fn streams_are_newline_delimited_json() {
 /// [HT-6], [HT-9], [AU-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_supports_token_authentication() {
-    for product in both_products() {
+    require!("curl");
+    for product in subject_and(ETCD) {
         let cheap = ["--bcrypt-cost", "4"];
         let member = Member::start_with(product, &cheap).await;
         post(
@@ -334,9 +331,10 @@ async fn gateway_supports_token_authentication() {
 /// [HT-8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_works_over_websocket() {
+    require!("curl");
     use futures_util::{SinkExt, StreamExt};
     use tokio_tungstenite::tungstenite::Message;
-    for product in both_products() {
+    for product in subject_and(ETCD) {
         let member = Member::start(product).await;
         let url = format!("ws://{}/v3/watch", member.endpoint());
         let stream = tokio::net::TcpStream::connect(member.endpoint())
@@ -367,6 +365,7 @@ async fn watch_works_over_websocket() {
 /// [HT-8] Unary calls work, too. (etcd's gateway never detects the end of a single request.)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unary_call_works_over_websocket() {
+    require!("curl");
     use futures_util::{SinkExt, StreamExt};
     use tokio_tungstenite::tungstenite::Message;
     let member = Member::start(Product::subject()).await;
@@ -391,7 +390,8 @@ async fn unary_call_works_over_websocket() {
 /// [HT-11], [HT-12], [HT-13], [A11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn host_whitelist_and_cors_are_enforced() {
-    for product in both_products() {
+    require!("curl");
+    for product in subject_and(ETCD) {
         let flags = ["--host-whitelist", "good", "--cors", "http://friend:80"];
         let member = Member::start_with(product, &flags).await;
         let url = format!("{}/version", member.url());
@@ -453,7 +453,8 @@ async fn host_whitelist_and_cors_are_enforced() {
 /// in `service.rs`. This test covers the remaining endpoint.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn debug_vars_reports_process_variables() {
-    for product in both_products() {
+    require!("curl");
+    for product in subject_and(ETCD) {
         let member = Member::start(product).await;
         let response = curl(&[&format!("{}/debug/vars", member.url())]);
         assert_eq!(response.status, 200, "{product:?}");
@@ -483,7 +484,8 @@ async fn debug_vars_reports_process_variables() {
 /// [GR-5]: separate listeners for HTTP and gRPC.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn http_can_use_a_separate_listener() {
-    for product in both_products() {
+    require!("curl");
+    for product in subject_and(ETCD) {
         let http = format!("http://127.0.0.1:{}", holdfast_tests::member::free_port());
         let flags = ["--listen-client-http-urls", &http];
         let member = Member::start_with(product, &flags).await;
@@ -541,6 +543,7 @@ async fn half_closed_requests_get_their_response() {
 /// [HT-20]
 #[tokio::test]
 async fn blocked_requests_end_on_client_disconnect() {
+    require!("curl");
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     assert_eq!(
@@ -567,6 +570,7 @@ async fn blocked_requests_end_on_client_disconnect() {
 /// [HT-21]
 #[tokio::test]
 async fn unclean_paths_are_redirected() {
+    require!("curl");
     let member = Member::start(Product::Holdfast).await;
     let check = |path: &str, expected: Option<&str>| {
         let response = curl(&["--path-as-is", &format!("{}{path}", member.url())]);

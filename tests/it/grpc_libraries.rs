@@ -23,6 +23,7 @@ use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests::{self, range};
 use holdfast_tests::tools::{checkout, grpc_client};
+use prerequisites::{Need, require};
 use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
@@ -44,11 +45,13 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn aborted_grpc_go_calls_leak_nothing() {
+    require!(Need::GrpcClients);
     check(Command::new(grpc_client("go/caller"))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn aborted_grpc_java_calls_leak_nothing() {
+    require!(Need::GrpcClients, "java");
     let classes = format!("{0}:{0}/*", grpc_client("java").display());
     let mut java = Command::new("java");
     java.args(["-cp", &classes, "Caller"]);
@@ -57,6 +60,7 @@ async fn aborted_grpc_java_calls_leak_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn aborted_grpc_python_calls_leak_nothing() {
+    require!(Need::Clients);
     let mut python = Command::new(checkout().join("target/clients/python/bin/python"));
     python.arg(checkout().join("tests/clients/grpc/caller.py"));
     check(python).await;

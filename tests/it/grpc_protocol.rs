@@ -2,7 +2,7 @@
 
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::dynamic_client::{DynamicClient, framed};
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::{Member, Product, subject_and};
 use holdfast_tests::raw_grpc::{DATA, HEADERS, RawGrpc};
 use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
@@ -11,10 +11,6 @@ use prost::Message;
 use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, StatusRequest};
 use proto::holdfastpb::PastLogRequest;
 use tonic::codec::CompressionEncoding::Gzip;
-
-fn both_products() -> [Product; 2] {
-    [Product::subject(), Product::Etcd(EtcdVersion::V3_7)]
-}
 
 fn put(value_bytes: usize) -> PutRequest {
     requests::put("k", vec![b'v'; value_bytes])
@@ -43,7 +39,7 @@ async fn call_with(
 /// [GR-10] gRPC's C library sends its whole target string as the `:authority`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_authority_is_accepted_and_calls_need_no_half_close() {
-    for product in both_products() {
+    for product in subject_and(EtcdVersion::V3_7) {
         let member = Member::start(product).await;
         for authority in [
             "127.0.0.1:1,127.0.0.1:2",
@@ -109,7 +105,7 @@ async fn calls_end_at_their_deadline() {
 /// [GR-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_or_expired_timeout_is_rejected() {
-    for product in both_products() {
+    for product in subject_and(EtcdVersion::V3_7) {
         let member = Member::start(product).await;
         let connection = DynamicClient::connect(&member.endpoint()).await;
         for (timeout, http, grpc) in [
@@ -133,7 +129,7 @@ async fn malformed_or_expired_timeout_is_rejected() {
 /// [GR-12]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_are_compressed_if_the_request_is() {
-    for product in both_products() {
+    for product in subject_and(EtcdVersion::V3_7) {
         let member = Member::start(product).await;
         let client = member.client();
         client.kv.clone().put(put(1 << 20)).await.expect("a put");

@@ -9,6 +9,7 @@ use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::{available, require};
 use serde_json::Value;
 
 pub(super) const PRODUCTS: [Product; 2] = [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)];
@@ -36,7 +37,7 @@ pub(super) async fn delete(client: &Client, key: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_lists_all_changes_and_compaction_point() {
-    for product in PRODUCTS {
+    for product in available(PRODUCTS) {
         let member = Member::start(product).await;
         let client = member.client();
         client.put("a", "one").await.expect("a put");
@@ -92,7 +93,7 @@ async fn history_lists_all_changes_and_compaction_point() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn du_sizes_are_exact_across_pagination() {
-    for product in PRODUCTS {
+    for product in available(PRODUCTS) {
         let member = Member::start(product).await;
         let client = member.client();
         // The first page of results is not representative: many small keys come before the large ones.
@@ -188,6 +189,7 @@ async fn metrics_report_prefix_sizes() {
 /// With authentication enabled, each change records its author, on every member and after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_diff_and_undo_show_the_author() {
+    require!(EtcdVersion::V3_7);
     let mut cluster = Cluster::start(&[Product::Holdfast; 2], &["--bcrypt-cost", "4"]).await;
     let endpoint = cluster.members[0].endpoint();
     let ctl = |line: &str| etcdctl(EtcdVersion::V3_7, &endpoint, line.split(' '));

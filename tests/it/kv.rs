@@ -4,6 +4,8 @@
 use bytes::Bytes;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests::{self, op_delete, op_put, op_range};
+use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -32,6 +34,7 @@ type Case = (&'static str, &'static str, fn(base: i64) -> Vec<Step>);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kv_responses_match_etcd() {
+    require!(EtcdVersion::V3_5);
     let mut pair = ServerPair::start().await;
     let mut found = Vec::new();
     for (label, what, steps) in CASES {
@@ -120,6 +123,7 @@ async fn key_deleted_and_put_in_one_txn_survives_compaction() {
 /// returns it for every hash request at revision 0, which should mean the newest revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn negative_revisions_return_compacted_error_on_a_fresh_store() {
+    require!(EtcdVersion::V3_5);
     let mut pair = ServerPair::start().await;
     let txn_at = |revision| {
         let read = RangeRequest {

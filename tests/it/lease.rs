@@ -7,6 +7,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 use proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
@@ -302,6 +303,7 @@ async fn leases_survive_restart_and_still_expire() {
 /// [LE-13]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_survive_migration_to_and_from_etcd() {
+    require!(EtcdVersion::V3_5);
     let ours = Product::Holdfast;
     let theirs = Product::Etcd(EtcdVersion::V3_5);
     for (from, to) in [(ours, theirs), (theirs, ours)] {

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::curl::try_curl;
-use holdfast_tests::file_system::FileSystem;
 use holdfast_tests::member::{Member, Product, both_products, free_port};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::network::Network;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
+use prerequisites::{Need, require};
 
 use crate::tls::Certificates;
 
@@ -151,14 +151,9 @@ fn wait_for_open_addresses(addresses: &[String]) -> Vec<String> {
 
 #[test]
 fn host_names_and_wildcards_bind_like_etcd() {
-    let mounts = Command::new("unshare").args(["--mount", "true"]).status();
-    let mounts = mounts.map_err(|error| error.to_string());
-    let mounts = mounts.and_then(|status| status.success().then_some(()).ok_or("refused".into()));
-    if FileSystem::or_skip(mounts, "names and wildcards").is_none() {
-        return;
-    }
+    require!(Need::Root, Need::Ipv6, EtcdVersion::V3_5);
     for host in ["localhost", "0.0.0.0", "[::]", "127.0.0.1", "[::1]"] {
-        let served = both_products().map(|product| {
+        let served = [Product::subject(), Product::Etcd(EtcdVersion::V3_5)].map(|product| {
             let ports = [free_port(), free_port(), free_port()];
             let [clients, members, metrics] = ports.map(|port| format!("http://{host}:{port}"));
             let advertised = format!("http://127.0.0.1:{}", ports[1]);
@@ -195,6 +190,7 @@ fn host_names_and_wildcards_bind_like_etcd() {
 /// A proxy or template may name both schemes, or the same URL twice.
 #[tokio::test]
 async fn one_port_serves_http_and_https() {
+    require!(EtcdVersion::V3_5, "curl", "openssl");
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     let authority = certificates.path("ca.crt");
@@ -271,7 +267,8 @@ fn http_get(stream: &mut TcpStream, path: &str) -> std::io::Result<String> {
 #[tokio::test]
 async fn idle_http1_connection_stays_open() {
     const SILENCE: Duration = Duration::from_secs(12);
-    let members = both_products().map(|product| Member::spawn(product, MemberDir::new(), &[]));
+    let spawn = |product| Member::spawn(product, MemberDir::new(), &[]);
+    let members: Vec<Member> = both_products().into_iter().map(spawn).collect();
     let mut connections = Vec::new();
     for mut member in members {
         member.wait_until_ready().await;
@@ -299,6 +296,7 @@ async fn idle_http1_connection_stays_open() {
 
 #[test]
 fn peers_and_clients_work_over_unix_sockets() {
+    require!(EtcdVersion::V3_5);
     let dir = tempfile::tempdir().expect("a directory can be made");
     let host = Host::here(dir.path());
     let products = [
@@ -350,8 +348,8 @@ fn peers_and_clients_work_over_unix_sockets() {
 /// With a default route, a host can determine its own address.
 #[test]
 fn wildcard_listener_advertises_the_host_address() {
-    let network = Network::new(1);
-    let Some(network) = FileSystem::or_skip(network, "the address of a host") else {
+    require!(EtcdVersion::V3_5);
+    let Some(network) = Network::new(1) else {
         return;
     };
     let namespace = network.namespace(0);
@@ -360,7 +358,7 @@ fn wildcard_listener_advertises_the_host_address() {
         .arg(network.switch_address())
         .status();
     assert!(route.expect("ip can be run").success());
-    let listed = both_products().map(|product| {
+    let listed = [Product::subject(), Product::Etcd(EtcdVersion::V3_5)].map(|product| {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let host = Host {
             dir: dir.path(),
@@ -382,6 +380,7 @@ fn wildcard_listener_advertises_the_host_address() {
 
 #[tokio::test]
 async fn members_bootstrap_through_discovery() {
+    require!(EtcdVersion::V3_5);
     let registry = Member::start(Product::Etcd(EtcdVersion::V3_5)).await;
     let put = |key: &str, value: &str| {
         let (key, value) = (format!("/_etcd/registry/t/{key}"), value.to_owned());

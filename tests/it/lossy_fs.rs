@@ -5,7 +5,6 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use holdfast_tests::file_system::FileSystem;
 use holdfast_tests::lossy_disk::Loss;
 use holdfast_tests::lossy_file_system::LossyFileSystem;
 use holdfast_tests::rng::Rng;
@@ -14,7 +13,7 @@ const PAGE: usize = 4096;
 
 #[test]
 fn only_synced_data_survives() {
-    let Some(mut disk) = mount_or_skip("synced data") else {
+    let Some(mut disk) = LossyFileSystem::new() else {
         return;
     };
     let dir = disk.path().join("folder");
@@ -48,7 +47,7 @@ fn only_synced_data_survives() {
 
 #[test]
 fn truncated_and_regrown_file_has_no_stale_bytes() {
-    let Some(mut disk) = mount_or_skip("a truncated file") else {
+    let Some(mut disk) = LossyFileSystem::new() else {
         return;
     };
     let path = disk.path().join("file");
@@ -67,7 +66,7 @@ fn truncated_and_regrown_file_has_no_stale_bytes() {
 
 #[test]
 fn unsynced_pages_are_lost_independently() {
-    let Some(mut disk) = mount_or_skip("a random loss of pages") else {
+    let Some(mut disk) = LossyFileSystem::new() else {
         return;
     };
     let path = disk.path().join("file");
@@ -91,10 +90,6 @@ fn unsynced_pages_are_lost_independently() {
         seen.insert(pages);
     }
     assert!(seen.len() > 10, "{seen:?}");
-}
-
-fn mount_or_skip(test: &str) -> Option<LossyFileSystem> {
-    FileSystem::or_skip(LossyFileSystem::new(), test)
 }
 
 /// Writes `content` to a file. The file may exist already.

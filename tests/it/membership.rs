@@ -13,6 +13,7 @@ use holdfast_tests::raft_proposal::propose_change;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::WatchSession;
 use nix::sys::signal::Signal;
+use prerequisites::{available, require};
 use proto::etcdserverpb::{
     DefragmentRequest, LeaseKeepAliveRequest, MemberAddRequest, MemberAddResponse,
     MemberPromoteRequest, MemberRemoveRequest, WatchCreateRequest,
@@ -83,7 +84,7 @@ async fn learner_is_promoted_only_when_in_sync() {
 /// failed unnoticed. [CL-6]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recently_reconnected_member_cannot_be_removed() {
-    for product in [HOLDFAST, Product::Etcd(EtcdVersion::V3_7)] {
+    for product in available([HOLDFAST, Product::Etcd(EtcdVersion::V3_7)]) {
         loop {
             let mut cluster = Cluster::start(&[product; 3], &[]).await;
             let leader = cluster.leader_index().await;
@@ -121,6 +122,7 @@ async fn recently_reconnected_member_cannot_be_removed() {
 /// [MT-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_status_reports_is_learner() {
+    require!(EtcdVersion::V3_5);
     let mut cluster = Cluster::start(&[HOLDFAST, ETCD, HOLDFAST], &[]).await;
     let (learner, _) = cluster.join_as_learner(HOLDFAST).await;
     let reports_learner = async || match learner.client().try_status().await? {
@@ -218,7 +220,7 @@ async fn force_new_cluster_leaves_a_single_member() {
 /// [M7], [CL-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_member_cannot_rejoin_with_old_data() {
-    for products in [[HOLDFAST, HOLDFAST, HOLDFAST], [ETCD, ETCD, HOLDFAST]] {
+    for products in available([[HOLDFAST, HOLDFAST, HOLDFAST], [ETCD, ETCD, HOLDFAST]]) {
         let mut cluster = Cluster::start(&products, &[]).await;
         let removed = cluster.members[2].id().await;
         cluster.members[2].kill_process();

@@ -8,6 +8,7 @@ use holdfast_tests::cluster::{
 };
 use holdfast_tests::member::Product;
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 use proto::etcdserverpb::{
     self as wire, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest,
 };
@@ -213,12 +214,7 @@ async fn replace_all_members_and_back(etcd: Product) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upgrade_3_5_to_3_7_and_downgrade_to_3_6_lose_nothing() {
     let [etcd_3_5, etcd_3_6, etcd_3_7] = EtcdVersion::MIXED_CLUSTER_VERSIONS;
-    if !EtcdVersion::MIXED_CLUSTER_VERSIONS
-        .into_iter()
-        .all(EtcdVersion::is_installed)
-    {
-        return;
-    }
+    require!(etcd_3_5, etcd_3_6, etcd_3_7);
     let mut cluster = Cluster::start(&[Product::Etcd(etcd_3_5); 3], &[]).await;
     let mut written = 0;
     for (release, product) in [

@@ -10,6 +10,7 @@ use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::{available, require};
 use serde_json::{Map, Value, json};
 use tonic::Status;
 
@@ -101,7 +102,7 @@ async fn calls_of_every_service_are_counted() {
         ("grpc.health.v1.Health/Check", json!({})),
         ("etcdserverpb.KV/RangeStream", json!({"key": "aw=="})),
     ];
-    for product in BOTH_PRODUCTS {
+    for product in available(BOTH_PRODUCTS) {
         let member = Member::start(product).await;
         let connection = DynamicClient::connect(&member.endpoint()).await;
         for (path, request) in &calls {
@@ -123,6 +124,7 @@ async fn calls_of_every_service_are_counted() {
 /// content, and must never contain a stored value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_request_logs_match_etcd() {
+    require!(EtcdVersion::V3_7);
     // "k" and "secret" in base64.
     let (key, value) = ("aw==", "c2VjcmV0");
     let put = json!({"key": key, "value": value});
@@ -227,6 +229,7 @@ async fn each_put_is_counted_in_the_duration_histogram_of_every_request_stage() 
 /// Runbooks and alerts search for these messages, which must have etcd's fields.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_messages_have_etcd_fields() {
+    require!(EtcdVersion::V3_7);
     let flags = [
         "--snapshot-count=5",
         "--snapshot-catchup-entries=1000",
@@ -321,6 +324,7 @@ const ABSENT_FIELDS: [&str; 32] = [
 /// After the same calls, Holdfast must export every metric of etcd, except those for which it has no equivalent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metric_names_match_etcd() {
+    require!(EtcdVersion::V3_7);
     let mut names = Vec::new();
     for product in BOTH_PRODUCTS {
         let member = Member::start_with(product, &["--metrics=extensive"]).await;
@@ -384,6 +388,7 @@ async fn prefix_keys(endpoint: &str) -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prefix_metrics_need_a_flag_once_authentication_is_on() {
+    require!(EtcdVersion::V3_5);
     let listener = format!("127.0.0.1:{}", free_port());
     let urls = format!("--listen-metrics-urls=http://{listener}");
     let flags = ["--bcrypt-cost=4", &urls];

@@ -17,6 +17,7 @@ use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::requests;
 use holdfast_tests::rng::Rng;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use prerequisites::require;
 use prost::Message;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -71,6 +72,7 @@ async fn status_of(response: http::Response<h2::RecvStream>) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_handshakes_do_not_block_other_clients() {
     const CONNECTIONS: usize = 10_000;
+    require!("curl", "openssl");
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("a higher limit");
     assert!(
@@ -601,6 +603,7 @@ async fn clear_alarms(client: &Client) {
 /// [X9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn decompression_bombs_are_rejected() {
+    require!("curl");
     let packed = Command::new("sh")
         .args(["-c", "head -c 268435456 /dev/zero | gzip"])
         .output();

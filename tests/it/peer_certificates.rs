@@ -4,6 +4,7 @@ use holdfast_tests::cluster::{Cluster, ClusterOptions};
 use holdfast_tests::curl::try_curl;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 
 use crate::certificate_kinds::self_signed;
 use crate::tls::Certificates;
@@ -32,6 +33,7 @@ fn mutual_tls_flags<'a>(certificate: &'a str, key: &'a str, authority: &'a str) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_use_mutual_tls() {
+    require!(EtcdVersion::V3_5, "curl", "openssl");
     let certificates = Certificates::new();
     certificates.issue("peer", "ca", "peer");
     let [certificate, key, authority] =
@@ -75,6 +77,7 @@ fn is_accepted(member: &Member, certificates: &Certificates, name: &str) -> bool
 /// A member's certificate is rejected on hosts that it does not name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_certificate_san_must_match_the_host() {
+    require!(EtcdVersion::V3_5, "curl", "openssl");
     let certificates = Certificates::new();
     certificates.issue("peer", "ca", "peer");
     let rows = [
@@ -112,6 +115,7 @@ async fn peer_certificate_san_must_match_the_host() {
 /// All members share one certificate created by `openssl req -x509`, as many guides recommend.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shared_self_signed_certificate_works_as_ca_and_leaf() {
+    require!(EtcdVersion::V3_5, "openssl");
     let certificates = Certificates::new();
     self_signed(
         &certificates,
@@ -127,6 +131,7 @@ async fn shared_self_signed_certificate_works_as_ca_and_leaf() {
 /// Without a CA file, members trust the system's CA store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_fall_back_to_system_ca_store() {
+    require!(EtcdVersion::V3_5, "openssl");
     let certificates = Certificates::new();
     certificates.issue("peer", "ca", "peer");
     let [certificate, key, authority] =
@@ -143,6 +148,7 @@ async fn peers_fall_back_to_system_ca_store() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_auto_tls_works() {
+    require!(EtcdVersion::V3_5);
     let cluster =
         Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &["--peer-auto-tls"], https()).await;
     write_through_all_members(&cluster).await;

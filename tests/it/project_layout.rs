@@ -15,6 +15,7 @@ fn crate_dependencies_follow_the_layering() {
     // use none of our crates.
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
         ("consensus", &[][..]),
+        ("prerequisites", &[]),
         ("proto", &[]),
         ("certificates", &[]),
         ("timespec", &[]),
@@ -51,6 +52,7 @@ fn crate_dependencies_follow_the_layering() {
                 "consensus",
                 "member",
                 "mvcc",
+                "prerequisites",
                 "proto",
                 "state_machine",
                 "storage",

@@ -50,6 +50,9 @@ struct Divergence {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_requests_match_etcd() {
     const FIRST: u64 = 20_261_126;
+    if EtcdVersion::selected(&EtcdVersion::MIXED_CLUSTER_VERSIONS).is_empty() {
+        return;
+    }
     let worlds = std::env::var("TEST_WORLDS").map(|count| count.parse().expect("a number"));
     let replayed = std::env::var("TEST_SEED").is_ok() && worlds.is_err();
     let first = rng::seed(FIRST);

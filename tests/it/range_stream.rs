@@ -4,6 +4,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
 use tonic::{Code, Status};
@@ -93,6 +94,7 @@ async fn chunks_add_up_to_the_range_response() {
 /// [KV-18]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chunk_sort_order_matches_etcd() {
+    require!(EtcdVersion::V3_7);
     let mut results = Vec::new();
     for product in [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)] {
         let member = Member::start(product).await;

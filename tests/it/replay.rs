@@ -12,6 +12,7 @@ use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
 use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
+use prerequisites::require;
 use prost::Message;
 use proto::etcdserverpb::RangeRequest;
 use proto::holdfastpb::past_client::PastClient;
@@ -92,6 +93,7 @@ async fn write_something(client: &Client, rng: &mut Rng) {
 /// members had at that time. etcd can start on the result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replay_restores_any_point_in_time() {
+    require!(EtcdVersion::V3_7);
     let mut rng = Rng::new(rng::seed(20_261_222));
     let cluster = Cluster::start(&[Product::Holdfast; 2], &[]).await;
     let clients = cluster.clients();
@@ -242,6 +244,7 @@ async fn raft_log_stream_is_refused_if_the_clients_last_entry_has_another_term()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_reverts_keys_to_a_point_in_time() {
+    require!(EtcdVersion::V3_7);
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     let endpoint = member.endpoint();

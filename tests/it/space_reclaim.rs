@@ -10,6 +10,7 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
+use prerequisites::require;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, DefragmentRequest, StatusResponse};
 use tonic::Status;
@@ -95,6 +96,7 @@ async fn assert_values(client: &Client, round: u32) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn file_shrinks_automatically_after_compaction() {
+    require!(EtcdVersion::V3_5);
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     write(&client, 0..6).await;

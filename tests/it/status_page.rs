@@ -7,20 +7,20 @@ use holdfast_tests::curl::curl;
 use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::{EtcdVersion, checkout};
+use prerequisites::{Need, require};
 
 const HOLDFAST: Product = Product::Holdfast;
 
 /// Runs `tests/clients/status_page.js` with a browser.
 fn browse(member: &Member, arguments: &[&str]) {
     let modules = checkout().join("target/clients/node/node_modules");
-    assert!(modules.exists(), "`make clients` installs what is missing");
     let output = Command::new("node")
         .arg(checkout().join("tests/clients/status_page.js"))
         .arg(member.url())
         .args(arguments)
         .env("NODE_PATH", modules)
         .output()
-        .expect("node can be run: `make deps` installs it");
+        .expect("node can be run");
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(
         output.status.success() && printed.ends_with("ok\n"),
@@ -30,6 +30,7 @@ fn browse(member: &Member, arguments: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn page_shows_cluster_sizes_and_key_history() {
+    require!(EtcdVersion::V3_5, Need::Clients, "node");
     let flags = ["--status-page", "--bcrypt-cost", "4"];
     let cluster = Cluster::start(&[HOLDFAST, HOLDFAST], &flags).await;
     let endpoint = cluster.members[0].endpoint();
@@ -65,6 +66,7 @@ async fn page_shows_cluster_sizes_and_key_history() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
+    require!(Need::Clients, "node");
     let cluster = Cluster::start(&[HOLDFAST; 3], &["--status-page"]).await;
     let members = cluster.members.iter().enumerate();
     let processes: Vec<String> = members
@@ -77,6 +79,7 @@ async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn page_is_served_only_with_its_flag() {
+    require!("curl");
     let member = Member::start(HOLDFAST).await;
     assert_eq!(curl(&[&format!("{}/status", member.url())]).status, 404);
     let flags = ["--status-page"];

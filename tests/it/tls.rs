@@ -8,6 +8,7 @@ use holdfast_tests::curl::{CurlResponse, try_curl};
 use holdfast_tests::member::{Member, Product, both_products, free_port};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
+use prerequisites::require;
 
 /// The arguments with which openssl creates a P-256 key.
 pub(crate) const P256: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";
@@ -136,6 +137,7 @@ impl TlsMember {
 /// [GR-5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn https_serves_http_endpoints_gateway_and_grpc() {
+    require!(EtcdVersion::V3_5, "curl", "openssl");
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     let [certificate, key] = ["server.crt", "server.key"].map(|name| certificates.path(name));
@@ -179,6 +181,7 @@ async fn https_serves_http_endpoints_gateway_and_grpc() {
 /// [AU-12], [HT-10], [A6]: a client of the gateway never acts as the user in the server's own certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_certificate_cn_is_the_user() {
+    require!(EtcdVersion::V3_5, "curl", "openssl");
     let certificates = Certificates::new();
     certificates.create_ca("other");
     certificates.issue("server", "ca", "root");
@@ -254,6 +257,7 @@ async fn client_certificate_cn_is_the_user() {
 /// With this flag alone, common names are not treated as user names.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trusted_ca_file_alone_requires_client_certificates() {
+    require!(EtcdVersion::V3_5, "curl", "openssl");
     let certificates = Certificates::new();
     certificates.create_ca("other");
     for (name, authority) in [("server", "ca"), ("root", "ca"), ("stranger", "other")] {
@@ -320,6 +324,7 @@ async fn trusted_ca_file_alone_requires_client_certificates() {
 /// Without a CA file, the server requires certificates from the system's CAs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_auth_falls_back_to_system_cas() {
+    require!("curl", "openssl");
     let certificates = Certificates::new();
     certificates.create_ca("other");
     for (name, authority) in [("server", "ca"), ("client", "ca"), ("stranger", "other")] {
@@ -353,6 +358,7 @@ async fn client_auth_falls_back_to_system_cas() {
 /// Unreadable files have no effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_and_cas_are_reloaded_on_change() {
+    require!("curl", "openssl");
     let certificates = Certificates::new();
     certificates.create_ca("next");
     certificates.issue("server", "ca", "server");
@@ -424,6 +430,7 @@ async fn certificates_and_cas_are_reloaded_on_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn auto_tls_generates_a_certificate() {
+    require!("curl");
     for product in both_products() {
         let server = TlsMember::start(product, &["--auto-tls"]);
         let insecure = ["--insecure".to_owned()];
@@ -442,6 +449,7 @@ async fn auto_tls_generates_a_certificate() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_tls_files_fail_at_startup() {
+    require!("openssl");
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     certificates.issue("other", "ca", "other");
@@ -497,6 +505,7 @@ async fn invalid_tls_files_fail_at_startup() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_listener_hides_key_prefixes_if_client_certs_are_required() {
+    require!("curl", "openssl");
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     certificates.issue("client", "ca", "client");

@@ -10,6 +10,7 @@ use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use nix::sys::signal::Signal;
+use prerequisites::require;
 use proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
     AuthUserGrantRoleRequest, AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
@@ -74,6 +75,7 @@ fn get(serializable: bool) -> RangeRequest {
 /// [AU-19] In the first round, the paused member has not even seen authentication being enabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_token_works_on_a_lagging_member() {
+    require!(EtcdVersion::V3_7);
     let (_secret, [simple, jwt]) = token_flags(600);
     let etcd = Product::Etcd(EtcdVersion::V3_7);
     for (flag, issuer) in [

@@ -14,6 +14,7 @@ use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::offline_tool::{CommandOutput, command, run};
 use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
+use prerequisites::{available, require};
 use serde_json::{Value, json};
 
 use crate::configuration::Server;
@@ -52,7 +53,7 @@ fn run_suggested_command(plan: &str) -> CommandOutput {
 }
 
 /// The output on a terminal up to `end`.
-fn read_until(terminal: &mut File, end: &str) -> String {
+pub(crate) fn read_until(terminal: &mut File, end: &str) -> String {
     let mut text = String::new();
     while !text.ends_with(end) {
         let mut byte = [0];
@@ -67,7 +68,7 @@ fn read_until(terminal: &mut File, end: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_restores_any_revision() {
     let mut rng = Rng::new(rng::seed(20_261_221));
-    for product in PRODUCTS {
+    for product in available(PRODUCTS) {
         let member = Member::start(product).await;
         let client = member.client();
         let mut past = vec![(1, content(&client).await)];
@@ -224,7 +225,7 @@ async fn undo_never_restores_a_leased_key_without_its_lease() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_respects_request_limits_and_skips_a_concurrently_written_key() {
-    for product in PRODUCTS {
+    for product in available(PRODUCTS) {
         let flags = ["--max-txn-ops=7", "--max-request-bytes=4000"];
         let member = Member::start_with(product, &flags).await;
         let client = member.client();
@@ -329,6 +330,7 @@ async fn undo_restores_compacted_keys_from_a_snapshot() {
 /// The leader, to which the tool is connected, dies while the tool waits for the confirmation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interactive_undo_survives_leader_change_during_prompt() {
+    require!(EtcdVersion::V3_7);
     let mut cluster = Cluster::start(&[Product::Holdfast; 3], &["--bcrypt-cost=4"]).await;
     let leader = cluster.leader_index().await;
     let endpoints = [0, 1, 2].map(|n| cluster.members[(leader + n) % 3].endpoint());
@@ -384,6 +386,7 @@ async fn interactive_undo_survives_leader_change_during_prompt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_honours_limit_flags_and_works_through_grpc_proxy() {
+    require!(EtcdVersion::V3_7);
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     for (key, value) in [("/a/1", "x"), ("/a/1", "y"), ("/a/1", "z"), ("/b", "")] {
@@ -426,8 +429,8 @@ async fn history_honours_limit_flags_and_works_through_grpc_proxy() {
 }
 
 #[test]
-fn etcdctl_and_provision_subcommands_fail_with_a_hint() {
-    for (word, expected) in [("put", "`etcdctl put`"), ("status", "`provision status`")] {
+fn etcdctl_subcommands_fail_with_a_hint() {
+    for (word, expected) in [("txn", "`etcdctl txn`"), ("health", "`holdfast status`")] {
         let error = run([word, "key"]).failure(2);
         assert_contains(&error, expected);
     }

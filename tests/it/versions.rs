@@ -9,6 +9,7 @@ use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{AuthUserAddRequest, DowngradeRequest, MoveLeaderRequest};
 use tonic::{Code, Status};
@@ -80,6 +81,7 @@ async fn write_through_all_members(cluster: &Cluster, round: &str) {
 /// directory. Checks that no etcd 3.4 member crashes in the mixed cluster, whichever member is the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_upgrade_from_etcd_3_4() {
+    require!(EtcdVersion::V3_4);
     let mut cluster = Cluster::start(&[ETCD_3_4, ETCD_3_4], &[]).await;
     for client in cluster.clients() {
         client.put("before", "x").await.expect("a put");
@@ -114,6 +116,7 @@ async fn rolling_upgrade_from_etcd_3_4() {
 /// of keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_3_4_data_dir_without_keys_opens() {
+    require!(EtcdVersion::V3_4);
     let mut cluster = Cluster::start(&[ETCD_3_4], &[]).await;
     let new = restart_as(cluster.members.remove(0), HOLDFAST).await;
     cluster.members.push(new);
@@ -161,9 +164,7 @@ fn level(member: &Member, arguments: &[&str]) -> CommandOutput {
 /// [MT-15]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn downgrade_lowers_cluster_version_and_completes() {
-    if !EtcdVersion::V3_6.is_installed() {
-        return;
-    }
+    require!(EtcdVersion::V3_6);
     let mut cluster = Cluster::start(&[HOLDFAST], &[]).await;
     let member = &cluster.members[0];
     let client = member.client();
@@ -198,9 +199,7 @@ async fn downgrade_lowers_cluster_version_and_completes() {
 /// product.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_in_mixed_cluster_downgrades_and_upgrades() {
-    if !EtcdVersion::V3_6.is_installed() || !EtcdVersion::V3_7.is_installed() {
-        return;
-    }
+    require!(EtcdVersion::V3_6, EtcdVersion::V3_7);
     let mut cluster = Cluster::start(&[ETCD_3_7, HOLDFAST, HOLDFAST], &[]).await;
     for leader in [0, 1] {
         for member in &cluster.members {
@@ -233,9 +232,7 @@ async fn etcd_in_mixed_cluster_downgrades_and_upgrades() {
 /// After a trial of holdfast on the directory of an older etcd, that etcd can be started again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_version_of_older_etcd_data_is_kept_until_the_level_command_raises_it() {
-    if !EtcdVersion::V3_6.is_installed() || !EtcdVersion::V3_7.is_installed() {
-        return;
-    }
+    require!(EtcdVersion::V3_5, EtcdVersion::V3_6, EtcdVersion::V3_7);
     for (older, version) in [(ETCD_3_5, "3.5.0"), (ETCD_3_6, "3.6.0")] {
         let mut cluster = Cluster::start(&[older], &[]).await;
         wait_for_version(&cluster.members[0], version).await;
@@ -264,6 +261,7 @@ async fn cluster_version_of_older_etcd_data_is_kept_until_the_level_command_rais
 /// A downgrade of a new cluster, which starts at the newest version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lowered_cluster_version_persists_and_allows_older_etcd() {
+    require!(EtcdVersion::V3_5);
     let mut cluster = Cluster::start(&[HOLDFAST], &[]).await;
     cluster.clients()[0].put("k", "v").await.expect("a put");
     let member = &cluster.members[0];
@@ -290,6 +288,7 @@ async fn lowered_cluster_version_persists_and_allows_older_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsupported_cluster_version_error_names_the_member() {
+    require!(EtcdVersion::V3_5);
     let cluster = Cluster::start(&[HOLDFAST, ETCD_3_5], &[]).await;
     let ours = &cluster.members[0];
     wait_for_version(ours, "3.5.0").await;

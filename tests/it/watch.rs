@@ -10,6 +10,7 @@ use holdfast_tests::requests::{self, op_delete, op_put};
 use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
+use prerequisites::require;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::{RequestOp, WatchCreateRequest, WatchResponse};
 use proto::mvccpb::event::EventType;
@@ -493,6 +494,7 @@ async fn large_responses_are_fragmented_on_request() {
 /// [WA-18], [W7]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_watchers_get_periodic_progress_notifications() {
+    require!(EtcdVersion::V3_5);
     for (product, flag) in [
         (Product::subject(), "--watch-progress-notify-interval"),
         (

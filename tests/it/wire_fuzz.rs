@@ -9,6 +9,7 @@ use holdfast_tests::noncanonical::rewrite;
 use holdfast_tests::raft_proposal::propose_request;
 use holdfast_tests::rng::{Rng, seed};
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, message};
 use prost_reflect::{DescriptorPool, MessageDescriptor};
@@ -244,6 +245,7 @@ async fn noncanonical_requests_through_either_product_leave_all_members_equal() 
 /// canonical encoding.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_with_deep_unknown_groups_is_applied_by_all_members() {
+    require!(EtcdVersion::V3_7);
     let etcd = Product::Etcd(EtcdVersion::V3_7);
     let mut cluster = Cluster::start(&[HOLDFAST, HOLDFAST, etcd], &[]).await;
     let compare = b"\x0a\x09\x08\xff\xff\xff\xff\x0f\x1a\x01k";

@@ -13,22 +13,17 @@ pub struct FakeClocks {
 }
 
 impl FakeClocks {
-    /// Creates clocks that show the correct time.
-    ///
-    /// # Errors
-    /// If the library is missing.
+    /// Creates clocks that show the correct time. Without the library, reports a skip and returns `None`.
     ///
     /// # Panics
     /// If temporary files cannot be created.
-    pub fn new(members: usize) -> Result<FakeClocks, String> {
+    pub fn new(members: usize) -> Option<FakeClocks> {
         let architecture = std::env::consts::ARCH;
         let library = format!("/usr/lib/{architecture}-linux-gnu/faketime/libfaketimeMT.so.1");
         let library = PathBuf::from(library);
         if !library.exists() {
-            let missing = library.display();
-            return Err(format!(
-                "no {missing}: run packaging/tools/install-packages"
-            ));
+            prerequisites::skip("libfaketime", "make deps");
+            return None;
         }
         let clocks = FakeClocks {
             library,
@@ -37,7 +32,7 @@ impl FakeClocks {
         for member in 0..members {
             clocks.set(member, 0);
         }
-        Ok(clocks)
+        Some(clocks)
     }
 
     /// Sets a member's clock `days` days ahead of the correct time.

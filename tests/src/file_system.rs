@@ -1,17 +1,16 @@
 //! File systems for a single test, which can fill them up, simulate a power loss, and make them fail.
 //!
-//! Mounting needs root, and images need loop devices. Without them, a test is skipped with a message; with `CI` in the
-//! environment it fails instead. See [`FileSystem::or_skip`].
+//! Mounting needs root, and images need loop devices. Without them, the constructors report a skip and return `None`.
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
+use prerequisites::{Need, has, skip};
 use tempfile::TempDir;
 
 /// Shuts down a file system as a power loss would: nothing is written any more, not even the journal. The ioctl is
@@ -41,50 +40,26 @@ enum Source {
 
 impl FileSystem {
     /// Mounts a tmpfs of `mebibytes` MiB.
-    ///
-    /// # Errors
-    /// The system's error message, if the file system cannot be mounted.
-    pub fn in_memory(mebibytes: u64) -> Result<FileSystem, String> {
+    pub fn in_memory(mebibytes: u64) -> Option<FileSystem> {
+        has(Need::Root).then_some(())?;
         let mut created = FileSystem::new(Source::Memory);
         let size = format!("size={mebibytes}m");
         let arguments = ["-t", "tmpfs", "-o", &size, "holdfast-test"].map(OsStr::new);
-        created.mount(&arguments)?;
-        Ok(created)
+        created.mount(&arguments).expect("root can mount a tmpfs");
+        Some(created)
     }
 
     /// Mounts ext4 in the new sparse file `image`.
-    ///
-    /// # Errors
-    /// The system's error message, if the image cannot be created or mounted.
-    pub fn ext4(image: &Path, mebibytes: u64) -> Result<FileSystem, String> {
+    pub fn ext4(image: &Path, mebibytes: u64) -> Option<FileSystem> {
+        (has(Need::Root) && has("mkfs.ext4")).then_some(())?;
         let size = format!("{mebibytes}M");
         // A small journal and few inodes, because they use space from the first mount on.
         let options = "-q -J size=4 -m 0 -N 512 -E nodiscard";
         let mut arguments: Vec<&OsStr> = options.split(' ').map(OsStr::new).collect();
         arguments.extend([image.as_os_str(), size.as_ref()]);
-        run("mkfs.ext4", &arguments)?;
+        run("mkfs.ext4", &arguments).expect("an image can be made");
         let mut created = FileSystem::new(Source::Image(image.to_owned()));
-        created.mount_image()?;
-        Ok(created)
-    }
-
-    /// Unwraps `created`. If `created` is an error, prints that the test is skipped and returns `None`.
-    ///
-    /// # Panics
-    /// If `created` is an error and the test runs in CI.
-    pub fn or_skip<T>(created: Result<T, String>, test: &str) -> Option<T> {
-        match created {
-            Ok(created) => Some(created),
-            Err(why) => {
-                let message =
-                    format!("SKIPPED {test}: this machine cannot mount a file system: {why}\n");
-                assert!(std::env::var_os("CI").is_none(), "{message}");
-                // The message is written directly to stderr, because the test runner captures the output of passing
-                // tests.
-                let _ = std::io::stderr().write_all(message.as_bytes());
-                None
-            }
-        }
+        kernel_supports("loop devices", created.mount_image()).then_some(created)
     }
 
     /// The mount point.
@@ -198,6 +173,17 @@ pub(crate) fn unmount(mount_point: &Path) {
         std::thread::sleep(UNMOUNT_PAUSE);
     }
     run("umount", &[mount_point.as_os_str()]).expect("the file system is no longer in use");
+}
+
+/// Reports a skip if the kernel refused to set up `feature`, even for root.
+pub(crate) fn kernel_supports(feature: &str, setup: Result<(), String>) -> bool {
+    setup.err().is_none_or(|error| {
+        let cause = error.lines().next().unwrap_or_default();
+        skip(
+            feature,
+            &format!("enable this in the kernel or container; {cause}"),
+        )
+    })
 }
 
 fn run(program: &str, arguments: &[&OsStr]) -> Result<(), String> {

@@ -1,8 +1,8 @@
 //! Shared code for tests of whole servers: the binaries, running members, clients, and etcd's tools.
 //!
-//! `cargo build -p holdfast` and `tests/tools/install-etcd` must have run; if something is missing, the error names the
-//! command. With `TEST_SUBJECT=etcd-3.5`, real etcd replaces holdfast, which shows whether a failure is in the server
-//! or in the test.
+//! These helpers panic if a program is missing, so a test first declares its needs with [`prerequisites::require!`].
+//! With `TEST_SUBJECT=etcd-3.5`, real etcd replaces holdfast, which shows whether a failure is in the server or in the
+//! test.
 
 pub mod acknowledged;
 pub mod assertions;

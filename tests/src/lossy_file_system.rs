@@ -19,9 +19,10 @@ use fuser::{
     ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite,
     Request, TimeOrNow, WriteFlags,
 };
+use prerequisites::{Need, has};
 use tempfile::TempDir;
 
-use crate::file_system::unmount;
+use crate::file_system::{kernel_supports, unmount};
 use crate::lossy_disk::{Dir, Disk, File, Kind, Loss, LossStats, PAGE_BYTES, Power};
 
 /// How long the kernel may cache entries. The time can be long, because the file system never changes without the
@@ -40,22 +41,19 @@ pub struct LossyFileSystem {
 }
 
 impl LossyFileSystem {
-    /// Mounts an empty file system.
-    ///
-    /// # Errors
-    /// The system's error message, if the file system cannot be mounted.
+    /// Mounts an empty file system. Without root or FUSE, reports a skip and returns `None`.
     ///
     /// # Panics
     /// If a temporary directory cannot be created.
-    pub fn new() -> Result<LossyFileSystem, String> {
+    pub fn new() -> Option<LossyFileSystem> {
+        has(Need::Root).then_some(())?;
         let mount_point = tempfile::Builder::new().prefix("holdfast-mount-").tempdir();
         let mut made = LossyFileSystem {
             disk: Arc::new(Mutex::new(Disk::new())),
             session: None,
             mount_point: mount_point.expect("a temporary directory can be made"),
         };
-        made.mount()?;
-        Ok(made)
+        kernel_supports("FUSE", made.mount()).then_some(made)
     }
 
     /// The mount point.

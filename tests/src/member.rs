@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, SysconfVar, sysconf};
+use prerequisites::{Prerequisite, available};
 
 use crate::client::Client;
 use crate::clocks::FakeClocks;
@@ -69,9 +70,23 @@ impl Product {
     }
 }
 
-/// The server under test and etcd 3.5, for tests that both must pass.
-pub fn both_products() -> [Product; 2] {
-    [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
+impl Prerequisite for Product {
+    fn check(self) -> bool {
+        match self {
+            Product::Holdfast => true,
+            Product::Etcd(version) => version.check(),
+        }
+    }
+}
+
+/// The server under test and, if it is installed, etcd 3.5, for tests that both must pass.
+pub fn both_products() -> Vec<Product> {
+    subject_and(EtcdVersion::V3_5)
+}
+
+/// Like [`both_products`], with another release of etcd.
+pub fn subject_and(release: EtcdVersion) -> Vec<Product> {
+    available([Product::subject(), Product::Etcd(release)])
 }
 
 /// A running server with its own data directory. Dropping the value kills it; in a failing test this also prints its

@@ -1,14 +1,16 @@
 //! Networks for a single test, which can cut their links. Each host is a network namespace; a switch in one more
 //! namespace connects them, and the test's clients run there too.
 //!
-//! Creating them needs root. Without root, a test is skipped with a message; with `CI` in the environment it fails
-//! instead. See [`crate::file_system::FileSystem::or_skip`].
+//! Creating them needs root.
 
 use std::fs::File;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use nix::sched::{CloneFlags, setns};
+use prerequisites::{Need, has};
+
+use crate::file_system::kernel_supports;
 
 /// A MAC address that no network interface has, so packets sent to it are lost.
 const BLACKHOLE_MAC: &str = "02:de:ad:be:ef:00";
@@ -23,28 +25,27 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates `hosts` hosts.
-    ///
-    /// # Errors
-    /// The system's error message, if the hosts cannot be created.
-    pub fn new(hosts: usize) -> Result<Network, String> {
+    /// Creates `hosts` hosts. If the machine does not allow that, reports a skip and returns `None`.
+    pub fn new(hosts: usize) -> Option<Network> {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
+        (has(Need::Root) && has("ip")).then_some(())?;
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let network = Network {
             name: format!("holdfast-{}-{number}", std::process::id()),
             hosts,
         };
-        let switch = network.switch();
+        kernel_supports("virtual networks", network.create()).then_some(network)
+    }
+
+    fn create(&self) -> Result<(), String> {
+        let switch = self.switch();
         ip(&["netns", "add", &switch])?;
         let address = format!("{}/24", address(SWITCH_HOST));
         ip(&["-n", &switch, "link", "add", "sw", "type", "bridge"])?;
         ip(&["-n", &switch, "addr", "add", &address, "dev", "sw"])?;
         ip(&["-n", &switch, "link", "set", "sw", "up"])?;
         ip(&["-n", &switch, "link", "set", "lo", "up"])?;
-        for host in 0..hosts {
-            network.add(host)?;
-        }
-        Ok(network)
+        (0..self.hosts).try_for_each(|host| self.add(host))
     }
 
     fn add(&self, host: usize) -> Result<(), String> {

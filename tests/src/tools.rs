@@ -1,8 +1,9 @@
 //! Finds the programs that tests run.
 
 use std::env;
-use std::io::Write;
 use std::path::{Path, PathBuf};
+
+use prerequisites::{Need, Prerequisite, available, etcd_dir};
 
 /// The releases of etcd to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,10 +45,7 @@ impl EtcdVersion {
             None => defaults.to_vec(),
             Some(list) => list.split(',').map(EtcdVersion::named).collect(),
         };
-        selected
-            .into_iter()
-            .filter(|it| it.is_installed())
-            .collect()
+        available(selected)
     }
 
     fn named(name: &str) -> EtcdVersion {
@@ -83,31 +81,11 @@ impl EtcdVersion {
             EtcdVersion::V3_8 => "3.8",
         }
     }
-
-    /// Whether this release is installed. Without Go to build a release from source, tests that compare with that
-    /// release are skipped with a message.
-    ///
-    /// # Panics
-    /// If the release is missing in CI.
-    pub fn is_installed(self) -> bool {
-        let is_installed = tools_dir().join(self.name()).join("etcd").is_file();
-        if !is_installed {
-            let version = self.name();
-            let message = format!(
-                "NOT TESTED against etcd {version}, which is missing: run `tests/tools/install-etcd {version}`\n"
-            );
-            assert!(env::var_os("CI").is_none(), "{message}");
-            // The message is written directly to stderr, because the test runner captures the output of passing tests.
-            let _ = std::io::stderr().write_all(message.as_bytes());
-        }
-        is_installed
-    }
 }
 
-fn tools_dir() -> PathBuf {
-    match env::var_os("ETCD_TOOLS_DIR") {
-        Some(dir) => PathBuf::from(dir),
-        None => checkout().join("target/etcd"),
+impl Prerequisite for EtcdVersion {
+    fn check(self) -> bool {
+        Need::Etcd(self.name()).check()
     }
 }
 
@@ -116,7 +94,7 @@ fn tools_dir() -> PathBuf {
 /// # Panics
 /// If the program is missing. The panic message names the command that installs it.
 pub fn etcd_program(version: EtcdVersion, name: &str) -> PathBuf {
-    let program = tools_dir().join(version.name()).join(name);
+    let program = etcd_dir(version.name()).join(name);
     let fetch = format!("run `tests/tools/install-etcd {}` first", version.name());
     assert!(
         program.is_file(),

@@ -139,6 +139,7 @@ mod tests {
 
     #[test]
     fn only_a_zeroed_disk_is_blank() {
+        prerequisites::require!("blkid", "mkfs.ext4");
         let dir = tempfile::tempdir().expect("temporary directory");
         let disk = dir.path().join("disk");
         let size = 16 << 20;

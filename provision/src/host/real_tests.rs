@@ -40,6 +40,7 @@ fn apply(root: &Path, config: &str) -> Plan {
 
 #[test]
 fn apply_to_offline_root_dir_installs_everything_and_is_idempotent() {
+    prerequisites::require!("systemctl", "systemd-sysusers");
     let tree = tree();
     assert!(!apply(tree.path(), "").is_empty());
     let read = |path: &str| {
@@ -71,6 +72,7 @@ fn apply_to_offline_root_dir_installs_everything_and_is_idempotent() {
 
 #[test]
 fn apply_to_offline_root_dir_reports_edited_file_as_conflict_and_keeps_it() {
+    prerequisites::require!("systemctl", "systemd-sysusers");
     let tree = tree();
     apply(tree.path(), "");
     let path = tree.path().join("etc/systemd/system/holdfast.service");
@@ -105,6 +107,7 @@ fn write_through_symlink_that_leaves_offline_root_dir_is_refused() {
 
 #[test]
 fn unit_can_be_disabled_in_offline_root_dir() {
+    prerequisites::require!("systemctl", "systemd-sysusers");
     let tree = tree();
     apply(tree.path(), "");
     let mut host = RealHost::open(Some(tree.path())).expect("tree");

@@ -555,6 +555,7 @@ pub(super) mod tests {
 
     #[test]
     fn promtool_accepts_metrics() {
+        prerequisites::require!("promtool");
         let mut fixture = Fixture::full();
         fixture.observed.alarms = Ok(vec![Alarm::Corrupt]);
         let path = fixture.dir.path().join("holdfast.prom");
@@ -564,7 +565,7 @@ pub(super) mod tests {
             .args(["check", "metrics"])
             .stdin(page)
             .output()
-            .expect("promtool can be run: `make deps` installs it");
+            .expect("promtool can be run");
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert_eq!((output.status.code(), &*stderr), (Some(0), ""));
     }

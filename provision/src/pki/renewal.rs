@@ -724,6 +724,7 @@ mod tests {
 
     #[test]
     fn openssl_accepts_chain_names_and_usage() {
+        prerequisites::require!("openssl");
         let fixture = with_certificates();
         let run = |arguments: &str| {
             let result = std::process::Command::new("openssl")

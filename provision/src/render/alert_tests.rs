@@ -80,7 +80,7 @@ fn promtool(arguments: &[&str], files: &[std::path::PathBuf]) {
         .args(arguments)
         .args(files)
         .run()
-        .expect("promtool can be run: `make deps` installs it");
+        .expect("promtool can be run");
     assert_eq!(finished.code, Some(0), "{}", finished.message());
 }
 
@@ -153,6 +153,7 @@ fn with_target(series: &str) -> String {
 
 #[test]
 fn every_alert_fires_and_stays_silent_where_it_should() {
+    prerequisites::require!("promtool");
     let text = include_str!("../../tests/alerts.toml");
     let cases = toml::from_str::<CaseFile>(text).expect("cases").case;
     let rules = rules("");
@@ -197,6 +198,7 @@ fn every_alert_has_summary_description_and_runbook() {
 
 #[test]
 fn thresholds_and_the_environment_come_from_the_configuration() {
+    prerequisites::require!("promtool");
     let config = "[alerts]
         environment = \"blue\"
         job = \"kv-.+\"
@@ -275,6 +277,7 @@ fn dashboard_expressions() -> Vec<String> {
 
 #[test]
 fn dashboard_uses_valid_promql_and_existing_metrics() {
+    prerequisites::require!("promtool");
     let known = known_metrics();
     let expressions = dashboard_expressions();
     assert!(expressions.len() > 40, "{} expressions", expressions.len());

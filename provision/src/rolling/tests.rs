@@ -543,6 +543,7 @@ mod real {
 
     #[test]
     fn rolling_defrag_runs_under_cluster_lock() {
+        prerequisites::require!(prerequisites::Need::Etcd("3.5"));
         let cluster = Cluster::start(&[]);
         let ours = [0, 1, 2].map(|index| is_holdfast(&cluster.endpoint(index)));
         assert_eq!(ours, [false, false, true]);
@@ -622,6 +623,7 @@ mod real {
 
     #[test]
     fn lock_is_acquired_during_leader_change() {
+        prerequisites::require!(prerequisites::Need::Etcd("3.5"));
         let cluster = Cluster::start(&[
             ("ETCD_ELECTION_TIMEOUT", "1000"),
             ("ETCD_HEARTBEAT_INTERVAL", "100"),
@@ -642,6 +644,7 @@ mod real {
 
     #[test]
     fn recover_space_clears_nospace_alarm() {
+        prerequisites::require!(prerequisites::Need::Etcd("3.5"));
         let cluster = Cluster::start(&[("ETCD_QUOTA_BACKEND_BYTES", "16777216")]);
         let mut client = cluster.client();
         let refused = (0..64).find_map(|_| client.put("large", vec![7; 1 << 20]).err());

@@ -128,19 +128,9 @@ const ACCOUNT: &str = "fleet";
 const ACCOUNT_KEY: &[u8] = b"a key of a test, and of nothing else";
 
 impl Azurite {
-    /// Starts Azurite. If it is not installed, prints a message and returns `None`; in CI, a missing Azurite is an
-    /// error.
-    fn start() -> Option<Azurite> {
+    fn start() -> Azurite {
         let program = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../target/clients/node/node_modules/.bin/azurite-blob");
-        if !program.exists() {
-            let message =
-                "NOT TESTED with Azure's storage, whose Azurite is missing: run `make clients`\n";
-            assert!(std::env::var_os("CI").is_none(), "{message}");
-            // Write directly to stderr, because the test runner hides the `eprintln!` output of passing tests.
-            let _ = std::io::stderr().write_all(message.as_bytes());
-            return None;
-        }
         let dir = tempfile::tempdir().expect("temporary directory");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let process = Command::new(program)
@@ -169,7 +159,7 @@ impl Azurite {
             let other = format!("{BUCKET}/fleet/one/{name}");
             azurite.create(&other, ("x-ms-blob-type:BlockBlob\n", None));
         }
-        Some(azurite)
+        azurite
     }
 
     /// Creates a container, or an empty object in it, with an optional header and query.
@@ -238,9 +228,8 @@ fn check_backup_lifecycle(host: &Host) {
 
 #[test]
 fn backups_work_with_azure_blob_storage() {
-    let Some(azurite) = Azurite::start() else {
-        return;
-    };
+    prerequisites::require!(prerequisites::Need::Clients, "node");
+    let azurite = Azurite::start();
     let (dir, member) = single_member(20, 1 << 20);
     let key = BASE64_STANDARD.encode(ACCOUNT_KEY);
     let text = format!("AccountName={ACCOUNT};AccountKey={key};EndpointSuffix=test\n");

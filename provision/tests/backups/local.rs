@@ -136,6 +136,7 @@ fn prune_is_refused_after_a_failed_backup() {
 
 #[test]
 fn full_disk_is_reported_without_leftovers() {
+    prerequisites::require!(prerequisites::Need::Root);
     let (_dir, member) = single_member(0, 0);
     let host = Host::for_member(&member, "");
     let create = host.backup_command("create");
@@ -158,6 +159,7 @@ fn full_disk_is_reported_without_leftovers() {
 
 #[test]
 fn progress_bar_is_shown_only_on_a_terminal() {
+    prerequisites::require!("script");
     let (_dir, member) = single_member(50, 1000);
     let host = Host::for_member(&member, "");
     let script = "\"$PROVISION\" --config \"$HOST/provision.toml\" backup create \

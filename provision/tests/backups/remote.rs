@@ -141,6 +141,7 @@ fn truncated_or_modified_remote_backups_are_invalid() {
 
 #[test]
 fn full_object_store_is_reported() {
+    prerequisites::require!(prerequisites::Need::Root);
     let (dir, member) = single_member(40, 1 << 20);
     let store = S3Server::start(S3Options {
         disk_mib: Some(24),
@@ -217,11 +218,12 @@ fn certificates() -> (Arc<rustls::ServerConfig>, String) {
 
 #[test]
 fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
+    prerequisites::require!("age", "age-keygen");
     let (dir, member) = single_member(20, 1000);
     let store = S3Server::plain();
     let identity = dir.path().join("identity.txt");
     let made = Command::new("age-keygen").arg("-o").arg(&identity).output();
-    let made = made.expect("age-keygen can be run: `make deps` installs it");
+    let made = made.expect("age-keygen can be run");
     let stderr = String::from_utf8_lossy(&made.stderr).into_owned();
     let recipient = stderr.trim().rsplit(' ').next().expect("a recipient");
     let encrypt_config = format!("encrypt_to = [\"{recipient}\"]");

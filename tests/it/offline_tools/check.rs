@@ -11,11 +11,13 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 
 use super::{ETCD_3_5, path_str, size, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_accepts_data_dirs_of_all_products() {
+    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
     for product in [
         Product::subject(),
         ETCD_3_5,

@@ -6,6 +6,7 @@ use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
+use prerequisites::available;
 
 use super::{ETCD_3_5, path_str, size, write};
 
@@ -38,12 +39,14 @@ async fn defrag_shrinks_database_and_keeps_content() {
     fs::write(ended_half_way, "the beginning").expect("written");
     let output = defrag().success();
     let new = size(&database);
-    assert_eq!(
-        output,
-        format!(
-            "{}: {old} bytes before, {new} bytes after\n",
-            path_str(&database)
-        )
+    let before_text = format!(
+        "{}: {:.1} MiB before, ",
+        path_str(&database),
+        old as f64 / 1_048_576.0
+    );
+    assert!(
+        output.starts_with(&before_text) && output.ends_with("iB after\n"),
+        "{output}"
     );
     assert!(new < 2_000_000 && old > 4_000_000, "{output}");
     assert_eq!(hash(), old_hash);
@@ -52,7 +55,7 @@ async fn defrag_shrinks_database_and_keeps_content() {
     let names = names.map(|entry| entry.expect("an entry").file_name());
     let beside = names.filter(|name| !name.to_string_lossy().ends_with(".snap"));
     assert_eq!(beside.count(), 1, "nothing is left beside the database");
-    for product in [ETCD_3_5, Product::subject()] {
+    for product in available([ETCD_3_5, Product::subject()]) {
         let served = Member::start_on(product, dir.copy(), &[]).await;
         assert_eq!(
             served.client().all_keys().await.kvs,

@@ -3,12 +3,13 @@
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::run;
+use prerequisites::available;
 
 use super::{ETCD_3_5, path_str, save, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offline_hashkv_matches_online_hashkv() {
-    for product in [Product::subject(), ETCD_3_5] {
+    for product in available([Product::subject(), ETCD_3_5]) {
         let member = Member::start(product).await;
         let client = member.client();
         write(&client, 10).await;

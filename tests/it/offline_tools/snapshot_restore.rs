@@ -14,6 +14,7 @@ use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{command, run};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use holdfast_tests::watch_session::{WatchSession, watch};
+use prerequisites::{available, require};
 use proto::etcdserverpb::{MemberListRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 
@@ -24,6 +25,7 @@ const BUMP: i64 = 1_000_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_taken_under_load_restores_with_etcdutl() {
+    require!(EtcdVersion::V3_5);
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     write(&client, 1).await;
@@ -47,6 +49,7 @@ async fn backup_taken_under_load_restores_with_etcdutl() {
 /// etcd's tools leave the members of the old cluster in the database, or in its record of the voting members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_restored_by_etcd_tools_survives_restarts() {
+    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
     for (version, tool) in [
         (EtcdVersion::V3_5, "etcdutl"),
         (EtcdVersion::V3_4, "etcdctl"),
@@ -82,6 +85,7 @@ async fn data_restored_by_etcd_tools_survives_restarts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_etcd_backup_is_served_by_both_products() {
+    require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
     for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
         backup_of_etcd(Product::Etcd(version)).await;
     }
@@ -118,6 +122,7 @@ async fn backup_of_etcd(etcd: Product) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_output_matches_etcdutl() {
+    require!(EtcdVersion::V3_5);
     let member = Member::start(Product::subject()).await;
     write(&member.client(), 3).await;
     let backup = save(&member).await;
@@ -187,6 +192,7 @@ async fn restore_output_matches_etcdutl() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_cluster_starts_from_our_restore() {
+    require!(EtcdVersion::V3_5);
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     write(&client, 4).await;
@@ -258,7 +264,7 @@ async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
     let bump = BUMP.to_string();
     let restored = restore(&backup, &["--mark-compacted", "--bump-revision", &bump]);
     let mut hashes = Vec::new();
-    for product in [Product::subject(), ETCD_3_5] {
+    for product in available([Product::subject(), ETCD_3_5]) {
         let served = Member::start_on(product, restored.copy(), &[]).await;
         let client = served.client();
         let found = client.all_keys().await;
@@ -297,7 +303,7 @@ async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
             "{product:?}"
         );
     }
-    assert_eq!(hashes[0], hashes[1]);
+    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
 
     for flags in [
         &["--bump-revision=5"][..],
@@ -318,7 +324,7 @@ async fn restore_supports_separate_wal_dir() {
     write(&member.client(), 6).await;
     let before = member.client().all_keys().await;
     let backup = save(&member).await;
-    for product in [Product::subject(), ETCD_3_5] {
+    for product in available([Product::subject(), ETCD_3_5]) {
         let dir = MemberDir::new();
         let wal = dir.sibling_path("logs/of/this");
         let flags = ["--wal-dir", path_str(&wal)];

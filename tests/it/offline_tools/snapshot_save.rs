@@ -9,12 +9,14 @@ use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{command, run};
 use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 
 use super::{mode, path_str, save, write};
 use crate::tls::Certificates;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_save_supports_tls_and_password() {
+    require!(EtcdVersion::V3_5, "openssl");
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     certificates.issue("client", "ca", "somebody");
@@ -85,6 +87,7 @@ async fn snapshot_save_supports_tls_and_password() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offline_backup_matches_online_backup() {
+    require!(EtcdVersion::V3_5);
     let member = Member::start(Product::subject()).await;
     write(&member.client(), 7).await;
     let running = save(&member).await;

@@ -4,11 +4,14 @@ use holdfast_tests::etcdctl::etcdutl;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
+use holdfast_tests::tools::EtcdVersion;
+use prerequisites::require;
 
 use super::{ETCD_3_5, path_str, restore, save, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_status_matches_etcdutl_in_all_formats() {
+    require!(EtcdVersion::V3_5);
     let member = Member::start(Product::subject()).await;
     let fresh = save(&member).await;
     write(&member.client(), 8).await;

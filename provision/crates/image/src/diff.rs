@@ -221,6 +221,7 @@ mod tests {
     /// Reading the ext4 file system returns what was written into it.
     #[test]
     fn image_content_matches_its_source_tree() {
+        prerequisites::require!("mke2fs", "debugfs", "sfdisk", "qemu-img");
         let dir = tempfile::tempdir().expect("a directory can be made");
         let root = dir.path().join("tree");
         tree(&root, "1");

@@ -258,6 +258,7 @@ mod tests {
 
     #[test]
     fn search_for_holdfast_member_finds_it_among_etcd_and_fails_if_it_is_down() {
+        prerequisites::require!(prerequisites::Need::Etcd("3.5"));
         let directory = tempfile::tempdir().expect("temporary directory");
         let urls = free_ports::<6>().map(|port| format!("http://127.0.0.1:{port}"));
         let initial = [0, 1, 2].map(|at| format!("n{at}={}", urls[3 + at]));

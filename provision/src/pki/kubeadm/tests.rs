@@ -93,6 +93,7 @@ impl Fixture {
 
 #[test]
 fn renewal_keeps_private_key_and_subject_names_and_file_mode() {
+    prerequisites::require!("openssl");
     let host = Fixture::adopted();
     let before = ALL.map(|name| host.pair(name));
     std::fs::set_permissions(&before[3].path, PermissionsExt::from_mode(0o604)).expect("mode");
@@ -130,6 +131,7 @@ fn renewal_keeps_private_key_and_subject_names_and_file_mode() {
 
 #[test]
 fn certificates_are_copied_only_if_trusted_and_renewed_only_with_ca_key() {
+    prerequisites::require!("openssl");
     let host = Fixture::adopted();
     host.issue("etcd/peer");
     assert_eq!(host.renew_after(0).changed.len(), 1);

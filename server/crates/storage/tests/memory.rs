@@ -3,7 +3,6 @@
 //! `disk/map.rs`, which the compiler cannot check.
 
 use std::collections::VecDeque;
-use std::io::{ErrorKind, Write};
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -20,9 +19,8 @@ const MEMCHECK_ERROR_CODE: i32 = 99;
 
 #[test]
 fn reader_workload_passes_memcheck() {
-    let Some(checked) = under_memcheck(WORKLOAD) else {
-        return;
-    };
+    prerequisites::require!("valgrind");
+    let checked = under_memcheck(WORKLOAD);
     let stdout = String::from_utf8_lossy(&checked.stdout);
     let stderr = String::from_utf8_lossy(&checked.stderr);
     assert_ne!(checked.status.code(), Some(MEMCHECK_ERROR_CODE), "{stderr}");
@@ -30,9 +28,8 @@ fn reader_workload_passes_memcheck() {
     assert!(passed, "{}: {stdout}\n{stderr}", checked.status);
 }
 
-/// Runs a test of this file under memcheck. If valgrind is not installed, prints a notice and returns `None`. In CI, a
-/// missing valgrind fails the test.
-fn under_memcheck(test: &str) -> Option<Output> {
+/// Runs a test of this file under memcheck.
+fn under_memcheck(test: &str) -> Output {
     let this = env::current_exe().expect("a test is a program");
     let output = Command::new("valgrind")
         .args([
@@ -44,17 +41,7 @@ fn under_memcheck(test: &str) -> Option<Output> {
         .arg(this)
         .args(["--exact", test])
         .output();
-    match output {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            let message =
-                "SKIPPED memcheck of disk/map.rs: valgrind is missing; `make deps` installs it\n";
-            assert!(env::var_os("CI").is_none(), "{message}");
-            // Write to stderr directly, because the test harness captures the output of the print macros.
-            let _ = std::io::stderr().write_all(message.as_bytes());
-            None
-        }
-        output => Some(output.expect("valgrind can be run")),
-    }
+    output.expect("valgrind can be run")
 }
 
 /// Number of commits that grow the file, and keys per commit.

@@ -297,6 +297,7 @@ mod tests {
 
     #[test]
     fn host_package_has_binaries_and_dependencies() {
+        prerequisites::require!("dpkg-deb", "strip");
         let dir = tempfile::tempdir().expect("temporary directory");
         let packages = build_test_packages(false, dir.path());
         assert_eq!(packages.builder, None);
@@ -330,6 +331,7 @@ mod tests {
 
     #[test]
     fn builder_package_shares_no_file_with_host_package() {
+        prerequisites::require!("dpkg-deb", "strip");
         let dir = tempfile::tempdir().expect("temporary directory");
         let packages = build_test_packages(true, dir.path());
         let builder = packages.builder.expect("a second package");
