@@ -71,19 +71,22 @@ appliance-stop: ## Stop the appliance and keep its disk
 
 # Compile everything first: the tests are sensitive to timing.
 .PHONY: test
-test: ready ## Run the short tests and a host in a container (15 minutes on two CPUs)
+test: export TEST_SKIPS := $(CURDIR)/target/skipped
+test: ready-short ## Run the short tests and a host in a container; lists those that this machine cannot run
+	@rm -f "$$TEST_SKIPS"
 	@$(TIMED) "short tests" tests/tools/run-tests short
-	@BRIEF=yes $(TIMED) "a host in a container" $(MAKE) BUILD=debug test-host
+	@BRIEF=yes $(TIMED) "a host in a container" provision/tests/prepare-container target/container $(MAKE) BUILD=debug test-host
+	@tests/tools/skip --report
 
 .PHONY: test-all
-test-all: ready grpc-clients ## Run the remaining tests: long tests, hosts, images, selected etcd and Kubernetes suites
+test-all: ready ## Run the remaining tests: long tests, hosts, images, selected etcd and Kubernetes suites
 	@$(TIMED) "long tests" tests/tools/run-tests long
 	@$(TIMED) "images and other hosts" $(MAKE) BUILD=debug test-hosts
 	@$(TIMED) "suites of etcd and Kubernetes" $(MAKE) test-selected-suites
 	@$(TIMED) "robustness suite of etcd" $(MAKE) test-selected-robustness
 
 .PHONY: lint
-lint: deps fmt ## Check formatting, clippy and rustdoc; a warning is an error
+lint: compiler fmt ## Check formatting, clippy and rustdoc; a warning is an error
 	@$(TIMED) "clippy" $(MAKE) clippy
 	@$(TIMED) "rustdoc" $(MAKE) doc
 
@@ -115,7 +118,7 @@ image-base: builder ## Build only the base system of the image
 	@$(PROGRAMS)/provision-image base --out $(IMAGES)
 
 .PHONY: image-inputs
-image-inputs: programs ## Prepare the files that `packer build packer/image` uploads
+image-inputs: programs ## Prepare everything that `packer build packer/image` needs
 	@$(PROVISION) image inputs --image images/single $(BAKE)
 
 .PHONY: test-image
@@ -194,9 +197,10 @@ trial:
 	MAKEFLAGS= cargo build --profile trial $(CRATES)
 
 # Reuses the test build: `cargo build` selects other features and would recompile everything.
+# Without MAKEFLAGS, because Cargo would limit itself to the jobs of `make --jobs=2`.
 .PHONY: binaries
 binaries:
-	@cargo test --workspace --no-run
+	@MAKEFLAGS= cargo test --workspace --no-run
 
 .PHONY: fmt
 fmt: ## Check the formatting of the code
@@ -210,9 +214,13 @@ clippy: $(if $(BUILT_BY_CLIPPY),ready) ## Check the code with clippy; a warning 
 doc: ## Build the API documentation, private items included; a warning is an error
 	RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --no-deps --document-private-items
 
+.PHONY: manual
+manual: binaries ## Regenerate the reference of flags and settings in docs/reference
+	UPDATE_GOLDEN=1 cargo test --workspace --test it -- generated_reference_pages_are_current
+
 # Many tests wait for servers, so run-tests uses one more thread than there are CPUs.
 .PHONY: test-code
-test-code: grpc-clients ## Run all Rust tests, short and long: unit, property, crash, interoperability with etcd, golden files
+test-code: ready ## Run all Rust tests, short and long: unit, property, crash, interoperability with etcd, golden files
 	tests/tools/run-tests all
 
 SUITES ?= common,e2e,kubernetes
@@ -285,9 +293,15 @@ bench-all: bench ## Also benchmark failovers, large histories and startup with m
 ##@ Dependencies
 
 # Compile while the downloads leave the CPUs idle.
-.PHONY: ready
-ready: deps
-	@$(TIMED) "build and test dependencies" $(MAKE) --jobs=2 etcd clients binaries
+.PHONY: ready ready-short
+ready: compiler
+	@$(TIMED) "build and test dependencies" $(MAKE) --jobs=2 binaries prepare-all
+ready-short: compiler
+	@$(TIMED) "build and test dependencies" $(MAKE) --jobs=2 binaries prepare-short
+
+.PHONY: compiler prepare-short prepare-all
+compiler prepare-short prepare-all:
+	@tests/tools/prepare $(@:prepare-%=%)
 
 .PHONY: deps
 deps: ## Install the Debian packages that building, baking and testing need
