@@ -1,5 +1,4 @@
-# Inputs of every image. packer/image and packer/cloud have identical copies of this file, because Packer cannot include
-# files; a test compares them. The defaults are the outputs of `make image-inputs`. Paths are relative to the directory in
+# The files that are uploaded. The defaults are the outputs of `make image-inputs`. Paths are relative to the directory in
 # which packer is called. Packer's functions resolve relative paths differently, so they get absolute ones.
 
 variable "holdfast_binary" {
@@ -8,7 +7,7 @@ variable "holdfast_binary" {
   default     = "target/images/bake/holdfast"
   validation {
     condition     = fileexists(abspath(var.holdfast_binary))
-    error_message = "The holdfast_binary is missing: create it with `make image-inputs`, or set -var holdfast_binary=FILE."
+    error_message = "The holdfast_binary is missing: run `make image-inputs` or `provision image inputs`, or set -var holdfast_binary=FILE."
   }
 }
 
@@ -18,7 +17,7 @@ variable "provision_binary" {
   default     = "target/images/bake/provision"
   validation {
     condition     = fileexists(abspath(var.provision_binary))
-    error_message = "The provision_binary is missing: create it with `make image-inputs`, or set -var provision_binary=FILE."
+    error_message = "The provision_binary is missing: run `make image-inputs` or `provision image inputs`, or set -var provision_binary=FILE."
   }
 }
 

@@ -12,17 +12,17 @@ build {
   }
 
   provisioner "file" {
-    source      = var.holdfast_binary
+    source      = local.holdfast_binary
     destination = "${local.staging}/holdfast"
   }
 
   provisioner "file" {
-    source      = var.provision_binary
+    source      = local.provision_binary
     destination = "${local.staging}/provision"
   }
 
   provisioner "file" {
-    source      = var.provision_file
+    source      = local.provision_file
     destination = "${local.staging}/provision.toml"
   }
 
@@ -37,13 +37,23 @@ build {
   }
 
   post-processors {
-    post-processor "checksum" {
-      checksum_types = ["sha256"]
-      output         = "${var.output_dir}/${var.image_name}.{{.ChecksumType}}"
+    # Compresses the disk, and writes the manifest, the SBOM and the checksums. `provision image build` relies on it too.
+    post-processor "shell-local" {
+      environment_vars = [
+        "BUILDER=${lookup(local.prepared, "builder", "")}",
+        "INPUTS=${var.inputs}",
+        "IMAGE=${local.image_dir}",
+        "NAME=${local.image_name}",
+        "BASE=${local.base_image}",
+        "DISK=${local.work_dir}/${local.image_name}.qcow2",
+        "OUT=${local.output_dir}",
+      ]
+      inline = [
+        "\"$BUILDER\" finish --inputs \"$INPUTS\" --image \"$IMAGE\" --name \"$NAME\" --base \"$BASE\" --disk \"$DISK\" --out \"$OUT\" 2>&1",
+      ]
     }
-    post-processor "manifest" {
-      output     = "${var.output_dir}/packer-manifest.json"
-      strip_path = true
+    post-processor "artifice" {
+      files = ["${local.output_dir}/${local.image_name}.qcow2"]
     }
   }
 }

@@ -1,15 +1,15 @@
 source "qemu" "debian" {
-  iso_url          = var.base_image
-  iso_checksum     = var.base_checksum
+  iso_url          = local.base_image
+  iso_checksum     = local.base_checksum
   disk_image       = true
   skip_resize_disk = true
   format           = "qcow2"
-  output_directory = var.output_dir
-  vm_name          = "${var.image_name}.qcow2"
+  output_directory = local.work_dir
+  vm_name          = "${local.image_name}.qcow2"
 
-  accelerator  = var.accelerator
-  qemu_binary  = var.qemu_binary
-  machine_type = var.machine_type
+  accelerator  = local.accelerator
+  qemu_binary  = local.qemu_binary
+  machine_type = local.machine_type
   memory       = var.memory_mib
   cpus         = var.cpus
   headless     = true
@@ -26,7 +26,7 @@ source "qemu" "debian" {
   boot_wait              = "1s"
   communicator           = "ssh"
   ssh_username           = "root"
-  ssh_private_key_file   = var.ssh_key
+  ssh_private_key_file   = local.ssh_key
   ssh_timeout            = "15m"
   ssh_handshake_attempts = 300
   host_port_min          = 21160
@@ -39,7 +39,7 @@ source "qemu" "debian" {
     ["-cpu", local.cpu_model],
     ["-display", "none"],
     ["-vnc", "none"],
-    ["-serial", "file:${var.output_dir}.serial.log"],
+    ["-serial", "file:${var.inputs}/${local.image_name}.serial.log"],
     ["-netdev", "user,id=user.0,hostfwd=tcp:127.0.0.1:{{ .SSHHostPort }}-:22"],
     ["-smbios", "type=11,value=io.systemd.credential.binary:ssh.authorized_keys.root=${local.authorized_key}"],
   ])

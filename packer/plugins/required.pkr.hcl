@@ -1,5 +1,6 @@
 # Only `packer init packer/plugins` reads this directory, with Packer 1.7 or later. Debian 12's Packer 1.6.6 has the
 # builders built in and rejects this block, so it must not be in the directories of the templates.
+# packer/cloud needs this step; for packer/image, `provision image inputs` writes a block that suits the installed Packer.
 packer {
   required_plugins {
     qemu = {

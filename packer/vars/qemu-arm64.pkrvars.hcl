@@ -1,4 +1,4 @@
-# packer/image on an arm64 host, which builds the base system and the binaries for arm64.
+# packer/image on an arm64 host. `provision image inputs` selects the same values there.
 qemu_binary  = "qemu-system-aarch64"
 machine_type = "virt"
 emulated_cpu = "max"

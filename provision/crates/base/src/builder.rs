@@ -16,6 +16,8 @@ pub const PACKAGE: &str = "holdfast-image";
 pub const CALLER_ENV: &str = "PROVISION_PROGRAM";
 /// The description of the image that is built unless another is named.
 pub const DEFAULT_IMAGE: &str = "images/single";
+/// The directory of the appliance unless another is named.
+pub const DEFAULT_APPLIANCE_DIR: &str = "target/appliance";
 
 /// The builder's subcommands.
 #[derive(Debug, Subcommand)]
@@ -38,7 +40,7 @@ pub enum BuilderCommand {
     Diff(DiffArguments),
     /// Build only the base system: plain Debian on a bootable disk
     Base(BaseArguments),
-    /// Prepare the files that Packer uploads to the guest: both binaries and an SSH key
+    /// Prepare everything that `packer build` needs: base system, binaries, SSH key, template
     Inputs(BuildArguments),
 }
 
@@ -100,8 +102,8 @@ pub struct BuildArguments {
     /// QEMU accelerator for the guest
     #[arg(long, value_enum, default_value = "auto")]
     pub accelerator: AcceleratorChoice,
-    /// Source directory of both binaries, used to list their crates [default: the current directory, if it has a
-    /// Cargo.lock]
+    /// Source directory of both binaries, used to list their crates [default: the current directory, if it has
+    /// Holdfast's Cargo.lock, else this release's built-in list]
     #[arg(long, value_name = "DIR")]
     pub workspace: Option<PathBuf>,
     /// Rebuild even if the inputs are unchanged
@@ -183,7 +185,7 @@ pub struct StartArguments {
     /// The appliance's directory.
     #[command(flatten)]
     pub place: StopArguments,
-    /// The etcdctl binary [default: target/etcd/3.5/etcdctl, else from PATH]
+    /// Put and get the key with this etcdctl instead of holdfast
     #[arg(long, value_name = "FILE")]
     pub etcdctl: Option<PathBuf>,
     /// QEMU accelerator for the guest
@@ -198,7 +200,7 @@ pub struct StartArguments {
 #[derive(Debug, Args)]
 pub struct StopArguments {
     /// Directory for the appliance's disk, SSH key and logs
-    #[arg(long, value_name = "DIR", default_value = "target/appliance")]
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_APPLIANCE_DIR)]
     pub folder: PathBuf,
 }
 

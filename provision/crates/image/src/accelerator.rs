@@ -28,15 +28,18 @@ pub(super) enum Accelerator {
 impl Accelerator {
     /// Resolves `choice`. For `Auto`, boots `kernel` as a probe if the host appears to support KVM.
     pub(super) fn choose(choice: AcceleratorChoice, kernel: Option<&Path>) -> Self {
-        let (chosen, reason) = match choice {
-            AcceleratorChoice::Kvm => (Self::Kvm, "as requested".to_owned()),
-            AcceleratorChoice::Tcg => (Self::Tcg, "as requested".to_owned()),
+        let (chosen, note) = match choice {
+            AcceleratorChoice::Kvm => (Self::Kvm, "Using KVM".to_owned()),
+            AcceleratorChoice::Tcg => (Self::Tcg, "Using emulation".to_owned()),
             AcceleratorChoice::Auto => match probe(kernel) {
-                Ok(()) => (Self::Kvm, "the probe guest booted".to_owned()),
-                Err(reason) => (Self::Tcg, reason),
+                Ok(()) => (Self::Kvm, "Using KVM".to_owned()),
+                Err(reason) => (
+                    Self::Tcg,
+                    format!("Using emulation, which is slower than KVM: {reason}"),
+                ),
             },
         };
-        progress::skip("guest", format!("uses {}: {reason}", chosen.name()));
+        progress::note("guest", note);
         chosen
     }
 
@@ -74,7 +77,7 @@ fn probe(kernel: Option<&Path>) -> Result<(), String> {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     // arm64 CPUs have no virtualisation flag in cpuinfo, so only the probe boot decides there.
     if Architecture::HOST == Architecture::Amd64 && !can_virtualise(&cpuinfo) {
-        return Err("the CPU shows neither vmx nor svm".to_owned());
+        return Err("the CPU offers no hardware virtualisation".to_owned());
     }
     OpenOptions::new()
         .read(true)
@@ -128,7 +131,7 @@ fn probe_boot(kernel: &Path) -> Result<(), String> {
     if seen {
         Ok(())
     } else {
-        Err("the probe guest printed nothing under KVM".to_owned())
+        Err("a test guest did not start with KVM".to_owned())
     }
 }
 

@@ -13,7 +13,7 @@ use super::architecture::Architecture;
 use super::boot_test::make_overlay;
 use super::digest;
 use super::error::{ImageError, file_error};
-use super::guest::{EtcdctlClient, Guest, SshKey};
+use super::guest::{Guest, KvClient, SshKey};
 use super::health;
 use super::lock::DirLock;
 use super::machine::{Firmware, MachinePlan, PortForward, free_port};
@@ -41,7 +41,10 @@ pub(super) struct AppliancePlan {
     pub(super) image: PathBuf,
     /// The directory for the appliance's disk, SSH key and logs.
     pub(super) dir: PathBuf,
-    pub(super) etcdctl: PathBuf,
+    /// The client for the smoke test: holdfast or etcdctl.
+    pub(super) client: PathBuf,
+    /// The command that stops this appliance, for hints.
+    pub(super) stop_command: String,
     pub(super) accelerator: AcceleratorChoice,
     pub(super) memory_mib: u32,
 }
@@ -71,7 +74,7 @@ pub(super) fn start(plan: &AppliancePlan) -> Result<Appliance, ImageError> {
             let process = appliance.process;
             skip(
                 "boot",
-                format!("the appliance is already running as process {process}"),
+                format!("The appliance is already running as process {process}"),
             );
             if appliance.disk != disk_path(&plan.image, &dir)? {
                 print_line("It is running an earlier image; stop it first to boot the new one.");
@@ -87,16 +90,16 @@ pub(super) fn start(plan: &AppliancePlan) -> Result<Appliance, ImageError> {
 /// Powers the guest off, and terminates QEMU if that times out.
 pub(super) fn stop(dir: &Path) -> Result<(), ImageError> {
     if !dir.exists() {
-        skip("stop", "no appliance was ever started here");
+        skip("stop", "No appliance was ever started here");
         return Ok(());
     }
     let _lock = DirLock::acquire(dir)?;
     let dir = fs::canonicalize(dir).map_err(file_error("find", dir))?;
     let Some(appliance) = running(&dir) else {
-        skip("stop", "no appliance is running");
+        skip("stop", "No appliance is running");
         return Ok(());
     };
-    let mut step = Step::start("stop", "powering off the appliance");
+    let mut step = Step::start("stop", "Powering off the appliance");
     let key = SshKey::load_or_generate(&dir)?;
     let guest = Guest {
         ssh_port: appliance.ssh_port,
@@ -164,7 +167,7 @@ fn boot(plan: &AppliancePlan, dir: &Path) -> Result<Appliance, ImageError> {
         short_credentials: Vec::new(),
         volatile: false,
     };
-    let mut step = Step::start("boot", format!("boots {}", plan.image.display()));
+    let mut step = Step::start("boot", format!("Starting {}", plan.image.display()));
     Subprocess::new(Architecture::HOST.qemu())
         .args(machine.arguments())
         .args(["-daemonize", "-pidfile"])
@@ -194,21 +197,22 @@ fn boot(plan: &AppliancePlan, dir: &Path) -> Result<Appliance, ImageError> {
     });
     match responded {
         Some(true) => {
-            step.done("the server answers");
+            step.done("the server is healthy");
             Ok(appliance)
         }
         Some(false) => Err(machine.error("QEMU exited before the server responded")),
         None => Err(machine.error(format!(
-            "the server did not answer within {} s; `make appliance-stop` stops the guest",
-            accelerator.boot_timeout().as_secs()
+            "the server did not respond within {} s; `{}` stops the guest",
+            accelerator.boot_timeout().as_secs(),
+            plan.stop_command
         ))),
     }
 }
 
 fn smoke_test(plan: &AppliancePlan, appliance: &Appliance) -> Result<(), ImageError> {
-    let step = Step::start("prove", "etcdctl puts and gets a key");
-    let client = EtcdctlClient::new(&plan.etcdctl, appliance.client_port);
-    let value = format!("from make appliance, at second {}", clock::unix_seconds());
+    let step = Step::start("check", "Writing and reading a key");
+    let client = KvClient::new(&plan.client, appliance.client_port);
+    let value = format!("written at {}", timespec::format_utc(clock::unix_seconds()));
     client.put(KEY, &value)?;
     let got = client.get(KEY)?;
     if got != value {
@@ -225,7 +229,7 @@ fn smoke_test(plan: &AppliancePlan, appliance: &Appliance) -> Result<(), ImageEr
 fn ensure_disk(image: &Path, dir: &Path) -> Result<PathBuf, ImageError> {
     let disk = disk_path(image, dir)?;
     if disk.exists() {
-        skip("boot", format!("reusing the data in {}", disk.display()));
+        skip("boot", format!("Reusing the data in {}", disk.display()));
         return Ok(disk);
     }
     for earlier in earlier_disks(dir)? {
@@ -316,6 +320,7 @@ mod tests {
 
     #[test]
     fn each_image_gets_a_disk_that_survives_rebuilds() {
+        prerequisites::require!("qemu-img");
         let dir = tempfile::tempdir().expect("a directory can be made");
         let image = dir.path().join("baked.qcow2");
         let create = |path: &Path, size: &str| {

@@ -1,42 +1,45 @@
-//! Builds an image from its description: base system, Packer, compression, manifest.
+//! Builds an image from its description: prepares the inputs of the Packer template, and runs it.
 
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use provision_base::builder::AcceleratorChoice;
+use provision_base::elf::libc_version;
+
 use super::accelerator::Accelerator;
 use super::architecture::Architecture;
-use super::base;
-use super::crates::{self, LinkedCrates};
+use super::base::{self, BaseFiles};
+use super::crates;
 use super::description::ImageDescription;
 use super::digest;
 use super::error::{ImageError, file_error};
+use super::finish::{self, FinishArguments};
 use super::guest::SshKey;
 use super::lock::DirLock;
-use super::manifest::{self, BinaryInfo, ImageFile, ImageFormat, Manifest};
-use super::offline_image::OfflineImage;
+use super::manifest::ImageFormat;
+use super::packer::{self, FinishOptions, PreparedInputs};
 use super::progress::{Step, skip};
 use super::provenance::ImageArtifacts;
 use super::remove::remove;
-use super::sbom;
 use super::subprocess::Subprocess;
-use provision_base::builder::AcceleratorChoice;
-use provision_base::clock;
 
 /// Timeout for Packer: ten times the duration of a build without KVM on an idle host.
-const PACKER_TIMEOUT: Duration = Duration::from_secs(1500);
-const COMPRESS_TIMEOUT: Duration = Duration::from_secs(300);
+const PACKER_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Part of the build stamp: increase it when the build procedure changes.
-const RECIPE_VERSION: &str = "1";
+const RECIPE_VERSION: &str = "2";
+/// Linkers put the symbol names near the start of a binary, within this many bytes.
+const SYMBOL_SCAN_BYTES: u64 = 16 << 20;
 
 /// The inputs and options of an image build.
 #[derive(Debug)]
 pub(super) struct BakePlan {
     pub(super) description: ImageDescription,
+    /// The directory with the descriptions `single` and `cluster`.
+    pub(super) images: PathBuf,
     pub(super) server: PathBuf,
     pub(super) provisioner: PathBuf,
-    /// The source directory of both binaries, if known.
-    pub(super) workspace: Option<PathBuf>,
     /// Directory of the Packer template.
     pub(super) template: PathBuf,
     pub(super) out: PathBuf,
@@ -44,297 +47,202 @@ pub(super) struct BakePlan {
     pub(super) accelerator: AcceleratorChoice,
     /// Rebuild even if the inputs are unchanged.
     pub(super) force: bool,
-    /// Also write a raw image.
-    pub(super) raw: bool,
-    /// Key that signs the digests.
-    pub(super) signing_key: Option<PathBuf>,
+    pub(super) options: FinishOptions,
 }
 
-/// The binaries and SSH key that Packer uploads.
-struct PackerInputs {
+/// The directory of the inputs, and its content.
+struct Inputs {
     dir: PathBuf,
-    server: PathBuf,
-    provisioner: PathBuf,
+    base: BaseFiles,
+    /// The stripped `holdfast` and `provision`.
+    binaries: [PathBuf; 2],
     key: SshKey,
+    prepared: PreparedInputs,
+}
+
+/// The newest glibc version that one of the binaries requires. A missing binary is reported later.
+pub(super) fn needed_libc(programs: &[&Path]) -> Option<(u32, u32)> {
+    let needed = programs.iter().filter_map(|program| {
+        let mut start = Vec::new();
+        let file = fs::File::open(program).ok()?;
+        file.take(SYMBOL_SCAN_BYTES).read_to_end(&mut start).ok()?;
+        libc_version(&start)
+    });
+    needed.max()
 }
 
 /// Builds the image and its metadata files, unless they are up to date.
 pub(super) fn build(plan: &BakePlan) -> Result<ImageArtifacts, ImageError> {
     let _lock = DirLock::acquire(&plan.out)?;
-    let out = fs::canonicalize(&plan.out).map_err(file_error("find", &plan.out))?;
+    packer::check_plugin()?;
+    let inputs = prepare(plan)?;
     let name = &plan.description.name;
-    let artifacts = ImageArtifacts::new(&out, name);
-    let (image, raw) = (
-        artifacts.image(ImageFormat::Qcow2),
-        artifacts.image(ImageFormat::Raw),
-    );
-    let base = base::build(&plan.description.system, &out, &plan.cache)?;
-    let inputs = prepare(plan, &out)?;
-    let stamp_file = out.join(format!("{name}.stamp"));
-    let stamp = stamp(plan, &base, &inputs)?;
+    let artifacts = ImageArtifacts::new(&inputs.prepared.out, name);
+    let (image, stamp_file) = (artifacts.image(ImageFormat::Qcow2), artifacts.stamp());
+    let stamp = stamp(plan, &inputs)?;
     let same = fs::read_to_string(&stamp_file).is_ok_and(|found| found == stamp);
-    let is_up_to_date = same && !plan.force && image.exists();
-    if is_up_to_date {
-        skip("bake", format!("{}: up to date", image.display()));
-    } else {
-        remove(&artifacts.sums())?;
-        let accelerator = Accelerator::choose(plan.accelerator, Some(&base.kernel));
-        let disk = run_packer(plan, &base, &inputs, accelerator)?;
-        remove(&stamp_file)?;
-        compress(plan, &disk, &image)?;
-        remove(&raw)?;
-        fs::write(&stamp_file, stamp).map_err(file_error("write", &stamp_file))?;
-        let output = inputs.dir.join("packer");
-        fs::remove_dir_all(&output).map_err(file_error("remove", &output))?;
+    if same && !plan.force && image.exists() {
+        skip(
+            "bake",
+            format!("The image is up to date: {}", image.display()),
+        );
+        let work = finish::work_dir(&inputs.dir, name);
+        let _lock = DirLock::acquire(&work)?;
+        finish::complete(&artifacts, &plan.options, &work)?;
+        return Ok(artifacts);
     }
-    let wants_raw = plan.raw && !raw.exists();
-    if wants_raw {
-        remove(&artifacts.sums())?;
-        unpack(&image, &raw)?;
+    remove(&finish::partial(&image))?;
+    remove(&artifacts.sums())?;
+    let baked = run_packer(plan, &inputs);
+    // Packer does not pass on the exit code of its post-processor.
+    if baked.is_err() && finish::partial(&image).exists() {
+        finish::check_budget(&plan.description, &image)?;
     }
-    if !is_up_to_date || wants_raw || !artifacts.is_complete() {
-        write_provenance(plan, &inputs, &artifacts)?;
+    baked?;
+    if !artifacts.is_complete() {
+        let message = format!(
+            "did not produce {}; its post-processor must run `provision-image finish`",
+            artifacts.sums().display()
+        );
+        return Err(ImageError::invalid(&plan.template, message));
     }
-    if let Some(key) = &plan.signing_key {
-        let step = Step::start("bake", "signing the checksums");
-        step.done(artifacts.sign(key)?.display());
-    }
+    fs::write(&stamp_file, stamp).map_err(file_error("write", &stamp_file))?;
     Ok(artifacts)
 }
 
-/// Prepares the files that Packer uploads: both binaries, stripped, and an SSH key for this build.
+/// Prepares everything that `packer build` needs, and returns the directory of the inputs.
 pub(super) fn prepare_inputs(plan: &BakePlan) -> Result<PathBuf, ImageError> {
     let _lock = DirLock::acquire(&plan.out)?;
-    let out = fs::canonicalize(&plan.out).map_err(file_error("find", &plan.out))?;
-    Ok(prepare(plan, &out)?.dir)
+    Ok(prepare(plan)?.dir)
 }
 
-fn prepare(plan: &BakePlan, out: &Path) -> Result<PackerInputs, ImageError> {
+fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
+    let out = absolute(&plan.out)?;
     let dir = out.join("bake");
     fs::create_dir_all(&dir).map_err(file_error("create", &dir))?;
-    let stripped = |from: &Path, name: &str| {
-        if !from.is_file() {
-            return Err(ImageError::Missing {
-                what: "program",
-                path: from.to_owned(),
-                remedy: format!(
-                    "install it, build it with `cargo build --release -p {name}`, or name another with --{name}"
-                ),
-            });
-        }
-        let to = dir.join(name);
-        Subprocess::new("strip")
-            .arg("-o")
-            .arg(&to)
-            .arg(from)
-            .run()
-            .map(|_| to)
-    };
-    let server = stripped(&plan.server, "holdfast")?;
-    let provisioner = stripped(&plan.provisioner, "provision")?;
+    PreparedInputs::invalidate(&dir)?;
+    // packer/cloud uses the binaries too, and Packer may be installed later: assume a current one.
+    packer::declare_plugin(&plan.template, packer::needs_plugin().unwrap_or(true))?;
+    let binaries = [
+        strip(&plan.server, &dir, "holdfast")?,
+        strip(&plan.provisioner, &dir, "provision")?,
+    ];
+    // Report a problem with the SBOM now, and not minutes later in Packer's log.
+    crates::of_binaries(&binaries, plan.options.workspace.as_deref())?;
     let key = SshKey::load_or_generate(&dir)?;
-    Ok(PackerInputs {
+    let base = base::build(&plan.description.system, &out, &plan.cache)?;
+    let accelerator = Accelerator::choose(plan.accelerator, Some(&base.kernel));
+    let builder = std::env::current_exe().map_err(file_error("find", Path::new("this program")))?;
+    let images = absolute(&plan.images)?;
+    let mut files = vec![
+        builder.clone(),
+        base.disk.clone(),
+        images.join("single/image.toml"),
+    ];
+    files.extend([key.private.clone(), key.private.with_extension("pub")]);
+    files.extend(binaries.clone());
+    let host = Architecture::HOST;
+    let prepared = PreparedInputs {
+        files,
+        builder,
+        images,
+        out,
+        system: plan.description.system.name.clone(),
+        base_image: base.disk.clone(),
+        base_checksum: format!("sha256:{}", digest::of_file(&base.disk)?),
+        accelerator: accelerator.name().to_owned(),
+        qemu_binary: host.qemu().to_owned(),
+        machine_type: host.machine().to_owned(),
+        emulated_cpu: host.emulated_cpu().to_owned(),
+        firmware: host.required_firmware().unwrap_or_default().to_owned(),
+        options: plan.options.clone(),
+    };
+    prepared.write(&dir)?;
+    Ok(Inputs {
         dir,
-        server,
-        provisioner,
+        base,
+        binaries,
         key,
+        prepared,
     })
 }
 
-fn stamp(
-    plan: &BakePlan,
-    base: &base::BaseFiles,
-    inputs: &PackerInputs,
-) -> Result<String, ImageError> {
-    let base_stamp = fs::read_to_string(&base.stamp).map_err(file_error("read", &base.stamp))?;
-    let mut parts = vec![RECIPE_VERSION.to_owned(), base_stamp];
-    for path in [
-        &inputs.server,
-        &inputs.provisioner,
-        &plan.description.provision_file(),
-    ] {
-        parts.push(digest::of_file(path)?);
+/// Copies a binary into `dir` without its symbols.
+fn strip(from: &Path, dir: &Path, name: &str) -> Result<PathBuf, ImageError> {
+    if !from.is_file() {
+        let remedy = format!(
+            "install it, build it with `cargo build --release -p {name}`, or name another with --{name}"
+        );
+        return Err(ImageError::missing("program", from, remedy));
     }
-    let mut templates: Vec<PathBuf> = fs::read_dir(&plan.template)
-        .map_err(file_error("list", &plan.template))?
-        .flatten()
-        .map(|entry| entry.path())
-        .collect();
-    templates.sort();
-    for template in templates {
-        parts.push(digest::of_file(&template)?);
+    let to = dir.join(name);
+    Subprocess::new("strip")
+        .arg("-o")
+        .arg(&to)
+        .arg(from)
+        .run()?;
+    Ok(to)
+}
+
+fn stamp(plan: &BakePlan, inputs: &Inputs) -> Result<String, ImageError> {
+    let base = &inputs.base.stamp;
+    let mut parts = vec![
+        RECIPE_VERSION.to_owned(),
+        fs::read_to_string(base).map_err(file_error("read", base))?,
+        packer::template_text(&plan.template)?,
+        digest::of_file(&plan.description.provision_file())?,
+    ];
+    for binary in &inputs.binaries {
+        parts.push(digest::of_file(binary)?);
     }
     Ok(digest::of_parts(parts))
 }
 
-fn run_packer(
-    plan: &BakePlan,
-    base: &base::BaseFiles,
-    inputs: &PackerInputs,
-    accelerator: Accelerator,
-) -> Result<PathBuf, ImageError> {
-    let output = inputs.dir.join("packer");
+fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
     let name = &plan.description.name;
-    let provision_file = plan.description.provision_file();
-    let provision_file =
-        fs::canonicalize(&provision_file).map_err(file_error("find", &provision_file))?;
-    let variables = [
-        ("base_image", absolute(&base.disk)?),
-        (
-            "base_checksum",
-            format!("sha256:{}", digest::of_file(&base.disk)?),
-        ),
-        ("holdfast_binary", inputs.server.display().to_string()),
-        ("provision_binary", inputs.provisioner.display().to_string()),
-        ("provision_file", provision_file.display().to_string()),
-        ("ssh_key", inputs.key.private.display().to_string()),
-        ("output_dir", output.display().to_string()),
-        ("image_name", name.clone()),
-        ("accelerator", accelerator.name().to_owned()),
-    ];
-    let mut packer = Subprocess::new("packer").args(["build", "-color=false", "-force"]);
+    let image = absolute(&plan.description.dir)?;
+    let mut packer = packer::command().args(["build", "-color=false"]);
+    let run = |packer: Subprocess, variables: &[(&str, &Path)]| {
+        let variables = variables.iter();
+        packer
+            .args(variables.map(|(variable, value)| format!("-var={variable}={}", value.display())))
+            .arg(format!("-var=image_name={name}"))
+            .arg(&plan.template)
+            .env("PACKER_CACHE_DIR", plan.cache.join("packer"))
+            .log(&inputs.dir.join("packer.log"))
+            .timeout(PACKER_TIMEOUT)
+            .run_step(Step::start("bake", format!("Baking {name} with Packer")))
+    };
+    if packer::template_text(&plan.template)?.contains("variable \"inputs\"") {
+        return run(packer, &[("inputs", &inputs.dir), ("image", &image)]).map(drop);
+    }
+    // A template that an earlier release exported takes each input as a variable, and has no post-processor.
     if Architecture::HOST == Architecture::Arm64 {
         let values = plan.template.join("../vars/qemu-arm64.pkrvars.hcl");
         packer = packer.arg(format!("-var-file={}", values.display()));
     }
-    for (variable, value) in variables {
-        packer = packer.arg("-var").arg(format!("{variable}={value}"));
-    }
-    packer
-        .arg(&plan.template)
-        // Disables Packer's telemetry and update check.
-        .env("CHECKPOINT_DISABLE", "1")
-        .env("PACKER_CACHE_DIR", plan.cache.join("packer"))
-        .log(&inputs.dir.join("packer.log"))
-        .timeout(PACKER_TIMEOUT)
-        .run_step(Step::start(
-            "bake",
-            format!("Packer is building {name} with {}", accelerator.name()),
-        ))?;
-    Ok(output.join(format!("{name}.qcow2")))
-}
-
-/// Compresses `disk` into `image`. An image that exceeds its size budget is left as a `.part` file for inspection.
-fn compress(plan: &BakePlan, disk: &Path, image: &Path) -> Result<(), ImageError> {
-    let part = image.with_extension("part");
-    Subprocess::new("qemu-img")
-        .args([
-            "convert",
-            "-c",
-            "-O",
-            "qcow2",
-            "-o",
-            "compression_type=zstd",
-        ])
-        .arg(disk)
-        .arg(&part)
-        .timeout(COMPRESS_TIMEOUT)
-        .run_step(Step::start("bake", "compressing the image"))?;
-    let description = &plan.description;
-    description
-        .budget
-        .check_file_size(&description.name, file_size(&part)?)?;
-    // Rename instead of overwriting: a guest may still be running from the old file.
-    fs::rename(&part, image).map_err(file_error("rename", &part))
-}
-
-fn unpack(image: &Path, raw: &Path) -> Result<(), ImageError> {
-    let part = raw.with_extension("part");
-    Subprocess::new("qemu-img")
-        .args(["convert", "-O", "raw"])
-        .arg(image)
-        .arg(&part)
-        .timeout(COMPRESS_TIMEOUT)
-        .run_step(Step::start("bake", "converting the image to raw"))?;
-    fs::rename(&part, raw).map_err(file_error("rename", &part))
-}
-
-fn write_provenance(
-    plan: &BakePlan,
-    inputs: &PackerInputs,
-    artifacts: &ImageArtifacts,
-) -> Result<(), ImageError> {
-    let step = Step::start("bake", "writing the manifest and SBOM");
-    let image = artifacts.image(ImageFormat::Qcow2);
-    let sealed = OfflineImage::open(&image, &inputs.dir)?;
-    let packages = manifest::packages(&sealed.read_text("/var/lib/dpkg/status")?);
-    drop(sealed);
-    let target = Architecture::HOST.rust_target();
-    let programs = ["holdfast", "provision"];
-    let linked = match &plan.workspace {
-        Some(workspace) => crates::resolve_linked(workspace, target, &programs)?,
-        // Installed binaries come without sources, so their crates cannot be determined.
-        None => programs.iter().map(|_| LinkedCrates::unknown()).collect(),
-    };
-    let [server, provisioner] = &linked[..] else {
-        unreachable!("one for each program");
-    };
-    let mut files = Vec::new();
-    for format in [ImageFormat::Qcow2, ImageFormat::Raw] {
-        let path = artifacts.image(format);
-        if path.exists() {
-            files.push(ImageFile {
-                file: format!("{}.{}", plan.description.name, format.name()),
-                format,
-                sha256: digest::of_file(&path)?,
-                bytes: file_size(&path)?,
-            });
-        }
-    }
-    let sums: Vec<(PathBuf, String)> = files
-        .iter()
-        .map(|image| (artifacts.image(image.format), image.sha256.clone()))
-        .collect();
-    let manifest = Manifest {
-        schema: 2,
-        name: plan.description.name.clone(),
-        files,
-        disk_bytes: plan.description.system.disk_bytes,
-        suite: plan.description.system.suite.clone(),
-        architecture: Architecture::HOST.debian().to_owned(),
-        created: clock::unix_seconds(),
-        server: program(&inputs.server)?,
-        provisioner: program(&inputs.provisioner)?,
-        packages,
-    };
-    let sbom = sbom::describe(&manifest, server, provisioner);
-    for (path, text) in [
-        (artifacts.manifest(), manifest.json()),
-        (artifacts.sbom(), sbom.json()),
-    ] {
-        fs::write(&path, text).map_err(file_error("write", &path))?;
-    }
-    artifacts.write_sums(&sums)?;
-    let bytes = file_size(&image)?;
-    step.done(format!(
-        "{}, {:.1} MiB, {} packages, {} and {} crates",
-        image.display(),
-        f64::from(u32::try_from(bytes >> 10).unwrap_or(u32::MAX)) / 1024.0,
-        manifest.packages.len(),
-        server.crates.len(),
-        provisioner.crates.len()
-    ));
-    Ok(())
-}
-
-fn program(path: &Path) -> Result<BinaryInfo, ImageError> {
-    let version_output = Subprocess::new(path).arg("--version").run()?.text();
-    Ok(BinaryInfo {
-        version: version_output.lines().next().unwrap_or_default().to_owned(),
-        sha256: digest::of_file(path)?,
-        bytes: file_size(path)?,
+    let output = finish::work_dir(&inputs.dir, name).join("output");
+    let variables = [
+        ("base_image", &*inputs.base.disk),
+        ("base_checksum", Path::new(&inputs.prepared.base_checksum)),
+        ("holdfast_binary", &inputs.binaries[0]),
+        ("provision_binary", &inputs.binaries[1]),
+        ("provision_file", &image.join("provision.toml")),
+        ("ssh_key", &inputs.key.private),
+        ("output_dir", &output),
+        ("accelerator", Path::new(&inputs.prepared.accelerator)),
+    ];
+    run(packer.arg("-force"), &variables)?;
+    finish::run(&FinishArguments {
+        inputs: inputs.dir.clone(),
+        image,
+        name: name.clone(),
+        base: inputs.base.disk.clone(),
+        disk: output.join(format!("{name}.qcow2")),
+        out: inputs.prepared.out.clone(),
     })
 }
 
-fn file_size(path: &Path) -> Result<u64, ImageError> {
-    Ok(fs::metadata(path)
-        .map_err(file_error("look at", path))?
-        .len())
-}
-
-fn absolute(path: &Path) -> Result<String, ImageError> {
-    Ok(fs::canonicalize(path)
-        .map_err(file_error("find", path))?
-        .display()
-        .to_string())
+pub(super) fn absolute(path: &Path) -> Result<PathBuf, ImageError> {
+    fs::canonicalize(path).map_err(file_error("find", path))
 }

@@ -13,7 +13,7 @@ use super::budget::BootTime;
 use super::description::ImageDescription;
 use super::digest;
 use super::error::{ImageError, file_error};
-use super::guest::{EtcdctlClient, Guest, SshKey, Transcript};
+use super::guest::{Guest, KvClient, SshKey, Transcript};
 use super::health;
 use super::lock::DirLock;
 use super::machine::{Firmware, Machine, MachinePlan, PortForward, free_port};
@@ -95,7 +95,7 @@ struct RunningGuest {
     machine: Machine,
     guest: Guest,
     client_port: u16,
-    client: EtcdctlClient,
+    client: KvClient,
     start_time: Instant,
 }
 
@@ -146,7 +146,7 @@ impl<'a> BootTest<'a> {
     }
 
     fn inspect_image(&mut self) -> Result<(), ImageError> {
-        let step = Step::start("sealed", "inspects the image");
+        let step = Step::start("sealed", "Inspecting the image");
         let sealed = OfflineImage::open(&self.plan.image, &self.work)?;
         for check in self.checks.sealed.clone() {
             let start_time = clock::now();
@@ -207,7 +207,7 @@ impl<'a> BootTest<'a> {
         customize(&mut plan);
         let start_time = clock::now();
         let machine = plan.start()?;
-        let client = EtcdctlClient::new(&self.plan.etcdctl, client_port);
+        let client = KvClient::new(&self.plan.etcdctl, client_port);
         let guest = Guest {
             ssh_port,
             key: self.key.clone(),
@@ -331,7 +331,7 @@ impl<'a> BootTest<'a> {
             ..
         } = started;
         let (part, port, start_time) = (*part, *client_port, *start_time);
-        let mut step = Step::start(part, name);
+        let mut step = Step::start(part, "Starting the virtual machine");
         let limit = self.accelerator.boot_timeout();
         let got = machine
             .wait(&mut step, "the server answered /health", limit, || {
@@ -364,7 +364,7 @@ impl<'a> BootTest<'a> {
 
     /// Waits for SSH, which may come up after the server.
     fn log_in(&mut self, started: &mut RunningGuest) -> bool {
-        let mut step = Step::start(started.part, "waits for SSH");
+        let mut step = Step::start(started.part, "Waiting for SSH");
         let start_time = clock::now();
         let (guest, limit) = (&started.guest, self.accelerator.boot_timeout());
         let logged_in = started
@@ -380,7 +380,7 @@ impl<'a> BootTest<'a> {
     }
 
     fn check_in_guest(&mut self, started: &RunningGuest) {
-        let step = Step::start(started.part, "runs the checks in the guest");
+        let step = Step::start(started.part, "Running the checks in the guest");
         let guest = &started.guest;
         self.run_case(started.part, "systemctl is-system-running", || {
             is_running(guest)
@@ -415,7 +415,7 @@ impl<'a> BootTest<'a> {
 
     /// Runs each timer-triggered service once, to verify that it works.
     fn check_maintenance_services(&mut self, started: &RunningGuest) {
-        let step = Step::start(started.part, "runs the maintenance services");
+        let step = Step::start(started.part, "Running the maintenance services");
         let guest = &started.guest;
         for unit in ["holdfast-defrag.service", "holdfast-backup.service"] {
             self.run_case(
@@ -437,7 +437,7 @@ impl<'a> BootTest<'a> {
     /// Powers the guest off, and returns its disk if it shut down cleanly.
     fn power_off(&mut self, mut started: RunningGuest) -> Option<PathBuf> {
         let start_time = clock::now();
-        let mut step = Step::start(started.part, "powers off");
+        let mut step = Step::start(started.part, "Powering off");
         // The SSH connection may close before the exit status arrives, so the result is ignored.
         drop(started.guest.run_unchecked(&["systemctl", "poweroff"], &[]));
         let ended = started
@@ -533,7 +533,7 @@ fn virtual_size(image: &Path) -> Result<u64, ImageError> {
         .ok_or_else(|| ImageError::invalid(image, "qemu-img does not report its size"))
 }
 
-fn expect_value(client: &EtcdctlClient) -> Result<String, ImageError> {
+fn expect_value(client: &KvClient) -> Result<String, ImageError> {
     let value = client.get(KEY)?;
     if value == VALUE {
         Ok(value)

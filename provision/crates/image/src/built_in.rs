@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use include_dir::{Dir, DirEntry, include_dir};
 
 use super::error::{ImageError, file_error};
+use super::packer::PLUGIN_FILE;
+use super::remove::remove;
 
 static IMAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../images");
 static PACKER: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../packer");
@@ -18,6 +20,10 @@ pub(super) fn resolve_dir(named: &Path, store: &Path) -> Result<PathBuf, ImageEr
     if named.exists() || !is_built_in {
         return Ok(named.to_owned());
     }
+    // Packer reads every file of a template, so none of another release may remain.
+    if named.starts_with("packer") {
+        remove(&store.join(named))?;
+    }
     // Extract everything, because descriptions refer to their siblings.
     for (path, content) in files() {
         write(&store.join(path), content)?;
@@ -25,13 +31,13 @@ pub(super) fn resolve_dir(named: &Path, store: &Path) -> Result<PathBuf, ImageEr
     Ok(store.join(named))
 }
 
-/// Exports all built-in files for customisation. Returns the number of new files.
+/// Exports the built-in files whose paths start with `below`, for customisation. Returns the number of new files.
 ///
 /// # Errors
 /// If a file already exists with different content. Nothing is written in that case.
-pub(super) fn export(into: &Path) -> Result<usize, ImageError> {
+pub(super) fn export(into: &Path, below: &Path) -> Result<usize, ImageError> {
     let mut missing = Vec::new();
-    for (path, content) in files() {
+    for (path, content) in files().filter(|(path, _)| path.starts_with(below)) {
         let path = into.join(path);
         match fs::read(&path) {
             Ok(found) if found == content => {}
@@ -57,7 +63,9 @@ fn files() -> impl Iterator<Item = (PathBuf, &'static [u8])> {
         let files = files_below(dir).into_iter();
         files.map(move |(path, content)| (Path::new(name).join(path), content))
     };
-    of("images", &IMAGES).chain(of("packer", &PACKER))
+    let all = of("images", &IMAGES).chain(of("packer", &PACKER));
+    // The checkout in which this binary was built may have had the generated file.
+    all.filter(|(path, _)| !path.ends_with(PLUGIN_FILE))
 }
 
 fn files_below(dir: &'static Dir<'static>) -> Vec<(&'static Path, &'static [u8])> {
@@ -101,19 +109,21 @@ mod tests {
     #[test]
     fn export_writes_built_in_files_and_refuses_to_overwrite_edited_ones() {
         let into = tempfile::tempdir().expect("a temporary directory");
-        let written = export(into.path()).expect("an empty directory");
+        let written = export(into.path(), Path::new("")).expect("an empty directory");
         assert!(written > 20, "{written}");
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
         for (path, _) in files() {
             let read = |dir: &Path| fs::read(dir.join(&path)).expect("it is there");
             assert_eq!(read(into.path()), read(&sources), "{}", path.display());
         }
-        assert_eq!(export(into.path()).expect("all is there"), 0);
+        assert_eq!(export(into.path(), Path::new("")).expect("all is there"), 0);
         let changed = into.path().join("images/single/image.toml");
         fs::write(&changed, "mine").expect("it can be written");
         let missing = into.path().join("packer/image/build.pkr.hcl");
         fs::remove_file(&missing).expect("it is there");
-        let refused = export(into.path()).expect_err("a changed file").to_string();
+        let refused = export(into.path(), Path::new(""))
+            .expect_err("a changed file")
+            .to_string();
         assert!(
             refused.contains("image.toml: exists with other content"),
             "{refused}"

@@ -1,20 +1,19 @@
 //! Subcommand dispatch and output.
 
 use std::fs;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
 use provision_base::builder::{
-    BaseArguments, BuildArguments, BuilderCommand, CALLER_ENV, DEFAULT_IMAGE, DiffArguments,
-    ExportArguments, OutputDirs, SignArguments, StartArguments, TestArguments, VerifyArguments,
+    BaseArguments, BuildArguments, BuilderCommand, CALLER_ENV, DEFAULT_APPLIANCE_DIR,
+    DEFAULT_IMAGE, DiffArguments, ExportArguments, OutputDirs, SignArguments, StartArguments,
+    TestArguments, VerifyArguments,
 };
-use provision_base::elf::libc_version;
 use provision_base::output::Output;
 
 use super::appliance::{self, AppliancePlan};
-use super::bake::{self, BakePlan};
+use super::bake::{self, BakePlan, absolute, needed_libc};
 use super::base;
 use super::boot_test::{self, BootTestPlan};
 use super::built_in;
@@ -25,11 +24,9 @@ use super::error::{ImageError, file_error};
 use super::guest::find_etcdctl;
 use super::lock::DirLock;
 use super::manifest::ImageFormat;
-use super::progress::Step;
+use super::packer::{self, FinishOptions};
+use super::progress::{Step, note, print_line};
 use super::provenance::{ImageArtifacts, VerifiedImage};
-
-/// Linkers put the symbol names near the start of a binary, within this many bytes.
-const SYMBOL_SCAN_BYTES: u64 = 16 << 20;
 
 /// Executes a command. Results go to stdout, progress to stderr.
 pub(super) fn run(command: &BuilderCommand, output: &Output) -> Result<(), ImageError> {
@@ -57,29 +54,26 @@ fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
         Some(path) => path.clone(),
         None => find_server(&provisioner),
     };
-    let libc = [&server, &provisioner].map(|program| needed_libc(program));
+    let libc = needed_libc(&[&server, &provisioner]);
     let description = ImageDescription::read(&built_in::resolve_dir(&arguments.image, &store)?)?;
+    let default_image = built_in::resolve_dir(Path::new(DEFAULT_IMAGE), &store)?;
+    let workspace = arguments.workspace.clone().or_else(current_workspace);
     Ok(BakePlan {
-        description: description.select_system(libc.into_iter().flatten().max())?,
+        description: description.select_system(libc)?,
+        images: default_image.join(".."),
         server,
         provisioner,
         template: built_in::resolve_dir(&arguments.template, &store)?,
         out: arguments.places.out.clone(),
         cache: arguments.places.cache.clone(),
         accelerator: arguments.accelerator,
-        workspace: arguments.workspace.clone().or_else(current_workspace),
         force: arguments.force,
-        raw: arguments.raw,
-        signing_key: arguments.sign.clone(),
+        options: FinishOptions {
+            workspace: workspace.as_deref().map(absolute).transpose()?,
+            raw: arguments.raw,
+            signing_key: arguments.sign.as_deref().map(absolute).transpose()?,
+        },
     })
-}
-
-/// The glibc version that a binary requires. A missing binary is reported later.
-fn needed_libc(program: &Path) -> Option<(u32, u32)> {
-    let mut start = Vec::new();
-    let file = std::fs::File::open(program).ok()?;
-    file.take(SYMBOL_SCAN_BYTES).read_to_end(&mut start).ok()?;
-    libc_version(&start)
 }
 
 /// The directory into which built-in descriptions are extracted.
@@ -121,7 +115,7 @@ fn first_file(candidates: &[&Path], name: &str) -> Option<PathBuf> {
 }
 
 fn export(arguments: &ExportArguments, output: &Output) -> Result<(), ImageError> {
-    let written = built_in::export(&arguments.into)?;
+    let written = built_in::export(&arguments.into, Path::new(""))?;
     let into = arguments.into.display();
     output.line(&format!("{written} files written below {into}"));
     output.result(json!({ "folder": arguments.into, "written": written }));
@@ -187,7 +181,7 @@ fn base(arguments: &BaseArguments, output: &Output) -> Result<(), ImageError> {
         BaseSystem::read(&built_in::resolve_dir(dir, &store)?)?
     } else {
         // The other binaries may still be compiling. They are linked against the same glibc as this one.
-        let libc = needed_libc(Path::new("/proc/self/exe"));
+        let libc = needed_libc(&[Path::new("/proc/self/exe")]);
         let image = built_in::resolve_dir(Path::new(DEFAULT_IMAGE), &store)?;
         ImageDescription::read(&image)?.select_system(libc)?.system
     };
@@ -199,10 +193,38 @@ fn base(arguments: &BaseArguments, output: &Output) -> Result<(), ImageError> {
 }
 
 fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), ImageError> {
+    let template = &arguments.template;
+    if !template.exists() && built_in::export(Path::new(""), template)? > 0 {
+        note(
+            "inputs",
+            format!("Wrote the Packer template to {}", template.display()),
+        );
+    }
     let dir = bake::prepare_inputs(&bake_plan(arguments)?)?;
+    let template = template.display();
+    let mut variables = Vec::new();
+    if relative(&dir) != Path::new("target/images/bake") {
+        variables.push(format!("-var inputs={} ", relative(&dir).display()));
+    }
+    if arguments.image == Path::new("images/cluster") {
+        variables.push("-var image=cluster ".to_owned());
+    } else if arguments.image != Path::new(DEFAULT_IMAGE) {
+        variables.push(format!("-var image={} ", arguments.image.display()));
+    }
     output.line(&dir.display().to_string());
     output.result(json!({ "folder": dir }));
+    print_line("The inputs are ready. Next:");
+    if packer::needs_plugin().unwrap_or(true) {
+        print_line(&format!("  packer init {template}"));
+    }
+    print_line(&format!("  packer build {}{template}", variables.concat()));
     Ok(())
+}
+
+/// `path` without the current directory, for hints.
+fn relative(path: &Path) -> &Path {
+    let current = std::env::current_dir().unwrap_or_default();
+    path.strip_prefix(current).unwrap_or(path)
 }
 
 fn test(arguments: &TestArguments, output: &Output) -> Result<(), ImageError> {
@@ -243,25 +265,54 @@ fn test(arguments: &TestArguments, output: &Output) -> Result<(), ImageError> {
 }
 
 fn start(arguments: &StartArguments, output: &Output) -> Result<(), ImageError> {
+    let dir = &arguments.place.folder;
     let plan = AppliancePlan {
         image: arguments.image_file.clone(),
-        dir: arguments.place.folder.clone(),
-        etcdctl: find_etcdctl(arguments.etcdctl.as_deref())?,
+        dir: dir.clone(),
+        client: find_client(arguments.etcdctl.as_deref())?,
+        stop_command: stop_command(dir, current_workspace().is_some()),
         accelerator: arguments.accelerator,
         memory_mib: arguments.memory,
     };
     let appliance = appliance::start(&plan)?;
-    let etcdctl = plan.etcdctl.display();
+    let client = Path::new(".").join(relative(&plan.client));
     let (endpoint, log_in) = (&appliance.endpoint, &appliance.log_in);
     output.line(&format!(
         "\nThe appliance is running.\n\
-         \x20 reach it   ETCDCTL_API=3 {etcdctl} --endpoints {endpoint} get --prefix \"\"\n\
+         \x20 read a key {} get hello --endpoints {endpoint}\n\
          \x20 health     curl {endpoint}/health\n\
          \x20 log in     {log_in}\n\
-         \x20 stop it    make appliance-stop\n\
+         \x20 stop it    {}\n\
          \x20 its disk   {}",
+        client.display(),
+        plan.stop_command,
         appliance.disk.display()
     ));
     output.result(json!(appliance));
     Ok(())
+}
+
+/// The given etcdctl, or else the `holdfast` that was built with this binary.
+fn find_client(etcdctl: Option<&Path>) -> Result<PathBuf, ImageError> {
+    if etcdctl.is_some() {
+        return find_etcdctl(etcdctl);
+    }
+    let beside = find_provisioner()?.with_file_name("holdfast");
+    first_file(&[&beside, Path::new("target/release/holdfast")], "holdfast").ok_or_else(|| {
+        ImageError::missing(
+            "client",
+            &beside,
+            "install it, or name an etcdctl with --etcdctl",
+        )
+    })
+}
+
+fn stop_command(dir: &Path, is_in_checkout: bool) -> String {
+    if dir != Path::new(DEFAULT_APPLIANCE_DIR) {
+        format!("provision image stop --folder {}", dir.display())
+    } else if is_in_checkout {
+        "make appliance-stop".to_owned()
+    } else {
+        "provision image stop".to_owned()
+    }
 }

@@ -1,16 +1,24 @@
 //! Determines the crates linked into a binary: the versions pinned in Cargo.lock, as `cargo metadata` resolves them for
 //! the binary's target.
 //!
-//! Build-time dependencies are excluded: build scripts, proc macros and dev-dependencies.
+//! Build-time dependencies are excluded: build scripts, proc macros and dev-dependencies. Without the sources,
+//! the same information comes from `crates.txt`, which a test keeps current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use super::architecture::Architecture;
 use super::error::{ImageError, file_error};
+use super::progress::warn;
 use super::subprocess::Subprocess;
+
+/// The packages whose binaries are in an image.
+const PROGRAMS: [&str; 2] = ["holdfast", "provision"];
+const CRATE_LIST: &str = include_str!("../crates.txt");
+const LOCK_FILE: &str = include_str!("../../../../Cargo.lock");
 
 /// The name and version of a crate, which identify it in a registry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +28,7 @@ pub(super) struct CrateId {
 }
 
 /// A crate from a registry.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Crate {
     /// The licence, as an SPDX expression.
     pub(super) licence: Option<String>,
@@ -34,28 +42,135 @@ pub(super) struct Crate {
 pub(super) struct LinkedCrates {
     /// The version of the binary itself.
     pub(super) version: String,
+    /// Whether `crates` has all of them.
+    pub(super) is_complete: bool,
     /// The direct registry dependencies of the binary and of the workspace crates that it uses.
     pub(super) dependencies: BTreeSet<CrateId>,
     pub(super) crates: BTreeMap<CrateId, Crate>,
 }
 
-impl LinkedCrates {
-    /// A placeholder for a binary of this release whose crates are unknown.
-    pub(super) fn unknown() -> LinkedCrates {
-        LinkedCrates {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            dependencies: BTreeSet::new(),
-            crates: BTreeMap::new(),
+/// The crates of `holdfast` and `provision`, from the sources in `workspace` or else from the built-in list.
+///
+/// If a binary visibly has other sources, this warns, and lists only the crates that the binary itself names.
+pub(super) fn of_binaries(
+    binaries: &[PathBuf; 2],
+    workspace: Option<&Path>,
+) -> Result<[LinkedCrates; 2], ImageError> {
+    let [server, provisioner] = match workspace {
+        Some(workspace) => resolve_linked(workspace, Architecture::HOST.rust_target(), PROGRAMS)?,
+        None => PROGRAMS.map(built_in),
+    };
+    Ok([
+        verify(&binaries[0], server)?,
+        verify(&binaries[1], provisioner)?,
+    ])
+}
+
+fn verify(binary: &Path, expected: LinkedCrates) -> Result<LinkedCrates, ImageError> {
+    let printed = Subprocess::new(binary).arg("--version").run()?.text();
+    let first_line = printed.lines().next().unwrap_or_default();
+    let version = first_line.rsplit(' ').next().unwrap_or_default();
+    let visible = visible_crates(binary)?;
+    let difference = if version != expected.version {
+        format!("is release {version}, not {}", expected.version)
+    } else if let Some(id) = visible.iter().find(|id| !expected.crates.contains_key(id)) {
+        format!(
+            "contains {} {}, unlike the expected sources",
+            id.name, id.version
+        )
+    } else {
+        return Ok(expected);
+    };
+    warn(format!(
+        "{} {difference}. The SBOM lists only the {} crates that the binary names, and is marked incomplete. \
+         For a complete one, build with `--locked`, or name the binary's sources with --workspace.",
+        binary.display(),
+        visible.len()
+    ));
+    Ok(LinkedCrates {
+        version: version.to_owned(),
+        is_complete: false,
+        dependencies: visible.clone(),
+        crates: visible
+            .into_iter()
+            .map(|id| (id, Crate::default()))
+            .collect(),
+    })
+}
+
+/// The crates in the source paths of a binary's panic messages, which survive stripping. Most crates have one.
+fn visible_crates(binary: &Path) -> Result<BTreeSet<CrateId>, ImageError> {
+    const SOURCE_PATH: &str =
+        r"/registry/src/[[:alnum:]._-]+/[[:alnum:]_-]+-[0-9]+\.[0-9]+\.[[:alnum:].+-]+/";
+    let grep = Subprocess::new("grep").env("LC_ALL", "C");
+    let mut found = grep
+        .args(["-aoE", SOURCE_PATH])
+        .arg(binary)
+        .run_unchecked(None)?;
+    // Exit code 1 means no match.
+    if found.status.code() != Some(1) {
+        found = found.success()?;
+    }
+    let parse = |path: &str| {
+        let dir = path.rsplit('/').nth(1)?;
+        // A name has no dot, so the version starts at the last dash before the first one.
+        let dash = dir[..dir.find('.')?].rfind('-')?;
+        Some(CrateId {
+            name: dir[..dash].to_owned(),
+            version: dir[dash + 1..].to_owned(),
+        })
+    };
+    Ok(found.text().lines().filter_map(parse).collect())
+}
+
+/// The crates of one of this release's [`PROGRAMS`].
+fn built_in(program: &str) -> LinkedCrates {
+    let lock: LockFile = toml::from_str(LOCK_FILE).expect("cargo has read it");
+    let mut entries = BTreeMap::new();
+    for line in CRATE_LIST.lines().filter(|line| !line.starts_with('#')) {
+        let fields: Vec<&str> = line.split('|').map(str::trim).collect();
+        if let [key, licence, dependencies] = fields[..] {
+            let dependencies = dependencies.split(' ').filter_map(|id| id.split_once('@'));
+            let dependencies = dependencies.map(|(name, version)| CrateId {
+                name: name.to_owned(),
+                version: version.to_owned(),
+            });
+            entries.insert(key, (licence, dependencies.collect::<BTreeSet<_>>()));
         }
+    }
+    let entry = |key: &str| entries.get(key).expect("a test checks the list").clone();
+    let (_, dependencies) = entry(program);
+    let mut pending: Vec<CrateId> = dependencies.iter().cloned().collect();
+    let mut crates = BTreeMap::new();
+    while let Some(id) = pending.pop() {
+        if crates.contains_key(&id) {
+            continue;
+        }
+        let (licence, dependencies) = entry(&format!("{}@{}", id.name, id.version));
+        pending.extend(dependencies.iter().cloned());
+        let mut locked = lock.package.iter();
+        let locked = locked.find(|locked| locked.name == id.name && locked.version == id.version);
+        let found = Crate {
+            licence: (!licence.is_empty()).then(|| licence.to_owned()),
+            sha256: locked.and_then(|locked| locked.checksum.clone()),
+            dependencies,
+        };
+        crates.insert(id, found);
+    }
+    LinkedCrates {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        is_complete: true,
+        dependencies,
+        crates,
     }
 }
 
 /// Resolves the crates of each of `programs` in `workspace`, for a target such as x86_64-unknown-linux-gnu.
-pub(super) fn resolve_linked(
+fn resolve_linked(
     workspace: &Path,
     target: &str,
-    programs: &[&str],
-) -> Result<Vec<LinkedCrates>, ImageError> {
+    programs: [&str; 2],
+) -> Result<[LinkedCrates; 2], ImageError> {
     let manifest = workspace.join("Cargo.toml");
     let lock = workspace.join("Cargo.lock");
     if !lock.is_file() {
@@ -75,13 +190,13 @@ pub(super) fn resolve_linked(
     let lock: LockFile =
         toml::from_str(&text).map_err(|error| ImageError::invalid(&lock, error.to_string()))?;
     let graph = DependencyGraph::new(&metadata, &lock);
-    let found = programs.iter().map(|program| {
+    let [first, second] = programs.map(|program| {
         graph.linked(program).ok_or_else(|| {
             let message = format!("has no package {program}");
             ImageError::invalid(&manifest, message)
         })
     });
-    found.collect()
+    Ok([first?, second?])
 }
 
 #[derive(Deserialize)]
@@ -213,6 +328,7 @@ impl<'a> DependencyGraph<'a> {
         let dependencies = own.iter().flat_map(|id| self.registry_dependencies_of(id));
         Some(LinkedCrates {
             version: root.version.clone(),
+            is_complete: true,
             dependencies: dependencies.collect(),
             crates,
         })
@@ -247,22 +363,96 @@ impl<'a> DependencyGraph<'a> {
 mod tests {
     use super::*;
 
-    fn workspace() -> std::path::PathBuf {
+    fn workspace() -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
+    }
+
+    fn crate_list(linked: &[LinkedCrates; 2]) -> String {
+        let key = |id: &CrateId| format!("{}@{}", id.name, id.version);
+        let line = |name: &str, licence: &str, dependencies: &BTreeSet<CrateId>| {
+            let dependencies: Vec<String> = dependencies.iter().map(key).collect();
+            let line = format!("{name} | {licence} | {}", dependencies.join(" "));
+            format!("{}\n", line.trim_end())
+        };
+        let mut text =
+            "# The crates of this release, for the SBOM: crate | licence | dependencies\n\
+            # Generated by `UPDATE_GOLDEN=1 cargo test -p provision-image crate_list`.\n"
+                .to_owned();
+        for (program, linked) in PROGRAMS.iter().zip(linked) {
+            text += &line(program, env!("CARGO_PKG_LICENSE"), &linked.dependencies);
+        }
+        let crates: BTreeMap<_, _> = linked.iter().flat_map(|linked| &linked.crates).collect();
+        for (id, found) in crates {
+            let licence = found.licence.as_deref().unwrap_or_default();
+            text += &line(&key(id), licence, &found.dependencies);
+        }
+        text
+    }
+
+    #[test]
+    fn built_in_crate_list_matches_cargo_metadata() {
+        let resolve = |architecture: Architecture| {
+            resolve_linked(&workspace(), architecture.rust_target(), PROGRAMS).expect("cargo runs")
+        };
+        let resolved = resolve(Architecture::Amd64);
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates.txt");
+            return fs::write(path, crate_list(&resolved)).expect("it can be written");
+        }
+        assert!(
+            CRATE_LIST == crate_list(&resolved),
+            "crates.txt is outdated: UPDATE_GOLDEN=1 updates it"
+        );
+        assert_eq!(PROGRAMS.map(built_in), resolved);
+        // One list serves both architectures.
+        for (arm, amd) in resolve(Architecture::Arm64).iter().zip(&resolved) {
+            let missing = arm.crates.keys().find(|id| !amd.crates.contains_key(id));
+            assert_eq!(missing, None);
+        }
+    }
+
+    #[test]
+    fn binary_from_other_sources_gets_only_its_visible_crates() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let expected = built_in("provision");
+        let own = &*expected.version;
+        let known = expected.crates.keys().next().expect("there are some");
+        let known = format!("{}-{}", known.name, known.version);
+        let other = "md-5-0.0.1-rc.1+spec-1.1";
+        for (version, source, is_complete) in [
+            (own, &*known, true),
+            ("0.0.0", &known, false),
+            (own, other, false),
+        ] {
+            let binary = dir.path().join(format!("{version}-{source}"));
+            let script = format!(
+                "#!/bin/sh\necho provision {version} # /registry/src/index-1/{source}/src/lib.rs\n"
+            );
+            // Another process writes the script, so that no forked test thread holds it open.
+            let write = Subprocess::new("sh").args(["-c", "cat >$0 && chmod +x $0"]);
+            write.arg(&binary).input(script).run().expect("sh runs");
+            let found = verify(&binary, expected.clone()).expect("it runs");
+            if is_complete {
+                assert_eq!(found, expected);
+                continue;
+            }
+            assert_eq!((found.is_complete, &*found.version), (false, version));
+            let listed = found.crates.keys().map(|id| (&*id.name, &*id.version));
+            let listed: Vec<_> = listed.collect();
+            assert_eq!(listed.len(), 1);
+            assert_eq!(source == other, listed == [("md-5", "0.0.1-rc.1+spec-1.1")]);
+        }
     }
 
     /// Runs on the Holdfast workspace itself, because some of its dependencies are known.
     #[test]
     fn build_and_dev_dependencies_are_excluded() {
-        let found = resolve_linked(
+        let [provision, server] = &resolve_linked(
             &workspace(),
             "x86_64-unknown-linux-gnu",
-            &["provision", "holdfast"],
+            ["provision", "holdfast"],
         )
         .expect("this workspace has both");
-        let [provision, server] = &found[..] else {
-            panic!("two were asked for");
-        };
         assert_eq!(provision.version, env!("CARGO_PKG_VERSION"));
         let has =
             |linked: &LinkedCrates, name: &str| linked.crates.keys().any(|id| id.name == name);
@@ -290,13 +480,13 @@ mod tests {
     #[test]
     fn missing_package_or_workspace_is_reported() {
         let target = "x86_64-unknown-linux-gnu";
-        let error = resolve_linked(&workspace(), target, &["nobody"]).expect_err("there is none");
+        let error = resolve_linked(&workspace(), target, ["nobody"; 2]).expect_err("there is none");
         assert!(
             error.to_string().contains("has no package nobody"),
             "{error}"
         );
-        let error = resolve_linked(Path::new("/nowhere"), target, &["provision"])
-            .expect_err("no directory");
+        let error =
+            resolve_linked(Path::new("/nowhere"), target, PROGRAMS).expect_err("no directory");
         assert!(error.to_string().contains("--workspace"), "{error}");
     }
 }

@@ -37,6 +37,8 @@ pub(crate) enum ImageError {
          packaging/tools/install-packages installs all of them"
     )]
     ToolNotInstalled { program: String },
+    #[error("Packer has no QEMU plugin: run `packer plugins install github.com/hashicorp/qemu`")]
+    PluginNotInstalled,
     /// A program ran and failed.
     #[error("`{command}` ended with {status}; its last lines:\n{tail}")]
     Tool {

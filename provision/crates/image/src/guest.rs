@@ -1,4 +1,4 @@
-//! Access to a running guest: commands over SSH with a dedicated key, and key-value requests through etcdctl.
+//! Access to a running guest: commands over SSH with a dedicated key, and key-value requests through a client binary.
 
 use std::fs;
 use std::io::Write;
@@ -165,16 +165,16 @@ impl Guest {
     }
 }
 
-/// A key-value client that runs etcdctl.
+/// A key-value client that runs etcdctl, or holdfast, whose `put` and `get` have the same syntax.
 #[derive(Debug, Clone)]
-pub(super) struct EtcdctlClient {
+pub(super) struct KvClient {
     program: PathBuf,
     endpoint: String,
     /// Directory with `ca.crt`, `client.crt` and `client.key`, for a server with TLS.
     certificates: Option<PathBuf>,
 }
 
-impl EtcdctlClient {
+impl KvClient {
     pub(super) fn new(program: &Path, port: u16) -> Self {
         Self {
             program: program.to_owned(),
@@ -219,7 +219,9 @@ impl EtcdctlClient {
     }
 
     fn request(&self, arguments: &[&str]) -> Subprocess {
-        let mut tool = Subprocess::new(&self.program).env("ETCDCTL_API", "3");
+        let mut tool = Subprocess::new(&self.program)
+            .env("ETCDCTL_API", "3")
+            .args(arguments);
         if let Some(dir) = &self.certificates {
             for (flag, name) in [
                 ("--cacert", "ca.crt"),
@@ -230,7 +232,6 @@ impl EtcdctlClient {
             }
         }
         tool.args(["--endpoints", &self.endpoint, "--command-timeout=20s"])
-            .args(arguments)
             .timeout(REQUEST_TIMEOUT)
     }
 }

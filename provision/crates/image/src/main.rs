@@ -20,6 +20,7 @@ mod description;
 mod diff;
 mod digest;
 mod error;
+mod finish;
 mod guest;
 mod health;
 mod lock;
@@ -27,6 +28,7 @@ mod machine;
 mod manifest;
 mod offline_image;
 mod package;
+mod packer;
 mod progress;
 mod provenance;
 mod remove;
@@ -79,6 +81,9 @@ enum Invocation {
     /// Build the Debian packages from the request that `provision package` passes on standard input
     #[command(hide = true)]
     Package,
+    /// Turn the disk that Packer has built into an image; the template's post-processor runs this
+    #[command(hide = true)]
+    Finish(finish::FinishArguments),
 }
 
 fn main() -> ExitCode {
@@ -90,6 +95,7 @@ fn main() -> ExitCode {
                     command::run(command, &output)
                 }
                 Invocation::Package => package::run(&output),
+                Invocation::Finish(arguments) => finish::run(arguments),
             };
             output.final_exit(match result {
                 Ok(()) => Exit::Done,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use serde_json::Value;
 use super::base::SECTOR_BYTES;
 use super::content::PartitionReader;
 use super::error::{ImageError, file_error};
+use super::remove::remove;
 use super::subprocess::Subprocess;
 use provision_base::checks::{Entry, FileSystemView};
 
@@ -70,6 +72,23 @@ impl OfflineImage {
         let kernel = to.join("vmlinuz");
         self.debugfs(&format!("dump \"/boot/{name}\" \"{}\"", kernel.display()))?;
         Ok(Some(kernel))
+    }
+
+    /// Copies a binary from `/usr/bin` into the directory `to`.
+    pub(super) fn extract_program(&self, name: &str, to: &Path) -> Result<PathBuf, ImageError> {
+        let copy = to.join(name);
+        // debugfs exits with 0 even if it fails, so an earlier copy must not remain.
+        remove(&copy)?;
+        self.debugfs(&format!("dump \"/usr/bin/{name}\" \"{}\"", copy.display()))?;
+        fs::set_permissions(&copy, fs::Permissions::from_mode(0o755))
+            .map_err(file_error("extract from the image", &copy))?;
+        Ok(copy)
+    }
+
+    /// The virtual size of the disk.
+    pub(super) fn disk_bytes(&self) -> Result<u64, ImageError> {
+        let metadata = fs::metadata(&self.raw).map_err(file_error("look at", &self.raw))?;
+        Ok(metadata.len())
     }
 
     /// Opens the root file system for in-process reading.
@@ -210,6 +229,7 @@ mod tests {
     /// The paths, owners and modes of files in a small image are read back unchanged.
     #[test]
     fn image_files_are_readable_without_booting() {
+        prerequisites::require!("mke2fs", "debugfs", "sfdisk", "qemu-img");
         let dir = tempfile::tempdir().expect("a directory can be made");
         let tree = dir.path().join("tree");
         for (path, text) in [

@@ -91,6 +91,16 @@ pub(super) fn skip(phase: &'static str, what: impl Display) {
     print_line(&format!("{}  {phase:<9}  {what}", coloured("skip")));
 }
 
+/// Reports a fact that is not a step.
+pub(super) fn note(phase: &'static str, what: impl Display) {
+    print_line(&format!("{}  {phase:<9}  {what}", coloured("note")));
+}
+
+/// Reports a problem that does not stop the work.
+pub(super) fn warn(what: impl Display) {
+    print_line(&format!("{}  {what}", coloured("WARNING")));
+}
+
 /// Prints a line to stderr.
 pub(super) fn print_line(line: &str) {
     // A write error on stderr cannot be reported anywhere.
@@ -101,6 +111,7 @@ fn coloured(status: &str) -> String {
     let colour = match status {
         "ok" => "32",
         "FAIL" => "31",
+        "WARNING" => "33",
         _ => "2",
     };
     if std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none() {

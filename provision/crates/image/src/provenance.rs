@@ -68,6 +68,15 @@ impl ImageArtifacts {
         self.with_suffix(format.name())
     }
 
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The digest of the inputs from which `provision image build` made the image.
+    pub(super) fn stamp(&self) -> PathBuf {
+        self.with_suffix("stamp")
+    }
+
     pub(super) fn manifest(&self) -> PathBuf {
         self.with_suffix("manifest.json")
     }
@@ -234,6 +243,7 @@ mod tests {
 
     #[test]
     fn signed_image_verifies_with_standard_tools_too() {
+        prerequisites::require!("ssh-keygen");
         let released = released();
         let verified = released.artifacts.verify(Some(&released.signers));
         let expected = VerifiedImage {
@@ -256,6 +266,7 @@ mod tests {
 
     #[test]
     fn any_modified_byte_is_detected() {
+        prerequisites::require!("ssh-keygen");
         for format in ["qcow2", "manifest.json", "cdx.json"] {
             let released = released();
             let path = released.artifacts.with_suffix(format);
@@ -276,6 +287,7 @@ mod tests {
 
     #[test]
     fn signature_needs_known_signer_and_namespace() {
+        prerequisites::require!("ssh-keygen");
         let released = released();
         let other = tempfile::tempdir().expect("a directory can be made");
         let stranger = SshKey::load_or_generate(other.path()).expect("ssh-keygen runs");
@@ -301,6 +313,7 @@ mod tests {
 
     #[test]
     fn image_without_a_checksum_is_rejected() {
+        prerequisites::require!("ssh-keygen");
         let released = released();
         fs::write(released.artifacts.image(ImageFormat::Raw), "x").expect("it can be written");
         released.check_rejected(Some(&released.signers), "does not name holdfast-x.raw");
@@ -312,6 +325,7 @@ mod tests {
 
     #[test]
     fn rewriting_checksums_removes_the_signature() {
+        prerequisites::require!("ssh-keygen");
         let released = released();
         let image = released.artifacts.image(ImageFormat::Qcow2);
         released

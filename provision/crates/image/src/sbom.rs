@@ -22,6 +22,15 @@ pub(super) struct Sbom {
     metadata: Metadata,
     components: Vec<Component>,
     dependencies: Vec<Dependency>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    compositions: Vec<Composition>,
+}
+
+/// States that the dependencies of some components are not fully known.
+#[derive(Debug, Serialize)]
+struct Composition {
+    aggregate: &'static str,
+    dependencies: [String; 1],
 }
 
 #[derive(Debug, Serialize)]
@@ -92,8 +101,15 @@ pub(super) fn describe(
     let mut components = Vec::new();
     let mut dependencies = Vec::new();
     let mut parts = Vec::new();
+    let mut compositions = Vec::new();
     for (name, program, linked) in programs {
         let component = program_component(name, program, linked);
+        if !linked.is_complete {
+            compositions.push(Composition {
+                aggregate: "incomplete",
+                dependencies: [component.reference.clone()],
+            });
+        }
         parts.push(component.reference.clone());
         dependencies.push(Dependency {
             reference: component.reference.clone(),
@@ -140,6 +156,7 @@ pub(super) fn describe(
         },
     );
     Sbom {
+        compositions,
         bom_format: "CycloneDX",
         spec_version: "1.5",
         serial_number: serial_number(&manifest.sha256()),
@@ -305,6 +322,7 @@ mod tests {
         };
         LinkedCrates {
             version: version.to_owned(),
+            is_complete: needs.len() > 1,
             crates: needs.iter().map(|id| (id.clone(), described(id))).collect(),
             dependencies: needs,
         }
@@ -397,6 +415,13 @@ mod tests {
             dependencies[0]["dependsOn"].as_array().map(Vec::len),
             Some(3)
         );
+    }
+
+    #[test]
+    fn incomplete_crate_list_is_marked() {
+        let expected =
+            json!([{ "aggregate": "incomplete", "dependencies": ["program:provision@0.1.0"] }]);
+        assert_eq!(sample_sbom()["compositions"], expected);
     }
 
     #[test]

@@ -196,7 +196,11 @@ impl Subprocess {
 
     fn spawn(&self) -> Result<Child, ImageError> {
         let mut command = Command::new(&self.program);
+        // debugfs and sfdisk are in /usr/sbin, which Debian leaves out of the PATH of ordinary users.
+        let mut path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin".into());
+        path.push(":/usr/sbin");
         command
+            .env("PATH", path)
             .args(&self.arguments)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(if self.input.is_empty() {

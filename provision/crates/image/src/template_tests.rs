@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::guest::SshKey;
+use super::packer::{self, PreparedInputs};
 use super::subprocess::{CommandOutput, Subprocess};
 
 fn repository() -> PathBuf {
@@ -39,6 +40,16 @@ impl DummyInputs {
         });
         let path = dir.path().join("account.json");
         fs::write(path, account.to_string()).expect("it can be written");
+        let base = dir.path().join("base");
+        let prepared = PreparedInputs {
+            files: vec![base.clone()],
+            images: repository().join("images"),
+            base_image: base,
+            base_checksum: format!("sha256:{}", "0".repeat(64)),
+            accelerator: "kvm".to_owned(),
+            ..PreparedInputs::default()
+        };
+        prepared.write(dir.path()).expect("it can be written");
         Self { dir }
     }
 
@@ -48,25 +59,24 @@ impl DummyInputs {
 
     /// Runs `packer validate` on a template, with these inputs and further arguments.
     fn validate(&self, template: &str, image: &str, more: &[String]) -> CommandOutput {
-        let mut variables = vec![
-            ("holdfast_binary", self.path("holdfast")),
-            ("provision_binary", self.path("provision")),
-        ];
-        if template == "packer/image" {
-            variables.push(("base_image", self.path("base")));
-            variables.push(("ssh_key", self.path("key")));
-            variables.push(("output_dir", self.path("output")));
-        }
         let repository = repository();
+        let variables = if template == "packer/image" {
+            vec![("inputs", self.path("")), ("image", image.to_owned())]
+        } else {
+            let profile = repository.join("images").join(image).join("provision.toml");
+            vec![
+                ("holdfast_binary", self.path("holdfast")),
+                ("provision_binary", self.path("provision")),
+                ("provision_file", profile.display().to_string()),
+                ("image_name", format!("holdfast-{image}")),
+            ]
+        };
         let given = variables
             .into_iter()
             .map(|(name, value)| format!("-var={name}={value}"));
-        let profile = repository.join("images").join(image).join("provision.toml");
         Subprocess::new("packer")
             .args(["validate", "-machine-readable"])
             .args(given)
-            .arg(format!("-var=provision_file={}", profile.display()))
-            .arg(format!("-var=image_name=holdfast-{image}"))
             .args(more)
             .arg(repository.join(template))
             .env("CHECKPOINT_DISABLE", "1")
@@ -87,16 +97,64 @@ fn var_file(name: &str) -> String {
 }
 
 #[test]
-fn image_and_cloud_templates_share_programs_file() {
-    let read = |dir: &str| {
-        let path = repository().join(dir).join("programs.pkr.hcl");
-        std::fs::read_to_string(path).expect("it can be read")
+fn missing_input_gives_one_message_that_names_the_command() {
+    prerequisites::require!("packer", "openssl", "ssh-keygen");
+    for missing in ["inputs.json", "base"] {
+        let inputs = DummyInputs::new();
+        fs::remove_file(inputs.path(missing)).expect("it is there");
+        let outcome = inputs.validate("packer/image", "single", &[]);
+        let printed = outcome.text();
+        assert!(!outcome.status.success());
+        assert_eq!(printed.matches("Error: ").count(), 1, "{printed}");
+        assert!(printed.contains("`make image-inputs`"), "{printed}");
+    }
+}
+
+#[test]
+fn image_template_takes_prepared_values_unless_variables_replace_them() {
+    prerequisites::require!("packer", "openssl", "ssh-keygen");
+    let inputs = DummyInputs::new();
+    let check = |variables: &[&str], expected: &[(&str, &str)]| {
+        let inspect = packer::command().arg("inspect");
+        let printed = inspect
+            .arg(format!("-var=inputs={}", inputs.path("")))
+            .args(variables.iter().map(|variable| format!("-var={variable}")))
+            .arg(repository().join("packer/image"))
+            .run()
+            .expect("packer runs")
+            .text();
+        for (name, value) in expected {
+            let line = format!("local.{name}: \"{value}\"");
+            assert!(printed.contains(&line), "{line}\n{printed}");
+        }
     };
-    assert_eq!(read("packer/image"), read("packer/cloud"));
+    check(
+        &[],
+        &[
+            ("image_name", "holdfast-single"),
+            ("cpu_model", "host"),
+            ("base_image", &inputs.path("base")),
+        ],
+    );
+    let other = inputs.path("firmware");
+    check(
+        &[
+            "image=cluster",
+            "accelerator=tcg",
+            &format!("base_image={other}"),
+        ],
+        &[
+            ("image_name", "holdfast-cluster"),
+            ("accelerator", "tcg"),
+            ("base_image", &other),
+            ("base_checksum", "none"),
+        ],
+    );
 }
 
 #[test]
 fn every_template_is_valid_for_every_architecture_and_image() {
+    prerequisites::require!("packer", "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
     let firmware = format!("-var=firmware={}", inputs.path("firmware"));
     let project = "-var=google_project=no-such-project".to_owned();
@@ -125,6 +183,7 @@ fn every_template_is_valid_for_every_architecture_and_image() {
 
 #[test]
 fn invalid_variables_fail_validation() {
+    prerequisites::require!("packer", "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
     for (template, wrong, message) in [
         (
@@ -143,8 +202,9 @@ fn invalid_variables_fail_validation() {
         (
             "packer/image",
             "holdfast_binary=/nowhere",
-            "make image-inputs",
+            "holdfast_binary is missing",
         ),
+        ("packer/image", "image=double", "must be single"),
     ] {
         let outcome = inputs.validate(template, "single", &[format!("-var={wrong}")]);
         assert!(!outcome.status.success(), "{template} {wrong}");
@@ -195,6 +255,7 @@ fn var_files_set_only_declared_variables() {
 
 #[test]
 fn templates_are_formatted() {
+    prerequisites::require!("packer");
     for dir in [
         "packer/image",
         "packer/cloud",

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{BootTest, RunningGuest, failed};
 use crate::budget::BootTime;
 use crate::error::{ImageError, file_error};
-use crate::guest::{EtcdctlClient, Guest};
+use crate::guest::{Guest, KvClient};
 use crate::machine::{ExtraDisk, Firmware, PrivateNetwork, free_port};
 use crate::offline_image::OfflineImage;
 use crate::progress::Step;
@@ -60,7 +60,7 @@ impl BootTest<'_> {
         action: impl FnOnce() -> Result<(T, String), ImageError>,
     ) -> Option<T> {
         let start_time = clock::now();
-        let step = Step::start(PART, name);
+        let step = Step::start(PART, format!("Testing: {name}"));
         let result = action();
         step.finish(&result);
         let (value, found) = match result {
@@ -142,7 +142,7 @@ impl BootTest<'_> {
         }
         let guest = started.guest.clone();
         let log = started.machine.plan().serial_log();
-        let mut step = Step::start(PART, "reads the console");
+        let mut step = Step::start(PART, "Reading the console");
         let limit = self.accelerator.boot_timeout();
         let console_result = started.machine.wait(&mut step, UNCONFIGURED, limit, || {
             let printed = fs::read(&log).unwrap_or_default();
@@ -296,7 +296,7 @@ impl BootTest<'_> {
         self.step("the members bootstrap a cluster with TLS", || {
             fetch_certificates(&first, &dir)?;
             for member in members.iter_mut() {
-                member.client = EtcdctlClient::with_tls(&etcdctl, member.client_port, &dir);
+                member.client = KvClient::with_tls(&etcdctl, member.client_port, &dir);
                 wait_for_response(member, limit)?;
             }
             Ok(((), String::new()))
@@ -311,7 +311,7 @@ impl BootTest<'_> {
         let guest = member.guest.clone();
         self.step("the first boot ends", || {
             let done = ["test", "-e", paths::FIRST_BOOT_DONE];
-            let mut step = Step::start(PART, "waits for the marker file");
+            let mut step = Step::start(PART, "Waiting for the first boot to finish");
             let poll = || guest.try_text(&done);
             let found = member
                 .machine
@@ -408,7 +408,7 @@ impl BootTest<'_> {
         let dir = self.work.join("certificates");
         let etcdctl = self.plan.etcdctl.clone();
         self.step("a new host with that disk is the same member", || {
-            rebuilt.client = EtcdctlClient::with_tls(&etcdctl, rebuilt.client_port, &dir);
+            rebuilt.client = KvClient::with_tls(&etcdctl, rebuilt.client_port, &dir);
             wait_for_response(&mut rebuilt, limit * 2)?;
             expect_value(&rebuilt, "of all")?;
             match rebuilt.client.member_id()? {
@@ -511,7 +511,7 @@ fn make_seed(seed: &Path, files: &[(&str, &str)]) -> Result<(), ImageError> {
 
 fn wait_for_response(member: &mut RunningGuest, limit: Duration) -> Result<(), ImageError> {
     let client = member.client.clone();
-    let mut step = Step::start(PART, format!("waits for {}", member.part));
+    let mut step = Step::start(PART, format!("Waiting for {}", member.part));
     member
         .machine
         .wait(&mut step, "the member answered", limit, || {

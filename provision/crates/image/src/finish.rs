@@ -1,0 +1,245 @@
+//! The steps after Packer: compression, manifest, SBOM, checksums and signature.
+//!
+//! The template's post-processor runs them, so `packer build` and `provision image build` have the same result.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use provision_base::clock;
+
+use super::architecture::Architecture;
+use super::bake::needed_libc;
+use super::crates;
+use super::description::ImageDescription;
+use super::digest;
+use super::error::{ImageError, file_error};
+use super::lock::DirLock;
+use super::manifest::{self, BinaryInfo, ImageFile, ImageFormat, Manifest};
+use super::offline_image::OfflineImage;
+use super::packer::{FinishOptions, PreparedInputs};
+use super::progress::Step;
+use super::provenance::ImageArtifacts;
+use super::remove::remove;
+use super::sbom;
+use super::subprocess::Subprocess;
+
+const COMPRESS_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// What the template passes to its post-processor.
+#[derive(Debug, Args)]
+pub(super) struct FinishArguments {
+    /// The directory of the prepared inputs
+    #[arg(long)]
+    pub(super) inputs: PathBuf,
+    /// The directory of the image description
+    #[arg(long)]
+    pub(super) image: PathBuf,
+    /// The name of the image
+    #[arg(long)]
+    pub(super) name: String,
+    /// The disk that Packer started from
+    #[arg(long)]
+    pub(super) base: PathBuf,
+    /// The disk that Packer built
+    #[arg(long)]
+    pub(super) disk: PathBuf,
+    /// The directory for the results
+    #[arg(long)]
+    pub(super) out: PathBuf,
+}
+
+/// Turns Packer's disk into an image with its metadata files.
+pub(super) fn run(arguments: &FinishArguments) -> Result<(), ImageError> {
+    let FinishArguments {
+        inputs, name, out, ..
+    } = arguments;
+    let prepared = PreparedInputs::read(inputs)?;
+    let mut description = ImageDescription::read(&arguments.image)?;
+    if arguments.base == prepared.base_image {
+        let libc = needed_libc(&[&inputs.join("holdfast"), &inputs.join("provision")]);
+        description = description.select_system(libc)?;
+        if description.system.name != prepared.system {
+            let message = format!(
+                "needs the base system {}, but the inputs have {}; run `provision image inputs --image {}`",
+                description.system.name,
+                prepared.system,
+                arguments.image.display()
+            );
+            return Err(ImageError::invalid(&arguments.image, message));
+        }
+    }
+    let work = work_dir(inputs, name);
+    let _lock = DirLock::acquire(&work)?;
+    fs::create_dir_all(out).map_err(file_error("create", out))?;
+    let artifacts = ImageArtifacts::new(out, name);
+    remove(&artifacts.stamp())?;
+    remove(&artifacts.sums())?;
+    compress(
+        &description,
+        &arguments.disk,
+        &artifacts.image(ImageFormat::Qcow2),
+    )?;
+    remove(&artifacts.image(ImageFormat::Raw))?;
+    // This includes the disks of builds that were killed.
+    for entry in fs::read_dir(&work)
+        .map_err(file_error("list", &work))?
+        .flatten()
+    {
+        if entry.path().is_dir() {
+            remove(&entry.path())?;
+        }
+    }
+    complete(&artifacts, &prepared.options, &work)
+}
+
+/// The scratch directory for an image. The template keeps its disks in subdirectories.
+pub(super) fn work_dir(inputs: &Path, name: &str) -> PathBuf {
+    inputs.join("packer").join(name)
+}
+
+/// Adds the missing files to a compressed image: the raw image, the metadata, the signature.
+pub(super) fn complete(
+    artifacts: &ImageArtifacts,
+    options: &FinishOptions,
+    work: &Path,
+) -> Result<(), ImageError> {
+    let raw = artifacts.image(ImageFormat::Raw);
+    if options.raw && !raw.exists() {
+        remove(&artifacts.sums())?;
+        unpack(&artifacts.image(ImageFormat::Qcow2), &raw)?;
+    }
+    if !artifacts.is_complete() {
+        write_provenance(artifacts, options.workspace.as_deref(), work)?;
+    }
+    if let Some(key) = &options.signing_key {
+        let step = Step::start("bake", "Signing the checksums");
+        step.done(artifacts.sign(key)?.display());
+    }
+    Ok(())
+}
+
+/// The name of `image` while it is written.
+pub(super) fn partial(image: &Path) -> PathBuf {
+    image.with_extension("part")
+}
+
+/// Fails if the [`partial`] file of `image` exceeds the size budget.
+pub(super) fn check_budget(description: &ImageDescription, image: &Path) -> Result<(), ImageError> {
+    let bytes = file_size(&partial(image))?;
+    let checked = description.budget.check_file_size(&description.name, bytes);
+    checked.map(drop)
+}
+
+/// Compresses `disk` into `image`. An image that exceeds its size budget is left as a `.part` file for inspection.
+fn compress(description: &ImageDescription, disk: &Path, image: &Path) -> Result<(), ImageError> {
+    let part = partial(image);
+    Subprocess::new("qemu-img")
+        .args([
+            "convert",
+            "-c",
+            "-O",
+            "qcow2",
+            "-o",
+            "compression_type=zstd",
+        ])
+        .arg(disk)
+        .arg(&part)
+        .timeout(COMPRESS_TIMEOUT)
+        .run_step(Step::start("bake", "Compressing the image"))?;
+    check_budget(description, image)?;
+    // Rename instead of overwriting: a guest may still be running from the old file.
+    fs::rename(&part, image).map_err(file_error("rename", &part))
+}
+
+fn unpack(image: &Path, raw: &Path) -> Result<(), ImageError> {
+    let part = partial(raw);
+    Subprocess::new("qemu-img")
+        .args(["convert", "-O", "raw"])
+        .arg(image)
+        .arg(&part)
+        .timeout(COMPRESS_TIMEOUT)
+        .run_step(Step::start("bake", "Converting the image to raw"))?;
+    fs::rename(&part, raw).map_err(file_error("rename", &part))
+}
+
+/// Describes the content of the image itself, because the template's variables can replace any input.
+fn write_provenance(
+    artifacts: &ImageArtifacts,
+    workspace: Option<&Path>,
+    work: &Path,
+) -> Result<(), ImageError> {
+    let step = Step::start("bake", "Writing the manifest and the SBOM");
+    let image = artifacts.image(ImageFormat::Qcow2);
+    let content = OfflineImage::open(&image, work)?;
+    let binaries = [
+        content.extract_program("holdfast", work)?,
+        content.extract_program("provision", work)?,
+    ];
+    let [server, provisioner] = crates::of_binaries(&binaries, workspace)?;
+    let mut files = Vec::new();
+    let mut sums = Vec::new();
+    for format in [ImageFormat::Qcow2, ImageFormat::Raw] {
+        let path = artifacts.image(format);
+        if path.exists() {
+            let sha256 = digest::of_file(&path)?;
+            files.push(ImageFile {
+                file: format!("{}.{}", artifacts.name(), format.name()),
+                format,
+                sha256: sha256.clone(),
+                bytes: file_size(&path)?,
+            });
+            sums.push((path, sha256));
+        }
+    }
+    let release = content.read_text("/usr/lib/os-release")?;
+    let suite = release
+        .lines()
+        .find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+    let suite = suite
+        .ok_or_else(|| ImageError::invalid(&image, "its os-release has no VERSION_CODENAME"))?;
+    let manifest = Manifest {
+        schema: 2,
+        name: artifacts.name().to_owned(),
+        files,
+        disk_bytes: content.disk_bytes()?,
+        suite: suite.to_owned(),
+        architecture: Architecture::HOST.debian().to_owned(),
+        created: clock::unix_seconds(),
+        server: program(&binaries[0])?,
+        provisioner: program(&binaries[1])?,
+        packages: manifest::packages(&content.read_text("/var/lib/dpkg/status")?),
+    };
+    binaries.iter().try_for_each(|binary| remove(binary))?;
+    let sbom = sbom::describe(&manifest, &server, &provisioner);
+    for (path, text) in [
+        (artifacts.manifest(), manifest.json()),
+        (artifacts.sbom(), sbom.json()),
+    ] {
+        fs::write(&path, text).map_err(file_error("write", &path))?;
+    }
+    artifacts.write_sums(&sums)?;
+    step.done(format!(
+        "{} packages, {} crates in holdfast, {} in provision",
+        manifest.packages.len(),
+        server.crates.len(),
+        provisioner.crates.len()
+    ));
+    Ok(())
+}
+
+fn program(path: &Path) -> Result<BinaryInfo, ImageError> {
+    let version_output = Subprocess::new(path).arg("--version").run()?.text();
+    Ok(BinaryInfo {
+        version: version_output.lines().next().unwrap_or_default().to_owned(),
+        sha256: digest::of_file(path)?,
+        bytes: file_size(path)?,
+    })
+}
+
+fn file_size(path: &Path) -> Result<u64, ImageError> {
+    Ok(fs::metadata(path)
+        .map_err(file_error("look at", path))?
+        .len())
+}
