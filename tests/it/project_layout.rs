@@ -1,6 +1,6 @@
 //! Checks the rules of the workspace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -179,13 +179,16 @@ fn unsafe_code_is_confined_to_one_file() {
 #[test]
 fn every_entry_in_the_list_of_long_running_tests_exists() {
     let lines = rust_lines();
+    let functions: BTreeSet<&str> = lines
+        .iter()
+        .filter_map(|(_, _, line)| line.split_once("fn ")?.1.split('(').next())
+        .collect();
     let list = read(&checkout().join("tests/long"));
     let names = list
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'));
     for name in names {
-        let function = format!("fn {}(", name.rsplit("::").next().unwrap_or(name));
-        let exists = lines.iter().any(|(_, _, line)| line.contains(&function));
+        let exists = functions.contains(name.rsplit("::").next().unwrap_or(name));
         assert!(exists, "tests/long: there is no test {name}");
     }
 }

@@ -10,9 +10,9 @@ use prerequisites::{Need, Prerequisite, available, etcd_dir};
 pub enum EtcdVersion {
     /// From Debian 12; it has no etcdutl.
     V3_4,
-    /// The newest version in Debian.
+    /// Built from its published modules, like all later ones.
     V3_5,
-    /// Built from its published modules, like 3.7.
+    /// The previous release.
     V3_6,
     /// The newest release.
     V3_7,
