@@ -8,8 +8,7 @@ use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::check::{FixMode, run_fixes};
 use crate::commands::shared::first_boot::write;
 use crate::commands::shared::prepare::{Configuration, WhenMissing, configuration, lock_host};
-use crate::facts::recorded_state;
-use crate::host::{HostError, RealHost, attach_data_disk, remove_if_present};
+use crate::host::{Host, HostError, RealHost, attach_data_disk, remove_if_present};
 use crate::output::Output;
 use crate::paths;
 use crate::spec::{ByteSize, Cluster};
@@ -17,11 +16,11 @@ use crate::spec::{ByteSize, Cluster};
 /// The file with the quota, in [`paths::IMAGE_LAYERS`]. Its name sorts first, so that every other file overrides it.
 const QUOTA_FILE: &str = "00-machine.toml";
 
-/// Tunes the host, unless it has run a server: an operator may have set it up after a failed first boot.
+/// Tunes the host, unless it is set up already, perhaps by an operator after a failed first boot. In an image, the
+/// server's unit is disabled.
 pub(super) fn tune(global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
     let _lock = lock_host(global)?;
-    let state = recorded_state(&RealHost::open(None)?)?;
-    if state.server_started_with.is_some() || state.cluster.is_some() {
+    if RealHost::open(None)?.unit(paths::SERVER_UNIT)?.enabled {
         return Ok(());
     }
     // The machine or the configuration may have changed since an earlier attempt.
