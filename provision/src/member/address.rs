@@ -70,19 +70,6 @@ impl MemberAddress {
         MemberAddress { url, tls }
     }
 
-    /// The flags for etcdctl to connect to this address.
-    pub(crate) fn etcdctl_flags(&self) -> String {
-        let mut flags = format!("--endpoints={}", self.url);
-        if let Some(TlsFiles { ca_file, pair }) = &self.tls {
-            flags.push_str(&format!(" --cacert={}", ca_file.display()));
-            if let Some((certificate, key)) = pair {
-                let (certificate, key) = (certificate.display(), key.display());
-                flags.push_str(&format!(" --cert={certificate} --key={key}"));
-            }
-        }
-        flags
-    }
-
     /// The TLS configuration for a client; `None` without TLS.
     ///
     /// # Errors

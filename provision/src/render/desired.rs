@@ -54,7 +54,7 @@ pub(crate) enum FileRole {
     KernelSettings,
     /// The file takes effect at the next boot.
     NextBoot,
-    /// The file is not used on this host; the monitoring system fetches it.
+    /// No service of this host uses the file; the monitoring system or command-line tools read it.
     Exported,
 }
 
@@ -217,6 +217,12 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
             templates::cluster_environment(spec)?,
             SERVICE_READABLE,
             FileRole::FirstStart,
+        ),
+        file(
+            paths::CLIENT_FILE,
+            templates::client_environment(spec)?,
+            PUBLIC,
+            FileRole::Exported,
         ),
         file(
             paths::SYSCTL_FILE,

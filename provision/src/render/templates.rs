@@ -5,8 +5,9 @@ use askama::Template;
 use super::desired::{DesiredDir, DesiredUnit, RenderError};
 use super::quote::HostNamedText;
 use crate::spec::{
-    AdvertisedUrl, Alerts, Backup, Checks, Cluster, Compaction, DataDisk, Defrag, Drill, HttpUrl,
-    NodeName, Profile, Resources, Spec, StartMode, TimeSpan, Tls, TlsMode,
+    AbsolutePath, AdvertisedUrl, Alerts, Backup, Checks, Cluster, Compaction, DataDisk, Defrag,
+    Drill, HttpUrl, LeafRole, NodeName, Profile, Resources, Spec, StartMode, TimeSpan, Tls,
+    TlsMode,
 };
 
 /// Kernel settings, the same for every configuration. Swappiness is low, so that the kernel drops page cache rather
@@ -87,6 +88,17 @@ struct Environment<'a> {
     tls: Option<TlsVariables<'a>>,
     /// The environment variables for server flags that have no dedicated configuration key.
     flags: Vec<(String, &'a str)>,
+}
+
+#[derive(Template)]
+#[template(path = "etc/holdfast-client.env")]
+struct ClientEnvironment<'a> {
+    endpoint: HttpUrl,
+    ca_file: Option<AbsolutePath>,
+    /// The client certificate and its key.
+    pair: Option<(AbsolutePath, AbsolutePath)>,
+    data_dir: &'a str,
+    wal_dir: Option<&'a str>,
 }
 
 /// Variables for TLS.
@@ -332,6 +344,21 @@ pub(super) fn environment(spec: &Spec) -> Result<String, RenderError> {
             .collect(),
     };
     render_template("holdfast.env", &template)
+}
+
+pub(super) fn client_environment(spec: &Spec) -> Result<String, RenderError> {
+    let endpoint = spec.local_client();
+    let tls = Some(&spec.tls).filter(|_| endpoint.is_https());
+    // Without client authentication, the host may have no client certificate.
+    let client_auth = tls.filter(|tls| tls.client_auth);
+    let template = ClientEnvironment {
+        endpoint,
+        ca_file: tls.map(Tls::ca_file),
+        pair: client_auth.map(|tls| (tls.certificate(LeafRole::Client), tls.key(LeafRole::Client))),
+        data_dir: spec.data_dir.as_str(),
+        wal_dir: spec.wal_dir.as_ref().map(|dir| dir.as_str()),
+    };
+    render_template("holdfast-client.env", &template)
 }
 
 pub(super) fn cluster_environment(spec: &Spec) -> Result<String, RenderError> {

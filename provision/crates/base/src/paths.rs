@@ -20,6 +20,8 @@ pub const MOTD_FILE: &str = "/run/motd.d/50-holdfast";
 pub const CONFIG_DIR: &str = "/etc/holdfast";
 /// The server's environment (`ETCD_*`), read by its unit.
 pub const ENVIRONMENT_FILE: &str = "/etc/holdfast/holdfast.env";
+/// The defaults of `holdfast`'s tools (`ETCDCTL_*`). It is outside [`CONFIG_DIR`], so that every user can read it.
+pub const CLIENT_FILE: &str = "/etc/holdfast-client.env";
 /// Default directory of certificates and keys; 0750 root:holdfast.
 pub const PKI_DIR: &str = "/etc/holdfast/pki";
 /// The settings with which the server starts while it has no data (`ETCD_INITIAL_*`). The server's unit reads this

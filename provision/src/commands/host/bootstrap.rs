@@ -142,9 +142,11 @@ fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {
 
 /// An example of how clients connect to the member.
 pub(crate) fn client_usage_hint(url: &MemberAddress) -> String {
+    // Only root and the service can read the certificates.
+    let sudo = if url.tls.is_some() { "sudo " } else { "" };
     format!(
-        "Clients connect like this: etcdctl {} put hello world",
-        url.etcdctl_flags()
+        "Clients connect to {url}. Try it: {sudo}holdfast put hello world (for etcdctl, source {})",
+        paths::CLIENT_FILE
     )
 }
 
