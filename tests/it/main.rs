@@ -9,6 +9,7 @@ mod chaos;
 mod clients;
 mod cluster;
 mod cluster_faults;
+mod command_line_client;
 mod concurrency;
 mod configuration;
 mod corruption;

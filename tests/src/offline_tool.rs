@@ -47,6 +47,8 @@ where
             command.env_remove(name);
         }
     }
+    // On a provisioned host, the tools would default to its member.
+    command.env("HOLDFAST_CLIENT_FILE", "/dev/null");
     command.args(arguments);
     command
 }
@@ -60,7 +62,15 @@ where
     I: IntoIterator<Item = S>,
     S: AsRef<OsStr>,
 {
-    let output = command(arguments).output().expect("the tool can be run");
+    output(&mut command(arguments))
+}
+
+/// Runs a command until it exits.
+///
+/// # Panics
+/// If the command cannot be run, or is killed by a signal.
+pub fn output(command: &mut Command) -> CommandOutput {
+    let output = command.output().expect("the tool can be run");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     CommandOutput {
         code: output.status.code().expect("no signal ended it"),
