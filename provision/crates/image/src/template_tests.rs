@@ -11,6 +11,24 @@ fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
 }
 
+/// Packer 1.6, whose plugins are built in; later versions would have to download them.
+#[derive(Clone, Copy)]
+struct BundledPacker;
+
+impl prerequisites::Prerequisite for BundledPacker {
+    fn check(self) -> bool {
+        let version = || {
+            packer::command()
+                .arg("--version")
+                .run()
+                .expect("packer runs")
+        };
+        prerequisites::has("packer")
+            && (version().text().starts_with("1.6.")
+                || prerequisites::skip("Packer 1.6", "put Debian 12's packer first in PATH"))
+    }
+}
+
 /// Dummy inputs for a build.
 struct DummyInputs {
     dir: tempfile::TempDir,
@@ -98,7 +116,7 @@ fn var_file(name: &str) -> String {
 
 #[test]
 fn missing_input_gives_one_message_that_names_the_command() {
-    prerequisites::require!("packer", "openssl", "ssh-keygen");
+    prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     for missing in ["inputs.json", "base"] {
         let inputs = DummyInputs::new();
         fs::remove_file(inputs.path(missing)).expect("it is there");
@@ -112,7 +130,7 @@ fn missing_input_gives_one_message_that_names_the_command() {
 
 #[test]
 fn image_template_takes_prepared_values_unless_variables_replace_them() {
-    prerequisites::require!("packer", "openssl", "ssh-keygen");
+    prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
     let check = |variables: &[&str], expected: &[(&str, &str)]| {
         let inspect = packer::command().arg("inspect");
@@ -154,7 +172,7 @@ fn image_template_takes_prepared_values_unless_variables_replace_them() {
 
 #[test]
 fn every_template_is_valid_for_every_architecture_and_image() {
-    prerequisites::require!("packer", "openssl", "ssh-keygen");
+    prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
     let firmware = format!("-var=firmware={}", inputs.path("firmware"));
     let project = "-var=google_project=no-such-project".to_owned();
@@ -183,7 +201,7 @@ fn every_template_is_valid_for_every_architecture_and_image() {
 
 #[test]
 fn invalid_variables_fail_validation() {
-    prerequisites::require!("packer", "openssl", "ssh-keygen");
+    prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
     for (template, wrong, message) in [
         (
