@@ -1,4 +1,4 @@
-//! Parses human-written times: `10m`, `18:43:21`, the output of `date`. docs/reference/server.md lists the formats.
+//! Parses human-written times: `10m`, `18:43:21`, the output of `date`. docs/reference/tools.md lists the formats.
 
 mod calendar;
 pub mod timeline;
