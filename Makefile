@@ -183,10 +183,12 @@ test-deb: programs ## Install, upgrade, remove and purge the packages in a conta
 .PHONY: programs
 programs: $(if $(filter debug,$(BUILD)),binaries,$(BUILD))
 
-# The base system needs only the small image builder, so it is built while the other binaries compile.
+# The base system needs only the small image builder, so it is built while the other binaries compile. It needs
+# root; the password is asked for first, because the compiler's output would hide the prompt.
 .PHONY: programs-and-base
 programs-and-base: builder
-	@$(MAKE) --jobs=2 --assume-old=builder programs image-base
+	@[ "$$(id -u)" = 0 ] || compgen -G '$(IMAGES)/*-base.qcow2' >/dev/null || sudo --validate
+	@CARGO_TERM_PROGRESS_WHEN=never $(MAKE) --jobs=2 --assume-old=builder programs image-base
 
 .PHONY: builder
 builder: $(if $(filter debug,$(BUILD)),binaries)
