@@ -118,7 +118,7 @@ image-base: builder ## Build only the base system of the image
 	@$(PROGRAMS)/provision-image base --out $(IMAGES)
 
 .PHONY: image-inputs
-image-inputs: programs ## Prepare everything that `packer build packer/image` needs
+image-inputs: programs-and-base ## Prepare everything that `packer build packer/image` needs
 	@$(PROVISION) image inputs --image images/single $(BAKE)
 
 .PHONY: test-image

@@ -502,7 +502,7 @@ fn unreadable_key_suggests_sudo() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name| dir.path().join(name);
     let set_mode = |name, mode| {
-        fs::set_permissions(path(name), PermissionsExt::from_mode(mode)).expect("a mode")
+        fs::set_permissions(path(name), PermissionsExt::from_mode(mode)).expect("a mode");
     };
     fs::write(path("client.key"), "").expect("written");
     set_mode("client.key", 0);
