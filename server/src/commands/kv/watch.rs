@@ -106,7 +106,7 @@ async fn stdout_closed() {
     {
         return;
     }
-    std::future::pending().await;
+    std::future::pending::<()>().await;
 }
 
 impl Watch<'_> {
