@@ -1,10 +1,8 @@
 //! A FUSE file system, served by the test's own process, that loses unsynced data.
 //!
-//! Mounting needs root and `/dev/fuse`; see [`FileSystem::or_skip`] for machines without them. The kernel does not
+//! Mounting needs root and `/dev/fuse`. The kernel does not
 //! cache writes, so every write of a killed process has been seen here. The kernel caches pages for reads and mappings
 //! until the file system is mounted again. It handles file locks itself.
-//!
-//! [`FileSystem::or_skip`]: crate::file_system::FileSystem::or_skip
 
 use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
