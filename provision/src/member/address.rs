@@ -60,12 +60,15 @@ impl MemberAddress {
 
     /// The address of a member of this host's cluster.
     pub(crate) fn new(spec: &Spec, url: HttpUrl) -> MemberAddress {
-        let tls = (spec.tls.is_on() && url.is_https()).then(|| TlsFiles {
-            ca_file: spec.tls.ca_file().as_path().to_owned(),
-            pair: Some((
-                spec.tls.certificate(LeafRole::Client).as_path().to_owned(),
-                spec.tls.key(LeafRole::Client).as_path().to_owned(),
-            )),
+        let tls = (spec.tls.is_on() && url.is_https()).then(|| {
+            let certificate = spec.tls.certificate(LeafRole::Client).as_path().to_owned();
+            let key = spec.tls.key(LeafRole::Client).as_path().to_owned();
+            // A required certificate is loaded even if it is missing, so that the error names it.
+            let is_used = spec.tls.roles().contains(&LeafRole::Client) || certificate.exists();
+            TlsFiles {
+                ca_file: spec.tls.ca_file().as_path().to_owned(),
+                pair: is_used.then_some((certificate, key)),
+            }
         });
         MemberAddress { url, tls }
     }

@@ -107,9 +107,11 @@ fn tls_failures_report_their_cause() {
 
 #[test]
 fn client_certificate_is_optional_without_client_auth() {
-    let fixture = fixture("client_auth = false");
-    let address = MemberAddress::local(&fixture.spec);
-    let no_client_cert = with_tls(&address, |files| files.pair = None);
+    let mut fixture = fixture("client_auth = false");
+    let tls = &mut fixture.spec.tls;
+    tls.mode = spec::TlsMode::Files;
+    std::fs::remove_file(tls.certificate(spec::LeafRole::Client).as_path()).expect("removed");
+    let no_client_cert = MemberAddress::local(&fixture.spec);
     assert!(health(&no_client_cert).expect("a response").is_healthy());
     MemberClient::status_at(&no_client_cert).expect("status");
 }
