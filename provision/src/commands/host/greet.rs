@@ -48,6 +48,7 @@ const PLAN: Hint = (
     "provision plan",
     "check the configuration after you have corrected it",
 );
+const PENDING: Hint = ("provision plan", "changes that have not been applied");
 const BECOME_ROOT: Hint = ("sudo -i", "log in as root");
 
 #[derive(Debug, PartialEq)]
@@ -64,6 +65,9 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let Greeting { state, hints } = match configuration(global, WhenMissing::Refuse) {
         Ok(configuration) if configuration.spec.cluster == Cluster::Unset => {
             unconfigured(is_first_boot)
+        }
+        Ok(_) if !is_first_boot && !Path::new(paths::UNIT_DIR).join(SERVER_UNIT).exists() => {
+            greeting("this host is not a member yet.", &[BOOTSTRAP])
         }
         Ok(configuration) => {
             let spec = &configuration.spec;
@@ -144,6 +148,11 @@ fn without_response(error: &MemberError, unit: Option<&str>, is_first_boot: bool
             "the server is starting, or waiting for other members.",
             &[LOG, STATUS, MEMBERS],
         ),
+        // A restart would not help: the member may be fine, and the configuration not yet applied.
+        (MemberError::Tls(_), _) => greeting(
+            format!("the member cannot be queried: {error}"),
+            &[PENDING, STATUS, LOG],
+        ),
         _ => greeting(
             format!("the member does not respond: {error}"),
             &[STATUS, LOG, RESTART],
@@ -188,6 +197,7 @@ fn unconfigured(is_first_boot: bool) -> Greeting {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::member::TlsError;
     use crate::member::test_server::TestServer;
 
     #[test]
@@ -217,6 +227,10 @@ mod tests {
                 .hints
                 .contains(&RESTART)
         );
+
+        let error = MemberError::Tls(TlsError::Off("https://n1:2379".to_owned()));
+        let hints = without_response(&error, Some("active"), false).hints;
+        assert_eq!(hints, [PENDING, STATUS, LOG]);
 
         drop(server);
         let error = query(&spec, timeout).expect_err("stopped");
