@@ -113,7 +113,7 @@ impl Bench {
     }
 
     fn offset(&self, label: &str) -> u64 {
-        if label.contains("exists") {
+        if label.contains("existing") {
             0
         } else {
             self.store.view().live_keys()
