@@ -62,6 +62,11 @@ struct Watch {
 }
 
 impl Watch {
+    fn signal(&self, signal: Signal) {
+        let pid = nix::unistd::Pid::from_raw(self.process.0.id().cast_signed());
+        nix::sys::signal::kill(pid, signal).expect("it runs");
+    }
+
     fn start(mut command: Command) -> Watch {
         let child = command
             .stdout(Stdio::piped())
@@ -339,13 +344,9 @@ async fn watch_fails_if_it_cannot_resume_without_a_gap() {
     let at = &member.endpoint();
     client(at, "put k 1").success();
     let [compacted, replaced] = [(); 2].map(|()| Watch::start(ours(at, "watch k --rev 1")));
-    let signal = |watch: &Watch, signal| {
-        let pid = nix::unistd::Pid::from_raw(watch.process.0.id().cast_signed());
-        nix::sys::signal::kill(pid, signal).expect("it runs");
-    };
     for watch in [&compacted, &replaced] {
         assert_eq!(watch.next(3), "PUT k 1");
-        signal(watch, Signal::SIGSTOP);
+        watch.signal(Signal::SIGSTOP);
     }
     member.kill_process();
     member.launch();
@@ -353,15 +354,48 @@ async fn watch_fails_if_it_cannot_resume_without_a_gap() {
     client(at, "put k 2").success();
     client(at, "put k 3").success();
     retry(async || member.client().compact(4).await).await;
-    signal(&compacted, Signal::SIGCONT);
+    compacted.signal(Signal::SIGCONT);
     assert_contains(&compacted.failure(), "revision 3 was compacted");
 
     member.kill_process();
     fs::remove_dir_all(member.dir().data()).expect("removed");
     member.launch();
     member.wait_until_ready().await;
-    signal(&replaced, Signal::SIGCONT);
+    replaced.signal(Signal::SIGCONT);
     assert_contains(&replaced.failure(), "restored from a backup");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_fails_after_a_restore_that_has_passed_its_revision() {
+    let mut member = Member::start(Product::Holdfast).await;
+    let at = &member.endpoint();
+    let backup = member.dir().sibling_path("backup").display().to_string();
+    client(at, &format!("snapshot save {backup}")).success();
+    let data = member.dir().data().display().to_string();
+    let mut restore_and_put = async |values: &[&'static str]| {
+        member.kill_process();
+        fs::remove_dir_all(&data).expect("removed");
+        run(["snapshot", "restore", &backup, "--data-dir", &data]).success();
+        member.launch();
+        member.wait_until_ready().await;
+        for value in values {
+            member.client().put("k", *value).await.expect("a put");
+        }
+        member
+            .client()
+            .all_keys()
+            .await
+            .header
+            .expect("a header")
+            .cluster_id
+    };
+    let cluster_id = restore_and_put(&["lost"]).await;
+    let watch = Watch::start(ours(at, "watch k --rev 1"));
+    assert_eq!(watch.next(3), "PUT k lost");
+    watch.signal(Signal::SIGSTOP);
+    assert_eq!(restore_and_put(&["skipped", "later"]).await, cluster_id);
+    watch.signal(Signal::SIGCONT);
+    assert_contains(&watch.failure(), "restored from a backup");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

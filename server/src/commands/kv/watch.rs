@@ -12,13 +12,15 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use proto::holdfastpb::PastPositionRequest;
+use proto::holdfastpb::past_client::PastClient;
 use proto::mvccpb::Event;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::failover::{
     Consistency, RETRY_INTERVAL, SelectError, is_rejection, probe, require_leader,
@@ -68,6 +70,8 @@ struct Watch<'a> {
     next_revision: i64,
     /// The header with the highest revision so far; `None` until the first stream is created.
     newest: Option<ResponseHeader>,
+    /// The cluster's incarnation; `None` until a member reports one.
+    incarnation: Option<u64>,
     /// Whether the user has been told that the watch is interrupted.
     is_interrupted: bool,
 }
@@ -87,6 +91,7 @@ pub(in crate::commands) fn run(words: &[OsString]) -> Result<(), ToolExit> {
         range_end,
         next_revision: arguments.rev,
         newest: None,
+        incarnation: None,
         is_interrupted: false,
     };
     block_on(async {
@@ -174,7 +179,17 @@ impl Watch<'_> {
                         response.cancel_reason
                     ));
                 }
-                Ok(Ok(Some(response))) => self.receive(endpoint, &response)?,
+                Ok(Ok(Some(response))) => {
+                    // Check after the stream exists, so that no restore fits between the check and the stream.
+                    if response.created && !response.canceled {
+                        match timeout(cluster.command_timeout, incarnation(connection)).await {
+                            Ok(Ok(found)) => self.check_incarnation(endpoint, found)?,
+                            Ok(Err(status)) => return ended(status),
+                            Err(_) => return Ok(cluster.timed_out(endpoint)),
+                        }
+                    }
+                    self.receive(endpoint, &response)?;
+                }
                 Ok(Ok(None)) => return Ok(format!("{endpoint} ended the watch")),
                 Ok(Err(status)) => return ended(status),
                 Err(_) => {
@@ -187,6 +202,25 @@ impl Watch<'_> {
                 }
             }
         }
+    }
+
+    /// Fails if the cluster was restored since an earlier stream. Its ID and revision need not show that.
+    fn check_incarnation(&mut self, endpoint: &str, found: Option<u64>) -> Result<(), ToolExit> {
+        match found {
+            Some(found) if *self.incarnation.get_or_insert(found) != found => {
+                Err(self.cluster_replaced(endpoint))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn cluster_replaced(&self, endpoint: &str) -> ToolExit {
+        let text = format!(
+            "cannot resume at revision {}: {endpoint} belongs to another cluster, or was restored from a backup; \
+             read the keys with `holdfast get`, and watch from there",
+            self.next_revision
+        );
+        CommandError::environment(text).into()
     }
 
     fn receive(&mut self, endpoint: &str, response: &WatchResponse) -> Result<(), ToolExit> {
@@ -211,10 +245,7 @@ impl Watch<'_> {
             if let Some(newest) = self.newest
                 && (header.cluster_id != newest.cluster_id || header.revision < newest.revision)
             {
-                return fail(format!(
-                    "cannot resume at revision {next}: {endpoint} belongs to another cluster, or was restored from a \
-                     backup; read the keys with `holdfast get`, and watch from there"
-                ));
+                return Err(self.cluster_replaced(endpoint));
             }
             if next == 0 {
                 self.next_revision = header.revision + 1;
@@ -238,6 +269,19 @@ impl Watch<'_> {
             self.newest = Some(header);
         }
         Ok(())
+    }
+}
+
+/// The cluster's incarnation; `None` if the member is an etcd, or has had only etcd leaders.
+async fn incarnation(connection: &Connection) -> Result<Option<u64>, Status> {
+    let request = connection.request(PastPositionRequest {});
+    match PastClient::new(connection.channel.clone())
+        .position(request)
+        .await
+    {
+        Ok(response) => Ok(Some(response.get_ref().incarnation).filter(|id| *id != 0)),
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        Err(status) => Err(status),
     }
 }
 
