@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use clap::Parser;
 use serde_json::json;
-use storage::disk::real::RealDisk;
 use storage::disk::{Disk, OpenMode};
 use storage::{StorageError, Store};
 
 use super::output_format::{Report, binary_size};
+use super::owner::OwnerPreservingDisk;
 use super::{CommandError, ToolExit, parse};
 use crate::startup::data_dir::DataDirPaths;
 use member::DEFRAGMENTED_PREFIX;
@@ -31,7 +31,8 @@ struct Arguments {
 pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast defrag", arguments)?;
     let path = DataDirPaths::in_dir(&arguments.data_dir, None).db;
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let roots = vec![arguments.data_dir];
+    let disk: Arc<dyn Disk> = Arc::new(OwnerPreservingDisk { roots });
     let (before, after) = defragment(&disk, &path)?;
     let file = path.display().to_string();
     let report = Report {

@@ -11,6 +11,7 @@ mod keys;
 mod kv;
 mod level;
 mod output_format;
+mod owner;
 mod settings;
 mod snapshot;
 mod time_format;

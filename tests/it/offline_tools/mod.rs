@@ -6,6 +6,7 @@ mod command_line;
 mod defrag;
 mod hashkv;
 mod inspect;
+mod ownership;
 mod settings;
 mod snapshot_restore;
 mod snapshot_save;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use serde_json::json;
 use state_machine::{MemberId, NewCluster};
 use storage::disk::Disk;
-use storage::disk::real::RealDisk;
 
 use super::rebuild::{HashCheck, RestorePlan, RevisionBump, rebuild};
 use crate::commands::CommandError;
 use crate::commands::output_format::Report;
+use crate::commands::owner::OwnerPreservingDisk;
 use crate::config::identity::{NodeIdentity, cluster_id};
 use crate::config::{InitialMember, PeerUrl};
 use crate::startup::bootstrap::{QueryError, first_members, own_member};
@@ -64,7 +64,13 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let plan = plan(arguments)?;
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let roots = plan
+        .wal_dir
+        .iter()
+        .chain([&plan.data_dir])
+        .cloned()
+        .collect();
+    let disk: Arc<dyn Disk> = Arc::new(OwnerPreservingDisk { roots });
     let revision = rebuild(&disk, &plan)?;
     let (member, cluster) = (plan.identity.member, plan.identity.cluster.0);
     let [file, data_dir] = [&plan.snapshot, &plan.data_dir].map(|path| path.display().to_string());
