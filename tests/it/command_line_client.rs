@@ -399,6 +399,29 @@ async fn watch_fails_after_a_restore_that_has_passed_its_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn range_deletion_warns_first_and_can_be_interrupted() {
+    let member = Member::start(Product::Holdfast).await;
+    let at = &member.endpoint();
+    client(at, "put b 1").success();
+    let child = ours(at, "del a --prev-kv false")
+        .stderr(Stdio::piped())
+        .spawn();
+    let mut child = Server(child.expect("it can be run"));
+    let warning = BufReader::new(child.0.stderr.take().expect("piped"))
+        .lines()
+        .next();
+    drop(child);
+    let warning = warning.expect("a line").expect("text");
+    assert_contains(&warning, r#"from "a" up to "false""#);
+    assert_contains(&warning, "holdfast undo");
+    assert_eq!(client(at, "del a c").stdout, "1\n");
+    for line in ["del a c --range", "del a --prefix", "del a --from-key"] {
+        let ended = client(at, line);
+        assert_eq!((ended.code, ended.stderr.as_str()), (0, ""), "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn provisioned_host_with_tls_and_authentication_needs_no_flags() {
     require!(EtcdVersion::V3_7, "curl", "openssl", "setsid");
     let certificates = Certificates::new();

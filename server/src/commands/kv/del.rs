@@ -1,6 +1,7 @@
 //! `holdfast del`: deletes keys.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use clap::Parser;
 use proto::etcdserverpb::DeleteRangeRequest;
@@ -10,7 +11,12 @@ use super::output::{JsonObject, key_and_value, pair_json, print_line, print_line
 use super::{ClusterArguments, RangeArguments, parse};
 use crate::commands::ToolExit;
 use crate::commands::client::{Connection, block_on};
+use crate::commands::keys::display;
 use crate::commands::output_format::TextOrJson;
+use crate::sys::console::print_error;
+
+/// The time to interrupt the deletion of a range that may be unintended, as in etcdctl.
+const RANGE_DELAY: Duration = Duration::from_secs(2);
 
 /// Delete a key or a range of keys, and print their number. `holdfast undo` brings them back.
 #[derive(Parser)]
@@ -24,8 +30,8 @@ struct Arguments {
     /// Also print the deleted keys and their values.
     #[arg(long)]
     prev_kv: bool,
-    /// Accepted for compatibility with etcdctl, which otherwise pauses before it deletes a range; no effect.
-    #[arg(long, hide = true)]
+    /// Delete a range at once, without the warning and the delay of 2 seconds.
+    #[arg(long)]
     range: bool,
     #[command(flatten)]
     cluster: ClusterArguments,
@@ -37,6 +43,17 @@ struct Arguments {
 pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
     let arguments: Arguments = parse("del", arguments)?;
     let (key, range_end) = arguments.keys.bounds(arguments.from_key)?;
+    if arguments.keys.range_end.is_some() && !range_end.is_empty() && !arguments.range {
+        // Prompt for the password first, so that the delay directly follows the warning.
+        arguments.cluster.client.prepare()?;
+        print_error(&format!(
+            "warning: all keys from \"{}\" up to \"{}\" will be deleted in {RANGE_DELAY:?}; press Ctrl-C to cancel, or \
+             add --range to avoid the delay; `holdfast undo` brings deleted keys back",
+            display::key(&key),
+            display::key(&range_end)
+        ));
+        std::thread::sleep(RANGE_DELAY);
+    }
     let request = DeleteRangeRequest {
         key: key.clone(),
         range_end,
