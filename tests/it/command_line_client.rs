@@ -422,6 +422,41 @@ async fn range_deletion_warns_first_and_can_be_interrupted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn incident_tools_skip_a_paused_member() {
+    let mut cluster = Cluster::start(&[Product::Holdfast; 3], &[]).await;
+    let leader = cluster.leader_index().await;
+    let [paused, other] = [(leader + 1) % 3, (leader + 2) % 3];
+    let [silent, healthy] = &[paused, leader].map(|index| cluster.members[index].endpoint());
+    client(healthy, "put k 1").success();
+    cluster.members[paused].signal(Signal::SIGSTOP);
+    let backup = cluster.members[leader].dir().sibling_path("backup");
+    let save = &format!("snapshot save {}", backup.display());
+    let lines = [
+        "history k",
+        "history k --since now",
+        "du",
+        "diff k --since-revision 1",
+        "undo k --to-revision 1",
+        "level",
+    ];
+    thread::scope(|scope| {
+        for line in lines {
+            scope.spawn(move || client(&format!("{silent},{healthy}"), line).success());
+        }
+    });
+    for line in lines.into_iter().chain([save.as_str()]) {
+        let error = client(silent, &format!("{line} --command-timeout 100ms")).failure(1);
+        assert_contains(&error, &format!("{silent} did not respond within 100ms"));
+    }
+
+    // These need no quorum.
+    cluster.members[other].kill_process();
+    client(healthy, save).success();
+    client(healthy, "history k").success();
+    client(&format!("{silent},{healthy}"), "du").success();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn provisioned_host_with_tls_and_authentication_needs_no_flags() {
     require!(EtcdVersion::V3_7, "curl", "openssl", "setsid");
     let certificates = Certificates::new();

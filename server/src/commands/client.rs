@@ -17,7 +17,7 @@ use tonic::{Request, Status};
 
 use super::CommandError;
 use super::host::{self, HostDefaults};
-use crate::config::DiscoveryTls;
+use crate::config::{DiscoveryTls, duration};
 use crate::startup::client::{ClientTimeouts, DialTarget, error_chain};
 
 /// Timeouts for connecting, and for keepalive pings while a call is in flight.
@@ -29,7 +29,7 @@ const TIMEOUTS: ClientTimeouts = ClientTimeouts {
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
-/// Endpoints and credentials.
+/// Endpoints, credentials and timeouts.
 #[derive(clap::Args)]
 pub(super) struct ClientArguments {
     /// URLs of members, separated by commas; can be repeated. The default is the member of a host that provision
@@ -62,6 +62,9 @@ pub(super) struct ClientArguments {
         requires = "user"
     )]
     password: Option<String>,
+    /// Time to wait for a member to respond, such as 500ms or 1m.
+    #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_name = "DURATION", default_value = "5s", value_parser = parse_timeout)]
+    pub(super) command_timeout: Duration,
     /// The password that was typed at the prompt.
     #[arg(skip)]
     typed_password: OnceLock<Option<String>>,
@@ -88,13 +91,13 @@ impl ClientArguments {
     }
 
     /// All configured endpoints.
-    pub(super) fn endpoints(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn endpoints(&self) -> Vec<&str> {
         let endpoints = self
             .endpoint_lists()
             .into_iter()
             .flat_map(|list| list.split(','));
         let endpoints = endpoints.map(str::trim);
-        endpoints.filter(|endpoint| !endpoint.is_empty())
+        endpoints.filter(|endpoint| !endpoint.is_empty()).collect()
     }
 
     /// Returns the single endpoint, for tools that accept only one. `reason` tells the user why several endpoints are
@@ -111,7 +114,7 @@ impl ClientArguments {
 
     /// Checks all endpoints and their certificate files, and prompts for the password if it is missing.
     pub(super) fn prepare(&self) -> Result<(), CommandError> {
-        if self.endpoints().next().is_none() {
+        if self.endpoints().is_empty() {
             return Err(CommandError::usage("--endpoints is empty"));
         }
         for endpoint in self.endpoints() {
@@ -171,18 +174,6 @@ impl ClientArguments {
         Ok(())
     }
 
-    /// Connects to the first member that can be reached.
-    pub(super) async fn connect_any(&self) -> Result<Connection, CommandError> {
-        let mut unreachable = None;
-        for endpoint in self.endpoints() {
-            match self.connect(endpoint).await {
-                Ok(connection) => return Ok(connection),
-                Err(failure) => unreachable = Some(failure),
-            }
-        }
-        Err(unreachable.unwrap_or_else(|| CommandError::usage("--endpoints is empty")))
-    }
-
     /// The names and values of the flags that reproduce this connection, for printing a command.
     pub(super) fn flags_without_password(&self) -> Vec<(&'static str, String)> {
         let mut flags = vec![("endpoints", self.endpoint_lists().join(","))];
@@ -229,7 +220,8 @@ impl ClientArguments {
             Err(error) if self.endpoints.is_empty() => return Err(error),
             Err(_) => return Ok(DiscoveryTls::default()),
         };
-        let is_meant = host.is_own(endpoint) || self.endpoints().all(|named| host.is_own(named));
+        let is_meant =
+            host.is_own(endpoint) || self.endpoints().iter().all(|named| host.is_own(named));
         Ok(if is_meant {
             host.tls()
         } else {
@@ -269,6 +261,10 @@ impl Connection {
     pub(super) fn call_error(&self, action: &str, status: &Status) -> CommandError {
         let endpoint = &self.endpoint;
         CommandError::environment(match std::error::Error::source(status) {
+            Some(cause) if error_chain(cause).contains("timed out") => format!(
+                "{endpoint} failed to {action}: it stopped responding, and the connection timed out; it may be paused, \
+                 overloaded or unreachable"
+            ),
             // The connection failed before the member responded.
             Some(cause) if self.is_tls => format!(
                 "{endpoint} failed to {action}: the connection was lost; if it requires a client certificate, set \
@@ -289,6 +285,14 @@ impl Connection {
             None => format!("{endpoint} failed to {action}: {}", status.message()),
         })
     }
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = duration::parse(text)?;
+    if timeout.is_zero() {
+        return Err("expected more than zero, such as 5s".to_owned());
+    }
+    Ok(timeout)
 }
 
 /// Reads a password from the terminal without echo; `None` if nobody would see the prompt.

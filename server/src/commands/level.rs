@@ -39,7 +39,8 @@ struct Arguments {
 pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast level", arguments)?;
     let response = block_on(async {
-        let connection = arguments.client.connect_any().await?;
+        let client = &arguments.client;
+        let connection = client.connect_responding(&client.endpoints()).await?;
         request_level(&connection, arguments.level.as_deref()).await
     })?;
     Ok(match arguments.write_out {

@@ -3,6 +3,7 @@
 mod check;
 mod client;
 mod defrag;
+mod failover;
 mod failure;
 mod hashkv;
 mod host;

@@ -81,7 +81,8 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, ToolExi
 async fn diff(arguments: &Arguments) -> Result<Diff, CommandError> {
     let (time, revision) = (arguments.since.as_deref(), arguments.since_revision);
     let (since, second) = resolve_revision(&arguments.client, "since", time, revision).await?;
-    let connection = arguments.client.connect_any().await?;
+    let client = &arguments.client;
+    let connection = client.connect_with_quorum(&client.endpoints()).await?;
     let keys = KeySelector::new(&arguments.name, true);
     let advice = "`holdfast history` shows the versions that remain, and `provision backup history` reads the log archive";
     let then = read(&connection, &keys, since).await;

@@ -70,7 +70,8 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, ToolExi
 }
 
 async fn fetch_usage(arguments: &Arguments) -> Result<(UsageReport, DatabaseSize), CommandError> {
-    let connection = arguments.client.connect_any().await?;
+    let client = &arguments.client;
+    let connection = client.connect_responding(&client.endpoints()).await?;
     let usage = match query_space_service(&connection, arguments).await? {
         Some(usage) => usage,
         None => scan_keys(&connection, arguments).await?,

@@ -70,7 +70,8 @@ async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> 
                 .0
         }
     };
-    let connection = arguments.client.connect_any().await?;
+    let client = &arguments.client;
+    let connection = client.connect_responding(&client.endpoints()).await?;
     let keys = KeySelector::new(&arguments.name, arguments.prefix);
     let mut found = match changes::find(&connection, &keys, since.saturating_add(1)).await? {
         Some(found) => found,

@@ -17,15 +17,20 @@ pub(super) async fn revision_at(
     client: &ClientArguments,
     second: i64,
 ) -> Result<i64, CommandError> {
-    let mut last = CommandError::usage("--endpoints is empty");
-    for endpoint in client.endpoints() {
-        let found = async { request(&client.connect(endpoint).await?, second).await };
-        match found.await {
+    let mut endpoints = client.endpoints();
+    let mut connection = client.connect_responding(&endpoints).await?;
+    loop {
+        let failure = match request(&connection, second).await {
             Ok(revision) => return Ok(revision),
-            Err(failure) => last = failure,
-        }
+            Err(failure) => failure,
+        };
+        endpoints.retain(|endpoint| *endpoint != connection.endpoint);
+        // The reason that a member gave says more than the silence of the others.
+        connection = client
+            .connect_responding(&endpoints)
+            .await
+            .map_err(|_| failure)?;
     }
-    Err(last)
 }
 
 async fn request(connection: &Connection, second: i64) -> Result<i64, CommandError> {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use clap::Parser;
 use proto::etcdserverpb::DeleteRangeRequest;
 
-use super::failover::kv_client;
 use super::output::{JsonObject, key_and_value, pair_json, print_line, print_lines};
-use super::{ClusterArguments, RangeArguments, parse};
+use super::{RangeArguments, parse};
 use crate::commands::ToolExit;
-use crate::commands::client::{Connection, block_on};
+use crate::commands::client::{ClientArguments, Connection, block_on};
+use crate::commands::failover::kv_client;
 use crate::commands::keys::display;
 use crate::commands::output_format::TextOrJson;
 use crate::sys::console::print_error;
@@ -34,7 +34,7 @@ struct Arguments {
     #[arg(long)]
     range: bool,
     #[command(flatten)]
-    cluster: ClusterArguments,
+    client: ClientArguments,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
     write_out: TextOrJson,
@@ -45,7 +45,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
     let (key, range_end) = arguments.keys.bounds(arguments.from_key)?;
     if arguments.keys.range_end.is_some() && !range_end.is_empty() && !arguments.range {
         // Prompt for the password first, so that the delay directly follows the warning.
-        arguments.cluster.client.prepare()?;
+        arguments.client.prepare()?;
         print_error(&format!(
             "warning: all keys from \"{}\" up to \"{}\" will be deleted in {RANGE_DELAY:?}; press Ctrl-C to cancel, or \
              add --range to avoid the delay; `holdfast undo` brings deleted keys back",
@@ -64,7 +64,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
             .delete_range(connection.request(request))
             .await
     };
-    let response = block_on(arguments.cluster.write("delete the keys", &key, call))?;
+    let response = block_on(arguments.client.write("delete the keys", &key, call))?;
     let previous = response.prev_kvs.iter();
     match arguments.write_out {
         TextOrJson::Simple => {

@@ -6,10 +6,10 @@ use clap::{Parser, ValueEnum, value_parser};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::failover::{Consistency, kv_client};
 use super::output::{JsonObject, key_and_value, pair_json, print_line, print_lines};
-use super::{ClusterArguments, RangeArguments, parse, unsupported};
-use crate::commands::client::{Connection, block_on};
+use super::{RangeArguments, parse, unsupported};
+use crate::commands::client::{ClientArguments, Connection, block_on};
+use crate::commands::failover::{Consistency, kv_client};
 use crate::commands::{CommandError, ToolExit};
 
 /// Print a key or a range of keys: a line for the key and one for the value, as etcdctl does. A key that does not exist
@@ -47,7 +47,7 @@ struct Arguments {
     #[arg(long, value_enum, ignore_case = true, default_value_t = Order::Ascend)]
     order: Order,
     #[command(flatten)]
-    cluster: ClusterArguments,
+    client: ClientArguments,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Format::Simple, value_name = "FORM")]
     write_out: Format,
@@ -95,9 +95,9 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
             .range(connection.request(request.clone()))
             .await
     };
-    let cluster = &arguments.cluster;
+    let client = &arguments.client;
     let response =
-        block_on(cluster.read("read the keys", &request.key, arguments.consistency, call))?;
+        block_on(client.read("read the keys", &request.key, arguments.consistency, call))?;
     print(&arguments, &response)
 }
 

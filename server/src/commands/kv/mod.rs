@@ -1,7 +1,6 @@
 //! The client: `get`, `put`, `del`, `watch` and `status`, with etcdctl's flags and output for the common cases.
 
 pub(super) mod del;
-mod failover;
 pub(super) mod get;
 mod output;
 pub(super) mod put;
@@ -10,26 +9,13 @@ pub(super) mod watch;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Parser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use super::client::ClientArguments;
 use super::{CommandError, ToolExit};
-use crate::config::duration;
 use crate::rpc::prefix::prefix_range;
-
-/// The members, and how long to wait for them.
-#[derive(clap::Args)]
-struct ClusterArguments {
-    #[command(flatten)]
-    client: ClientArguments,
-    /// Time to wait for a response, such as 500ms or 1m.
-    #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_name = "DURATION", default_value = "5s", value_parser = parse_timeout)]
-    command_timeout: Duration,
-}
 
 /// A key or a range of keys.
 #[derive(clap::Args)]
@@ -63,14 +49,6 @@ impl RangeArguments {
         };
         Ok((key.into(), end.into()))
     }
-}
-
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let timeout = duration::parse(text)?;
-    if timeout.is_zero() {
-        return Err("expected more than zero, such as 5s".to_owned());
-    }
-    Ok(timeout)
 }
 
 /// Parses the arguments of a verb. An error about a flag or format that only etcdctl may have points there.

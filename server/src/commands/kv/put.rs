@@ -8,10 +8,10 @@ use bytes::Bytes;
 use clap::Parser;
 use proto::etcdserverpb::PutRequest;
 
-use super::failover::kv_client;
 use super::output::{JsonObject, key_and_value, pair_json, print_line, print_lines};
-use super::{ClusterArguments, parse};
-use crate::commands::client::{Connection, block_on};
+use super::parse;
+use crate::commands::client::{ClientArguments, Connection, block_on};
+use crate::commands::failover::kv_client;
 use crate::commands::output_format::TextOrJson;
 use crate::commands::{CommandError, ToolExit};
 use crate::sys::console::print_error;
@@ -36,7 +36,7 @@ struct Arguments {
     #[arg(long)]
     prev_kv: bool,
     #[command(flatten)]
-    cluster: ClusterArguments,
+    client: ClientArguments,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
     write_out: TextOrJson,
@@ -49,7 +49,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
         return Err(CommandError::usage("the key is empty; a key has at least one byte").into());
     }
     // Report wrong flags, and prompt for the password, before the value is typed.
-    arguments.cluster.client.prepare()?;
+    arguments.client.prepare()?;
     let value = arguments
         .value
         .map_or_else(read_value, |value| Ok(value.into_vec()))?;
@@ -63,7 +63,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
     let call = async |connection: &Connection| {
         kv_client(connection).put(connection.request(request)).await
     };
-    let response = block_on(arguments.cluster.write("put the key", &key, call))?;
+    let response = block_on(arguments.client.write("put the key", &key, call))?;
     let previous = response.prev_kv.as_ref();
     match arguments.write_out {
         TextOrJson::Simple => {

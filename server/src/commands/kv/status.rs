@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 
-use bytes::Bytes;
 use clap::{Parser, ValueEnum};
 use futures_util::future::join_all;
 use proto::etcdserverpb::cluster_client::ClusterClient;
@@ -11,10 +10,10 @@ use proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
 use serde_json::Value;
 use tokio::time::timeout_at;
 
-use super::failover::Consistency;
 use super::output::{JsonObject, json_array, print_line, print_lines};
-use super::{ClusterArguments, parse};
-use crate::commands::client::block_on;
+use super::parse;
+use crate::commands::client::{ClientArguments, block_on};
+use crate::commands::failover::{ANY_KEY, Consistency};
 use crate::commands::output_format::{decimal_size, table};
 use crate::commands::{CommandError, ToolExit};
 
@@ -46,7 +45,7 @@ struct Arguments {
     #[arg(long = "cluster")]
     all_members: bool,
     #[command(flatten)]
-    cluster: ClusterArguments,
+    client: ClientArguments,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Format::Simple, value_name = "FORM")]
     write_out: Format,
@@ -97,19 +96,19 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
 type EndpointStatus = (String, Result<StatusResponse, CommandError>);
 
 async fn query_all(arguments: &Arguments) -> Result<Vec<EndpointStatus>, CommandError> {
-    let cluster = &arguments.cluster;
+    let client = &arguments.client;
     let (endpoints, requires_tls) = if arguments.all_members {
-        advertised_urls(cluster).await?
+        advertised_urls(client).await?
     } else {
         (
-            cluster.client.endpoints().map(str::to_owned).collect(),
+            client.endpoints().into_iter().map(str::to_owned).collect(),
             false,
         )
     };
-    let deadline = cluster.deadline()?;
+    let deadline = client.deadline()?;
     let queries = endpoints.into_iter().map(async |endpoint| {
-        let result = timeout_at(deadline, query(cluster, &endpoint, requires_tls)).await;
-        let timed_out = |_| Err(CommandError::environment(cluster.timed_out(&endpoint)));
+        let result = timeout_at(deadline, query(client, &endpoint, requires_tls)).await;
+        let timed_out = |_| Err(CommandError::environment(client.timed_out(&endpoint)));
         let result = result.unwrap_or_else(timed_out);
         (endpoint, result)
     });
@@ -117,11 +116,10 @@ async fn query_all(arguments: &Arguments) -> Result<Vec<EndpointStatus>, Command
 }
 
 /// The client URLs of all members, and whether the password may only be sent over TLS.
-async fn advertised_urls(cluster: &ClusterArguments) -> Result<(Vec<String>, bool), CommandError> {
-    let any_key = Bytes::from_static(b"\0");
-    let list = cluster.read(
+async fn advertised_urls(client: &ClientArguments) -> Result<(Vec<String>, bool), CommandError> {
+    let list = client.read(
         "list the members",
-        &any_key,
+        &ANY_KEY,
         Consistency::Serializable,
         async |connection| {
             let request = connection.request(MemberListRequest::default());
@@ -133,21 +131,21 @@ async fn advertised_urls(cluster: &ClusterArguments) -> Result<(Vec<String>, boo
     );
     let (members, is_tls) = list.await?;
     let urls = members.into_iter().flat_map(|member| member.client_urls);
-    Ok((urls.collect(), is_tls && cluster.client.has_user()))
+    Ok((urls.collect(), is_tls && client.has_user()))
 }
 
 async fn query(
-    cluster: &ClusterArguments,
+    client: &ClientArguments,
     endpoint: &str,
     requires_tls: bool,
 ) -> Result<StatusResponse, CommandError> {
-    let mut connection = cluster.client.dial(endpoint).await?;
+    let mut connection = client.dial(endpoint).await?;
     if requires_tls && !connection.is_tls {
         return Err(CommandError::environment(format!(
             "{endpoint} does not use TLS, so the password was not sent to it; to do so, name it in --endpoints"
         )));
     }
-    let logged_in = cluster.client.log_in(&mut connection).await;
+    let logged_in = client.log_in(&mut connection).await;
     logged_in.map_err(|status| connection.call_error("authenticate", &status))?;
     let mut maintenance = MaintenanceClient::new(connection.channel.clone());
     let response = maintenance

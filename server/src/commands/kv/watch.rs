@@ -22,14 +22,14 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::failover::{
-    Consistency, RETRY_INTERVAL, SelectError, is_rejection, probe, require_leader,
-};
 use super::output::{
     JsonObject, header_json, json_array, key_and_value, pair_json, print_line, print_lines,
 };
-use super::{ClusterArguments, RangeArguments, parse, unsupported};
-use crate::commands::client::{Connection, block_on};
+use super::{RangeArguments, parse, unsupported};
+use crate::commands::client::{ClientArguments, Connection, block_on};
+use crate::commands::failover::{
+    Consistency, RETRY_INTERVAL, SelectError, is_rejection, probe, require_leader,
+};
 use crate::commands::output_format::TextOrJson;
 use crate::commands::{CommandError, ToolExit};
 use crate::sys::console::print_error;
@@ -56,7 +56,7 @@ struct Arguments {
     #[arg(long)]
     prev_kv: bool,
     #[command(flatten)]
-    cluster: ClusterArguments,
+    client: ClientArguments,
     /// Output format; JSON is one object on a line for each response.
     #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
     write_out: TextOrJson,
@@ -117,10 +117,9 @@ async fn stdout_closed() {
 impl Watch<'_> {
     /// Watches until an error that a new stream cannot resolve. Only the start fails if no member is available.
     async fn run(mut self) -> Result<(), ToolExit> {
-        let cluster = &self.arguments.cluster;
+        let client = &self.arguments.client;
         loop {
-            let selected =
-                cluster.select(&self.key, Consistency::Linearizable, cluster.deadline()?);
+            let selected = client.select(&self.key, Consistency::Linearizable, client.deadline()?);
             let (cause, pause) = match selected.await {
                 Ok(connection) => (self.stream(&connection).await?, RETRY_INTERVAL),
                 Err(SelectError::Unavailable(error)) => (error.to_string(), RECONNECT_INTERVAL),
@@ -138,7 +137,7 @@ impl Watch<'_> {
 
     /// Prints the events of one stream. Returns the cause if it ends in a way that allows resuming.
     async fn stream(&mut self, connection: &Connection) -> Result<String, ToolExit> {
-        let cluster = &self.arguments.cluster;
+        let client = &self.arguments.client;
         let endpoint = &connection.endpoint;
         let ended = |status: Status| {
             if is_rejection(&status) && !is_stale_token(status.message()) {
@@ -164,12 +163,12 @@ impl Watch<'_> {
         }));
         let mut request = connection.request(ReceiverStream::new(receiver));
         require_leader(&mut request);
-        let mut client =
+        let mut watches =
             WatchClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
-        let mut responses = match timeout(cluster.command_timeout, client.watch(request)).await {
+        let mut responses = match timeout(client.command_timeout, watches.watch(request)).await {
             Ok(Ok(responses)) => responses.into_inner(),
             Ok(Err(status)) => return ended(status),
-            Err(_) => return Ok(cluster.timed_out(endpoint)),
+            Err(_) => return Ok(client.timed_out(endpoint)),
         };
         loop {
             match timeout(IDLE_INTERVAL, responses.message()).await {
@@ -182,10 +181,10 @@ impl Watch<'_> {
                 Ok(Ok(Some(response))) => {
                     // Check after the stream exists, so that no restore fits between the check and the stream.
                     if response.created && !response.canceled {
-                        match timeout(cluster.command_timeout, incarnation(connection)).await {
+                        match timeout(client.command_timeout, incarnation(connection)).await {
                             Ok(Ok(found)) => self.check_incarnation(endpoint, found)?,
                             Ok(Err(status)) => return ended(status),
-                            Err(_) => return Ok(cluster.timed_out(endpoint)),
+                            Err(_) => return Ok(client.timed_out(endpoint)),
                         }
                     }
                     self.receive(endpoint, &response)?;
@@ -196,8 +195,8 @@ impl Watch<'_> {
                     send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
                     // Only the timeout matters: errors also arrive on the stream.
                     let probe = probe(connection, &self.key, Consistency::Serializable);
-                    if timeout(cluster.command_timeout, probe).await.is_err() {
-                        return Ok(cluster.timed_out(endpoint));
+                    if timeout(client.command_timeout, probe).await.is_err() {
+                        return Ok(client.timed_out(endpoint));
                     }
                 }
             }

@@ -25,7 +25,7 @@ async fn receive(
     endpoint: &str,
     mut new: SnapshotWriter,
 ) -> Result<String, CommandError> {
-    let connection = client.connect(endpoint).await?;
+    let connection = client.connect_responding(&[endpoint]).await?;
     let maintenance = MaintenanceClient::new(connection.channel.clone());
     let mut maintenance = maintenance.max_decoding_message_size(CHUNK_BYTES_MAX);
     let refused = |status| connection.call_error("send a snapshot", &status);

@@ -100,7 +100,7 @@ async fn statuses(
     let list = list.map_err(|status| session.call_failure("list the members", &status))?;
     let members = list.into_inner().members;
     let client = session.client;
-    let mut found = query(client, client.endpoints()).await;
+    let mut found = query(client, client.endpoints().into_iter()).await;
     let missing = members.iter().filter(|it| !found.contains_key(&it.id));
     let urls = missing.flat_map(|member| member.client_urls.iter().map(String::as_str));
     // A password meant for a TLS connection is never sent in plaintext.

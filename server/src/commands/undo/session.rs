@@ -18,17 +18,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct Session<'a> {
     pub(super) client: &'a ClientArguments,
     pub(super) connection: Connection,
-    /// Whether any call has succeeded yet. Before the first success, a broken connection probably means wrong flags, so
-    /// the call is not retried.
-    is_established: bool,
 }
 
 impl<'a> Session<'a> {
     pub(super) async fn connect(client: &'a ClientArguments) -> Result<Session<'a>, CommandError> {
         Ok(Session {
             client,
-            connection: client.connect_any().await?,
-            is_established: false,
+            connection: client.connect_with_quorum(&client.endpoints()).await?,
         })
     }
 
@@ -41,14 +37,11 @@ impl<'a> Session<'a> {
         let mut first_failure = None;
         loop {
             let status = match call(&self.connection).await {
-                Ok(response) => {
-                    self.is_established = true;
-                    return Ok(response);
-                }
+                Ok(response) => return Ok(response),
                 Err(status) => status,
             };
             let since = *first_failure.get_or_insert_with(clock::monotonic);
-            if !self.is_transient(&status) || since.elapsed() > RETRY_TIMEOUT {
+            if !Self::is_transient(&status) || since.elapsed() > RETRY_TIMEOUT {
                 return Err(status);
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -56,9 +49,9 @@ impl<'a> Session<'a> {
         }
     }
 
-    fn is_transient(&self, status: &Status) -> bool {
+    fn is_transient(status: &Status) -> bool {
         if status.source().is_some() {
-            return self.is_established;
+            return true;
         }
         let codes = [
             Code::Unavailable,
@@ -74,18 +67,15 @@ impl<'a> Session<'a> {
         codes.contains(&status.code()) || texts.iter().any(|text| status.message().contains(text))
     }
 
-    /// Connects to the next endpoint that can be reached. The current endpoint is tried last.
+    /// Connects to the next endpoint that has a quorum. The current endpoint is tried last.
     async fn reconnect(&mut self) {
-        let mut endpoints: Vec<&str> = self.client.endpoints().collect();
+        let mut endpoints = self.client.endpoints();
         let current = endpoints
             .iter()
             .position(|endpoint| *endpoint == self.connection.endpoint);
         endpoints.rotate_left(current.map_or(0, |index| index + 1));
-        for endpoint in endpoints {
-            if let Ok(connection) = self.client.connect(endpoint).await {
-                self.connection = connection;
-                return;
-            }
+        if let Ok(connection) = self.client.connect_with_quorum(&endpoints).await {
+            self.connection = connection;
         }
     }
 

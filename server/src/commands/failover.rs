@@ -13,14 +13,15 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use super::ClusterArguments;
-use crate::commands::CommandError;
-use crate::commands::client::Connection;
+use super::CommandError;
+use super::client::{ClientArguments, Connection};
 use crate::sys::clock;
 
 /// The head start of each endpoint over the next one (RFC 8305 uses the same for addresses).
 const STAGGER: Duration = Duration::from_millis(250);
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The key to probe with if a tool has none of its own.
+pub(super) static ANY_KEY: Bytes = Bytes::from_static(b"\0");
 
 /// Whether a call needs a quorum, or only the member.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -31,6 +32,15 @@ pub(super) enum Consistency {
     /// Serializable: works without a quorum, but may be out of date.
     #[value(name = "s")]
     Serializable,
+}
+
+/// What a member must do to be selected.
+#[derive(Clone, Copy)]
+enum Requirement<'a> {
+    /// Serve a read of this key.
+    Read(&'a Bytes, Consistency),
+    /// Respond at all, even with an error.
+    Response,
 }
 
 /// Why no member was selected.
@@ -47,10 +57,10 @@ impl From<SelectError> for CommandError {
     }
 }
 
-impl ClusterArguments {
+impl ClientArguments {
     /// Starts the timeout of a command. The password is prompted for first, so that typing it does not count.
     pub(super) fn deadline(&self) -> Result<Instant, CommandError> {
-        self.client.prepare()?;
+        self.prepare()?;
         Ok(Instant::from(clock::monotonic()) + self.command_timeout)
     }
 
@@ -67,16 +77,60 @@ impl ClusterArguments {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<Connection, SelectError> {
-        let endpoints: Vec<&str> = self.client.endpoints().collect();
+        self.select_among(
+            &self.endpoints(),
+            Requirement::Read(key, consistency),
+            deadline,
+        )
+        .await
+    }
+
+    /// Connects to the first of `endpoints` that serves linearizable reads.
+    pub(super) async fn connect_with_quorum(
+        &self,
+        endpoints: &[&str],
+    ) -> Result<Connection, CommandError> {
+        let quorum = Requirement::Read(&ANY_KEY, Consistency::Linearizable);
+        Ok(self
+            .select_among(endpoints, quorum, self.deadline()?)
+            .await?)
+    }
+
+    /// Connects to one of `endpoints` that responds. Members with a quorum are preferred, but a learner, or a member
+    /// without a quorum or with an alarm, is accepted.
+    pub(super) async fn connect_responding(
+        &self,
+        endpoints: &[&str],
+    ) -> Result<Connection, CommandError> {
+        let deadline = self.deadline()?;
+        if endpoints.len() > 1 {
+            let quorum = Requirement::Read(&ANY_KEY, Consistency::Linearizable);
+            let early = deadline - self.command_timeout / 4 * 3;
+            match self.select_among(endpoints, quorum, early).await {
+                Err(SelectError::Unavailable(_)) => {}
+                selected => return Ok(selected?),
+            }
+        }
+        Ok(self
+            .select_among(endpoints, Requirement::Response, deadline)
+            .await?)
+    }
+
+    async fn select_among(
+        &self,
+        endpoints: &[&str],
+        requirement: Requirement<'_>,
+        deadline: Instant,
+    ) -> Result<Connection, SelectError> {
         let causes: Vec<_> = endpoints
             .iter()
             .map(|it| RefCell::new(self.timed_out(it)))
             .collect();
-        let attempts = (0..).zip(&endpoints).zip(&causes);
+        let attempts = (0..).zip(endpoints).zip(&causes);
         let mut attempts: FuturesUnordered<_> = attempts
             .map(|((number, endpoint), cause)| async move {
                 sleep(STAGGER.min(self.command_timeout / 20) * number).await;
-                self.try_member(endpoint, key, consistency, cause).await
+                self.try_member(endpoint, requirement, cause).await
             })
             .collect();
         while let Ok(Some(attempt)) = timeout_at(deadline, attempts.next()).await {
@@ -93,11 +147,14 @@ impl ClusterArguments {
     async fn try_member(
         &self,
         endpoint: &str,
-        key: &Bytes,
-        consistency: Consistency,
+        requirement: Requirement<'_>,
         cause: &RefCell<String>,
     ) -> Result<Option<Connection>, CommandError> {
-        let mut connection = match self.client.dial(endpoint).await {
+        let (key, consistency, accepts_error) = match requirement {
+            Requirement::Read(key, consistency) => (key, consistency, false),
+            Requirement::Response => (&ANY_KEY, Consistency::Serializable, true),
+        };
+        let mut connection = match self.dial(endpoint).await {
             Ok(connection) => connection,
             Err(error) => {
                 cause.replace(error.to_string());
@@ -105,14 +162,16 @@ impl ClusterArguments {
             }
         };
         loop {
-            let (action, status) = match self.client.log_in(&mut connection).await {
+            let (action, status) = match self.log_in(&mut connection).await {
                 Err(status) if is_rejection(&status) => {
                     return Err(connection.call_error("authenticate", &status));
                 }
                 Err(status) => ("authenticate", status),
                 Ok(()) => match probe(&connection, key, consistency).await {
-                    Ok(()) => return Ok(Some(connection)),
-                    Err(status) => ("serve requests", status),
+                    Err(status) if !accepts_error || status.source().is_some() => {
+                        ("serve requests", status)
+                    }
+                    _ => return Ok(Some(connection)),
                 },
             };
             cause.replace(connection.call_error(action, &status).to_string());
