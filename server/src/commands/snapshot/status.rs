@@ -13,8 +13,8 @@ use crate::commands::CommandError;
 use crate::commands::output_format::{Column, ColumnValue, OutputFormat, format_columns};
 
 /// Show the hash, revision, number of keys and size of a backup or database file. As in etcdutl 3.5, all buckets are
-/// hashed and counted. The storage version is shown too if the file has one, as files of level 3.6 and later do. A
-/// truncated or damaged backup is an error.
+/// hashed and counted, including past versions; etcdutl 3.7 counts only current keys. The storage version is shown too
+/// if the file has one, as files of level 3.6 and later do. A truncated or damaged backup is an error.
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     /// Backup or database file.
