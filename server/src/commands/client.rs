@@ -106,7 +106,7 @@ impl ClientArguments {
         match self.endpoint_lists()[..] {
             [endpoint] if !endpoint.contains(',') => Ok(endpoint),
             ref all => Err(CommandError::usage(format!(
-                "--endpoints={}: {reason}",
+                "--endpoints or ETCDCTL_ENDPOINTS lists several URLs ({}): {reason}",
                 all.join(",")
             ))),
         }

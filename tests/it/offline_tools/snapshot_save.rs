@@ -127,6 +127,7 @@ async fn snapshot_save_rejects_bad_endpoints() {
     assert_contains(&error, "set --endpoints to a running one");
     let error = save("127.0.0.1:1,127.0.0.1:2").failure(2);
     assert_contains(&error, "a snapshot comes from a single member");
+    assert_contains(&error, "ETCDCTL_ENDPOINTS");
     assert!(!target.exists());
     assert!(!dir.sibling_path("backup.part").exists());
 }

@@ -16,7 +16,7 @@ const CHUNK_BYTES_MAX: usize = 16 << 20;
 
 /// Writes a member's snapshot to `new`; returns the server version, or an empty string if the member does not send it.
 pub(super) fn fetch(client: &ClientArguments, new: SnapshotWriter) -> Result<String, CommandError> {
-    let endpoint = client.endpoint("a snapshot comes from a single member; set one URL")?;
+    let endpoint = client.endpoint("a snapshot comes from a single member; name one with --endpoints, which overrides the variable")?;
     block_on(receive(client, endpoint, new))
 }
 
