@@ -235,6 +235,7 @@ async fn errors_name_the_next_step() {
         ("get k -w protobuf", 2, "use etcdctl"),
         ("watch k -- date", 2, "use etcdctl"),
         ("lease list", 2, "`etcdctl lease`"),
+        ("put k -5", 2, "write `--`"),
         ("get ''", 2, "add --prefix"),
         ("del a b --prefix", 2, "cannot be used with"),
         ("put k", 2, "for an empty value"),

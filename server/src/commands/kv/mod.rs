@@ -65,7 +65,14 @@ fn parse<A: Parser>(verb: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
         };
         let argument = context(ContextKind::InvalidArg);
         let what = match error.kind() {
-            ErrorKind::UnknownArgument if argument.starts_with('-') => argument,
+            ErrorKind::UnknownArgument if is_long_flag(&argument) => argument,
+            ErrorKind::UnknownArgument if argument.starts_with('-') => {
+                let text = format!(
+                    "{argument} is not a flag; write `--` after the flags and before a key or value that begins with a \
+                     dash, or see `holdfast {verb} --help`"
+                );
+                return CommandError::usage(text).into();
+            }
             ErrorKind::InvalidValue if argument.starts_with("--write-out") => {
                 format!("--write-out={}", context(ContextKind::InvalidValue))
             }
@@ -73,6 +80,11 @@ fn parse<A: Parser>(verb: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
         };
         unsupported(verb, &what).into()
     })
+}
+
+fn is_long_flag(word: &str) -> bool {
+    word.strip_prefix("--")
+        .is_some_and(|name| name.starts_with(char::is_alphabetic))
 }
 
 fn unsupported(verb: &str, what: &str) -> CommandError {
