@@ -458,6 +458,35 @@ async fn incident_tools_skip_a_paused_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_that_are_not_utf8_can_be_examined_and_undone() {
+    let member = Member::start(Product::Holdfast).await;
+    let at = &member.endpoint();
+    printed(ours(at, b"put k\xff' old"));
+    printed(ours(at, b"del k\xff'"));
+    assert_contains(&printed(ours(at, b"history k\xff'")), "old");
+    assert_contains(
+        &printed(ours(at, b"diff k\xff --since-revision 2")),
+        "deleted",
+    );
+    printed(ours(at, b"du k\xff"));
+    let plan = output(&mut ours(
+        at,
+        b"undo k\xff' --to-revision 2 --exclude k\xfe",
+    ))
+    .success();
+    let (_, flags) = plan.rsplit_once("holdfast undo").expect("a command");
+    let mut shell = Command::new("/bin/sh");
+    shell
+        .env_clear()
+        .args(["-c", &format!(r#""$0" undo{flags}"#)]);
+    output(shell.arg(holdfast())).success();
+    assert_eq!(
+        printed(ours(at, b"get k\xff' --print-value-only")),
+        r"old\n"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn provisioned_host_with_tls_and_authentication_needs_no_flags() {
     require!(EtcdVersion::V3_7, "curl", "openssl", "setsid");
     let certificates = Certificates::new();

@@ -23,7 +23,7 @@ use crate::commands::{CommandError, ToolExit, parse, time_format};
 struct Arguments {
     /// Key prefix; defaults to all keys.
     #[arg(value_name = "PREFIX", default_value = "")]
-    name: String,
+    name: OsString,
     /// Has no effect; accepted because `history` and `undo` need it.
     #[arg(long = "prefix", hide = true)]
     _prefix: bool,

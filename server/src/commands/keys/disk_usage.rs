@@ -29,7 +29,7 @@ const WRITERS_MAX: usize = 10;
 struct Arguments {
     /// Only keys that begin with this.
     #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
-    prefix: String,
+    prefix: OsString,
     /// Number of prefixes to show; 0 for all.
     #[arg(long, value_name = "NUMBER", default_value_t = 20)]
     top: u32,
@@ -94,7 +94,7 @@ async fn query_space_service(
     arguments: &Arguments,
 ) -> Result<Option<UsageReport>, CommandError> {
     let request = SpaceUsageRequest {
-        prefix: arguments.prefix.clone().into(),
+        prefix: arguments.prefix.clone().into_encoded_bytes().into(),
         top: arguments.top,
     };
     let mut client =

@@ -1,8 +1,9 @@
 //! `holdfast history`: shows all versions of a key that the cluster still has.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
 use std::num::NonZeroUsize;
+use std::os::unix::ffi::OsStrExt;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -26,7 +27,7 @@ use crate::sys::console::print_error;
 struct Arguments {
     /// The key.
     #[arg(value_name = "KEY")]
-    name: String,
+    name: OsString,
     /// All keys that begin with KEY.
     #[arg(long)]
     prefix: bool,
@@ -79,7 +80,7 @@ async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> 
     };
     let is_wanted = |change: &_| changes::pair(change).is_some_and(|it| it.mod_revision > since);
     found.changes.retain(is_wanted);
-    let may_be_prefix = found.changes.is_empty() || arguments.name.ends_with('/');
+    let may_be_prefix = found.changes.is_empty() || arguments.name.as_bytes().ends_with(b"/");
     if !arguments.prefix && may_be_prefix && is_prefix(&connection, &arguments.name).await {
         let key = display::key(arguments.name.as_bytes());
         print_error(&format!(
@@ -90,7 +91,7 @@ async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> 
 }
 
 /// Whether `key` is a prefix of other current or past keys; false if the user may not read those keys.
-async fn is_prefix(connection: &Connection, key: &str) -> bool {
+async fn is_prefix(connection: &Connection, key: &OsStr) -> bool {
     let mut longer = KeySelector::new(key, true);
     longer.key.push(0);
     let request = connection.request(RangeRequest {

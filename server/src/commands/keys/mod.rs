@@ -9,6 +9,8 @@ mod times;
 mod watch_history;
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use mvcc::KeyRange;
@@ -39,7 +41,7 @@ pub(super) struct KeySelector {
 }
 
 impl KeySelector {
-    pub(super) fn new(key: &str, is_prefix: bool) -> KeySelector {
+    pub(super) fn new(key: &OsStr, is_prefix: bool) -> KeySelector {
         let (key, end) = if is_prefix {
             prefix_range(key.as_bytes())
         } else {

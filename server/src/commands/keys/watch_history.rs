@@ -102,7 +102,7 @@ async fn events(
     }
     // etcd's gRPC proxy ignores progress requests, so fall back to watching all keys. Such a watch needs no progress
     // reports, because it has an event in every revision.
-    let all = KeySelector::new("", true);
+    let all = KeySelector::new("".as_ref(), true);
     match watch(&all, RESPONSE_TIMEOUT).await {
         // The user may lack permission to read all keys. Retry the original watch, in case the server was only slow.
         Ok(WatchOutcome::Canceled(_)) | Err(_) => watch(keys, RESPONSE_TIMEOUT).await,

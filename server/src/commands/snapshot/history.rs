@@ -1,5 +1,6 @@
 //! `holdfast snapshot history`: shows the changes of keys from the log archive, which also contains compacted changes.
 
+use std::ffi::OsString;
 use std::sync::Arc;
 
 use member::AppliedChanges;
@@ -22,7 +23,7 @@ pub(super) struct Arguments {
     sources: ReplaySources,
     /// The key.
     #[arg(value_name = "KEY")]
-    name: String,
+    name: OsString,
     /// All keys that begin with KEY.
     #[arg(long)]
     prefix: bool,

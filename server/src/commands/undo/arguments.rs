@@ -1,5 +1,10 @@
 //! The command line of `holdfast undo`, parsed and printed.
 
+use std::ffi::{OsStr, OsString};
+use std::fmt::Write as _;
+use std::os::unix::ffi::OsStrExt;
+
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgGroup, Parser, value_parser};
 
 use crate::commands::client::ClientArguments;
@@ -16,7 +21,7 @@ use crate::commands::time_format;
 pub(super) struct Arguments {
     /// The key.
     #[arg(value_name = "KEY")]
-    pub(super) name: String,
+    pub(super) name: OsString,
     /// All keys that begin with KEY.
     #[arg(long)]
     pub(super) prefix: bool,
@@ -33,8 +38,8 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "N", value_parser = value_parser!(i64).range(1..))]
     pub(super) plan_revision: Option<i64>,
     /// Leave out the keys that begin with PREFIX; can be repeated.
-    #[arg(long, value_name = "PREFIX", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub(super) exclude: Vec<String>,
+    #[arg(long, value_name = "PREFIX", value_parser = OsStringValueParser::new().try_map(non_empty))]
+    pub(super) exclude: Vec<OsString>,
     /// Also undo keys that had or have a lease, such as locks. A key gets its lease back; if that has ended, the key is
     /// skipped.
     #[arg(long)]
@@ -89,7 +94,7 @@ impl Arguments {
             words.push("-w json".to_owned());
         }
         let (key, flags) = (shell_quote(&self.name), words.join(" "));
-        if self.name.starts_with('-') {
+        if self.name.as_bytes().starts_with(b"-") {
             format!("holdfast undo {flags} {pin} -- {key}")
         } else {
             format!("holdfast undo {key} {flags} {pin}")
@@ -97,13 +102,41 @@ impl Arguments {
     }
 }
 
-fn flag(name: &str, value: &str) -> String {
-    let separator = if value.starts_with('-') { '=' } else { ' ' };
+fn non_empty(prefix: OsString) -> Result<OsString, &'static str> {
+    if prefix.is_empty() {
+        Err("an empty prefix would exclude all keys")
+    } else {
+        Ok(prefix)
+    }
+}
+
+fn flag(name: &str, value: impl AsRef<OsStr>) -> String {
+    let value = value.as_ref();
+    let separator = if value.as_bytes().starts_with(b"-") {
+        '='
+    } else {
+        ' '
+    };
     format!("--{name}{separator}{}", shell_quote(value))
 }
 
-/// Quotes `word` for a POSIX shell.
-fn shell_quote(word: &str) -> String {
+/// Quotes `word` for a POSIX shell. Bytes that are not UTF-8 come from `printf`, so that the result can be copied.
+fn shell_quote(word: &OsStr) -> String {
+    if let Some(text) = word.to_str() {
+        return quote_text(text);
+    }
+    let mut quoted = String::new();
+    for chunk in word.as_bytes().utf8_chunks() {
+        quoted += &quote_text(chunk.valid());
+        for byte in chunk.invalid() {
+            // Writing to a String cannot fail.
+            let _ = write!(quoted, r#""$(printf '\{byte:o}')""#);
+        }
+    }
+    quoted
+}
+
+fn quote_text(word: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/.,:_-@+".contains(letter);
     if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()

@@ -150,7 +150,7 @@ async fn make_plan(
         let text = format!(
             "{} with the prefix {} changed; add --prefix to undo that",
             pluralize(below, "key"),
-            display::key(arguments.name.as_bytes())
+            display::key(arguments.name.as_encoded_bytes())
         );
         match below {
             0 => {}
