@@ -59,7 +59,7 @@ pub fn split_command(arguments: &[OsString]) -> Option<(&str, Vec<OsString>)> {
     Some((word, [subcommand, flags, rest].concat()))
 }
 
-/// A hint for a command that users may try with `holdfast`, but that belongs to another program.
+/// A hint for a command that users may try with `holdfast`, but that is misspelled or belongs to another program.
 #[must_use]
 pub fn advice_for(word: &str) -> Option<String> {
     const ETCDCTL: &str = "etcdctl works with Holdfast unchanged; it is in the package etcd-client and in etcd's releases";
@@ -73,11 +73,27 @@ pub fn advice_for(word: &str) -> Option<String> {
                 "there is no command \"{word}\"; use `holdfast del`"
             ));
         }
-        _ => return None,
+        "set" => return Some("there is no command \"set\"; use `holdfast put`".to_owned()),
+        _ => {
+            let mut names = Tool::ALL.into_iter().map(Tool::name);
+            let name = names.find(|name| is_typo(word.as_bytes(), name.as_bytes()))?;
+            return Some(format!("\"{word}\": no such command; did you mean {name}?"));
+        }
     };
     Some(format!(
         "there is no command \"{word}\"; use {command}. {ETCDCTL}"
     ))
+}
+
+/// Whether `word` is `name` with one letter added, missing or replaced, or with two adjacent letters swapped.
+fn is_typo(word: &[u8], name: &[u8]) -> bool {
+    match (word, name) {
+        ([a, word @ ..], [b, name @ ..]) | ([word @ .., a], [name @ .., b]) if a == b => {
+            is_typo(word, name)
+        }
+        ([a, b], [c, d]) => (a, b) == (d, c),
+        _ => word.len() <= 1 && name.len() <= 1,
+    }
 }
 
 impl Tool {
