@@ -132,11 +132,12 @@ async fn output_equals_that_of_etcdctl() {
             text + part.trim_start_matches(|c: char| c.is_ascii_digit())
         })
     };
-    let writes: [&[u8]; 9] = [
+    let writes: [&[u8]; 10] = [
         b"put new v",
         b"put a/\xff \xfd --prev-kv",
         b"put new v --prev-kv --lease 1f",
         b"put -- -k -v",
+        b"put -- new --prev-kv=false",
         b"del none",
         b"del a/ --prefix --prev-kv",
         b"del a/1 a/3 --range --prev-kv",
@@ -161,7 +162,7 @@ async fn output_equals_that_of_etcdctl() {
 
     fill().await;
     client(at, "put c leased --lease 1f").success();
-    let reads: [&[u8]; 18] = [
+    let reads: [&[u8]; 22] = [
         b"get a/1",
         b"get a/\xff",
         b"get none",
@@ -180,6 +181,10 @@ async fn output_equals_that_of_etcdctl() {
         b"get a/ --prefix --sort-by VALUE --order ASCEND",
         b"get a/ --prefix --sort-by VERSION --order DESCEND --limit 1",
         b"get b --command-timeout 1m",
+        b"get b --dial-timeout 2s",
+        b"get a/ --prefix=true --keys-only=0",
+        b"get a/ --prefix --prefix=false",
+        b"get a/1 b --prefix=false",
     ];
     for line in reads {
         assert_eq!(

@@ -20,12 +20,9 @@ use super::host::{self, HostDefaults};
 use crate::config::{DiscoveryTls, duration};
 use crate::startup::client::{ClientTimeouts, DialTarget, error_chain};
 
-/// Timeouts for connecting, and for keepalive pings while a call is in flight.
-const TIMEOUTS: ClientTimeouts = ClientTimeouts {
-    connect: Duration::from_secs(10),
-    keepalive: Duration::from_secs(30),
-    keepalive_timeout: Duration::from_secs(20),
-};
+/// The idle time before a keepalive ping while a call is in flight, and the timeout of that ping.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
@@ -65,6 +62,9 @@ pub(super) struct ClientArguments {
     /// Time to wait for a member to respond, such as 500ms or 1m.
     #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_name = "DURATION", default_value = "5s", value_parser = parse_timeout)]
     pub(super) command_timeout: Duration,
+    /// Time to wait for a connection to one endpoint; --command-timeout also applies.
+    #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "DURATION", default_value = "10s", value_parser = parse_timeout)]
+    dial_timeout: Duration,
     /// The password that was typed at the prompt.
     #[arg(skip)]
     typed_password: OnceLock<Option<String>>,
@@ -140,7 +140,12 @@ impl ClientArguments {
         let target = self.target(endpoint)?;
         self.user()?;
         let is_tls = target.is_tls();
-        let channel = target.connect(TIMEOUTS).await;
+        let timeouts = ClientTimeouts {
+            connect: self.dial_timeout,
+            keepalive: KEEPALIVE,
+            keepalive_timeout: KEEPALIVE_TIMEOUT,
+        };
+        let channel = target.connect(timeouts).await;
         let channel = channel.map_err(|error| {
             let advice = if error.contains("certificate") {
                 "check --cacert, and the names in the member's certificate"

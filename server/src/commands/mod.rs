@@ -94,13 +94,45 @@ pub fn run(tool: Tool, arguments: &[OsString]) -> ExitCode {
 
 /// Parses the arguments of the tool `name`, such as "holdfast check".
 fn parse<A: Parser>(name: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
+    let mut command = with_json_flag(without_empty_variables(A::command()));
     let named = [OsString::from(name)]
         .into_iter()
-        .chain(arguments.iter().cloned());
-    let mut command = with_json_flag(without_empty_variables(A::command()));
+        .chain(without_switch_values(&command, arguments));
     let matches = command.try_get_matches_from_mut(named);
     let parsed = matches.and_then(|matches| A::from_arg_matches(&matches));
     parsed.map_err(|error| ToolExit::Arguments(error.format(&mut command)))
+}
+
+/// Rewrites `--SWITCH=true` and `--SWITCH=false`, which etcdctl accepts. As there, they override earlier occurrences.
+fn without_switch_values(command: &clap::Command, arguments: &[OsString]) -> Vec<OsString> {
+    let commands = [command].into_iter().chain(command.get_subcommands());
+    let switches: Vec<&str> = commands
+        .flat_map(clap::Command::get_arguments)
+        .filter(|argument| matches!(argument.get_action(), clap::ArgAction::SetTrue))
+        .filter_map(clap::Arg::get_long)
+        .collect();
+    let end = arguments.iter().position(|word| word == "--");
+    let (flags, rest) = arguments.split_at(end.unwrap_or(arguments.len()));
+    let mut words: Vec<OsString> = Vec::new();
+    for word in flags {
+        let parts = word.to_str().and_then(|word| word.split_once('='));
+        let is_switch = |flag: &str| {
+            flag.strip_prefix("--")
+                .is_some_and(|name| switches.contains(&name))
+        };
+        let (switch, is_on) = match parts.filter(|(flag, _)| is_switch(flag)) {
+            Some((switch, "1" | "t" | "T" | "true" | "TRUE" | "True")) => (switch, true),
+            Some((switch, "0" | "f" | "F" | "false" | "FALSE" | "False")) => (switch, false),
+            _ => {
+                words.push(word.clone());
+                continue;
+            }
+        };
+        words.retain(|earlier| earlier != switch);
+        words.extend(is_on.then(|| switch.into()));
+    }
+    words.extend_from_slice(rest);
+    words
 }
 
 /// Adds `--json`, which means `--write-out=json`, to every command that has `--write-out`.
