@@ -620,6 +620,9 @@ async fn provisioned_host_with_tls_and_authentication_needs_no_flags() {
 
     assert_contains(&host("check").failure(3), "in use");
     own.member.terminate();
+    for line in ["get k", "status", "history k"] {
+        assert_contains(&host(line).failure(1), "`systemctl status holdfast`");
+    }
     for line in ["check", "hashkv", "inspect database"] {
         host(line).success();
     }
