@@ -259,7 +259,8 @@ impl HelpCache {
         let Some((program, arguments)) = words[variables.len()..].split_first() else {
             return Ok(());
         };
-        match &program[..] {
+        let program = program.strip_prefix("target/trial/").unwrap_or(program);
+        match program {
             "make" => check_make(arguments),
             "cargo" => check_cargo(arguments),
             "holdfast" | "provision" | "etcdctl" => self.check_flags(program, arguments),
