@@ -78,7 +78,7 @@ async fn request_level(
                  holdfast; set --endpoints to a holdfast of this version"
             )),
             Code::InvalidArgument => CommandError::usage(status.message()),
-            Code::FailedPrecondition => CommandError::environment(format!(
+            Code::FailedPrecondition if !level.is_empty() => CommandError::environment(format!(
                 "the level was not changed to {level}: {}",
                 status.message()
             )),
