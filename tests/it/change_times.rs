@@ -84,7 +84,7 @@ async fn revision_timestamps_and_cluster_incarnation_id_survive_replacing_all_me
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_through_etcd_have_no_time_and_force_new_cluster_changes_the_incarnation() {
+async fn change_times_have_a_gap_after_running_etcd_or_forcing_a_new_cluster() {
     require!(EtcdVersion::V3_7);
     let member = Member::start(Product::Holdfast).await;
     let first = incarnation(member.client()).await;

@@ -22,7 +22,8 @@ async fn start_with_corrupt_follower(flags: &[&str]) -> (Cluster, usize, u64) {
     let client = cluster.members[0].client();
     for number in 0..100 {
         let value = format!("the value with number {number:08}");
-        client.put(format!("{number}"), value).await.expect("a put");
+        // On a busy machine, an election can fail a put.
+        retry(async || client.put(format!("{number}"), value.clone()).await).await;
     }
     cluster.wait_for_same_hash().await;
     let index = (cluster.leader_index().await + 1) % 3;
