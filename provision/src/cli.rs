@@ -71,6 +71,8 @@ enum Command {
     Restart(cluster::restart::RestartArguments),
     /// Upgrade the server when it is this host's turn; roll back if the new version does not become healthy
     Upgrade(cluster::upgrade::UpgradeArguments),
+    /// Install the operating system's security updates when it is this host's turn, and reboot if necessary
+    UpdateOs(cluster::update_os::UpdateOsArguments),
     /// Show or break the cluster's lock, which is held while a member is restarted, changed or removed
     #[command(subcommand)]
     Lock(cluster::lock::LockCommand),
@@ -136,6 +138,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Defrag(arguments) => defrag::run(global, arguments, &output),
         Command::Restart(arguments) => cluster::restart::run(global, arguments, &output),
         Command::Upgrade(arguments) => cluster::upgrade::run(global, arguments, &output),
+        Command::UpdateOs(arguments) => cluster::update_os::run(global, arguments, &output),
         Command::Lock(command) => cluster::lock::run(global, command, &output),
         Command::Backup(command) => backup::run(global, command, &output),
         Command::Restore(arguments) => backup::restore::run(global, arguments, &output),

@@ -19,6 +19,7 @@ mod manual;
 mod member;
 mod monitoring;
 mod net;
+mod os_update;
 mod package;
 mod pki;
 mod plan;

@@ -24,8 +24,12 @@ PASSED=0
 SELECTED=
 # The network option for nspawn.
 NETWORK_OPTION=--private-network
-# The pids of nspawn and of the first process in the container, by the container's name.
+# The exit code of nspawn when the container reboots.
+REBOOT_STATUS=133
+# The pids of the shell that runs nspawn and of the first process in the container, by the container's name.
 declare -A NSPAWN LEADER
+
+. "$(dirname "${BASH_SOURCE[0]}")/os-updates.bash"
 
 fail() {
     echo "FAIL: $*" >&2
@@ -181,23 +185,59 @@ boot_host() {
     wait_until_running container
 }
 
-# boot NODE [OPTION...]: runs nspawn without systemd on this host: with its own cgroups and a new directory for its mounts.
+# boot NODE [OPTION...]: starts the container. After a reboot it starts again and is connected to the network.
 boot() {
-    local node=$1 group hierarchy
-    shift
+    local node=$1 nspawn status
     (
-        for hierarchy in systemd unified ''; do
-            group=/sys/fs/cgroup/$hierarchy/${WORK##*/}-$node
-            [ -e "/sys/fs/cgroup/$hierarchy/cgroup.procs" ] || continue
-            mkdir -p "$group"
-            echo "$BASHPID" >"$group/cgroup.procs" 2>/dev/null || true
+        run_nspawn "$@" &
+        nspawn=$!
+        while wait "$nspawn" && status=0 || status=$?; [ "$status" = "$REBOOT_STATUS" ]; do
+            run_nspawn "$@" &
+            nspawn=$!
+            until LEADER[$node]=$(leader "$nspawn") && connect "$node"; do
+                kill -0 "$nspawn" || break
+                sleep 0.2
+            done
         done
-        exec unshare --mount --propagation private sh -c '
-            mkdir -p /run/systemd/nspawn && mount -t tmpfs tmpfs /run/systemd/nspawn
-            exec systemd-nspawn --quiet --register=no --keep-unit --link-journal=no --console=passive "$@" --boot' sh \
-            --machine="$node" --directory="$WORK/$node" "$NETWORK_OPTION" "$@"
     ) >"$WORK/$node.console" 2>&1 &
     NSPAWN[$node]=$!
+}
+
+# run_nspawn NODE [OPTION...]: replaces this shell with nspawn, without systemd on this host: with its own cgroups and a
+# new directory for its mounts.
+run_nspawn() {
+    local node=$1 group hierarchy
+    shift
+    for hierarchy in systemd unified ''; do
+        group=/sys/fs/cgroup/$hierarchy/${WORK##*/}-$node
+        [ -e "/sys/fs/cgroup/$hierarchy/cgroup.procs" ] || continue
+        # The cgroup of an earlier boot may accept no processes, because it has children.
+        find "$group" -depth -type d -delete 2>/dev/null || true
+        mkdir -p "$group"
+        echo "$BASHPID" >"$group/cgroup.procs" 2>/dev/null || true
+    done
+    exec unshare --mount --propagation private sh -c '
+        mkdir -p /run/systemd/nspawn && mount -t tmpfs tmpfs /run/systemd/nspawn
+        exec systemd-nspawn --quiet --register=no --keep-unit --link-journal=no --console=passive "$@" --boot' sh \
+        --machine="$node" --directory="$WORK/$node" "$NETWORK_OPTION" "$@"
+}
+
+# wait_for_reboot NODE: waits until the container has rebooted since the last wait for it, and runs. The reboot may
+# already be over.
+wait_for_reboot() {
+    local node=${1/#--/container} deadline=$((SECONDS + BOOT_SECONDS))
+    while [ "$(current_leader "$node")" = "${LEADER[$node]}" ]; do
+        [ "$SECONDS" -lt "$deadline" ] || fail "$node did not reboot within $BOOT_SECONDS s"
+        sleep 0.2
+    done
+    wait_until_running "$node"
+}
+
+# current_leader NODE: the container's PID 1, also if it has rebooted since LEADER was set.
+current_leader() {
+    if [ -e "/proc/${LEADER[$1]}" ] || ! leader "${NSPAWN[$1]}"; then
+        echo "${LEADER[$1]}"
+    fi
 }
 
 wait_until_running() {
@@ -244,7 +284,7 @@ descendants() {
 on() {
     local node=${1/#--/container}
     shift
-    with_timeout "$COMMAND_SECONDS" "$node: $*" nsenter --target "${LEADER[$node]}" --all --no-fork \
+    with_timeout "$COMMAND_SECONDS" "$node: $*" nsenter --target "$(current_leader "$node")" --all --no-fork \
         sh -c '"$@"; exit $?' sh env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C "$@"
 }
 
@@ -252,7 +292,7 @@ on() {
 in_network() {
     local node=${1/#--/container}
     shift
-    with_timeout "$COMMAND_SECONDS" "$node's network: $*" nsenter --target "${LEADER[$node]}" --net "$@"
+    with_timeout "$COMMAND_SECONDS" "$node's network: $*" nsenter --target "$(current_leader "$node")" --net "$@"
 }
 
 inside() {
@@ -268,7 +308,7 @@ stop() {
 }
 
 power_off() {
-    kill -s SIGRTMIN+4 "${LEADER[$1]}" 2>/dev/null || true
+    kill -s SIGRTMIN+4 "$(current_leader "$1")" 2>/dev/null || true
 }
 
 wait_until_stopped() {
@@ -279,13 +319,12 @@ wait_until_stopped() {
     done
 }
 
-# Kill the container's first process, too: it would survive nspawn.
+# Kills nspawn and the container's processes, too: they would survive their parents.
 kill_container() {
     local node=$1 pid
-    if pid=$(leader "${NSPAWN[$node]}"); then
+    for pid in "${NSPAWN[$node]}" $(descendants "${NSPAWN[$node]}"); do
         kill -9 "$pid" 2>/dev/null || true
-    fi
-    kill -9 "${NSPAWN[$node]}" 2>/dev/null || true
+    done
     rmdir /sys/fs/cgroup/{systemd/,unified/,}"${WORK##*/}-$node" 2>/dev/null || true
     # The pids may be reused.
     unset "LEADER[$node]" "NSPAWN[$node]"

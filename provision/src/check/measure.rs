@@ -18,8 +18,10 @@ use super::peers::{PeerLink, peers};
 use super::ports::{Port, PortUse, ports};
 use super::report::baseline_file;
 use super::srv::{SrvTarget, srv_targets};
+use super::updates::{SecurityUpdates, security_updates};
 use crate::clock;
 use crate::member::peer_address;
+use crate::os_update::reboot_reason;
 use crate::spec::{AbsolutePath, ByteSize, HttpUrl, Spec};
 
 /// All measurements. An `Err` says why a value could not be measured.
@@ -51,6 +53,9 @@ pub(crate) struct Measurements {
     pub(crate) certificates: Option<Result<Certificates, String>>,
     /// The load of the member; `None` if no member runs on this host.
     pub(crate) load: Option<MemberLoad>,
+    pub(crate) updates: Result<SecurityUpdates, String>,
+    /// Why the host needs a reboot, if it does.
+    pub(crate) reboot_reason: Option<String>,
 }
 
 impl Measurements {
@@ -117,6 +122,8 @@ pub(crate) fn measure(
         host_name: host_name(),
         certificates: spec.tls.is_on().then(|| certificates(spec)),
         srv: others.srv_domain.as_deref().map(srv_targets),
+        updates: security_updates(),
+        reboot_reason: reboot_reason::find(),
         ..measure_machine(spec)
     }
 }
@@ -147,6 +154,8 @@ pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
         host_name: None,
         certificates: None,
         srv: None,
+        updates: Err("not measured".to_owned()),
+        reboot_reason: None,
     }
 }
 

@@ -19,6 +19,7 @@ mod peers;
 mod ports;
 mod report;
 mod srv;
+mod updates;
 
 pub(crate) use clock_sync::{ClockSync, clock_offset, clock_sync};
 pub(crate) use data::{DataState, data_state};

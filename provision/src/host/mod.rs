@@ -38,7 +38,7 @@ use std::time::Duration;
 pub(crate) use account::service_can_read;
 pub(crate) use binaries::{ServerBinary, remove_binaries_except};
 pub(crate) use builder::{exec_builder, exec_package_builder};
-pub(crate) use child::{ChildCommand, ChildError, catch_termination, ignore_hangup};
+pub(crate) use child::{ChildCommand, ChildError, CommandOutput, catch_termination, ignore_hangup};
 pub(crate) use config_management::{ConfigManager, detect_config_managers};
 pub(crate) use data_disk::{attach_data_disk, grow_data_disk};
 pub(crate) use etcd::{RunningEtcd, Supervisor};
@@ -58,7 +58,7 @@ pub(crate) use server_tool::{
 };
 pub(crate) use set_aside::{is_set_aside, set_aside};
 pub(crate) use sysprep::generalize_guest;
-pub(crate) use systemd::{unit_failure, unit_state};
+pub(crate) use systemd::{main_pid, unit_failure, unit_state};
 pub(crate) use tree::{SavedOwnership, chown_like, copy_tree, exchange, tree_bytes};
 
 use crate::member::MemberAddress;

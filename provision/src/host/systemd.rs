@@ -248,7 +248,7 @@ fn parse_blocking_units(output: &str) -> Vec<String> {
 }
 
 /// The main process of a running unit.
-pub(super) fn main_pid(name: &str) -> Result<Option<u32>, HostError> {
+pub(crate) fn main_pid(name: &str) -> Result<Option<u32>, HostError> {
     let child = systemctl(&Target::Live).args(["show", "--property=MainPID", "--value"]);
     let stdout = child.arg(name).run_checked()?.stdout;
     // systemd reports PID 0 if there is no main process.

@@ -107,6 +107,33 @@ impl MemberClient {
         }))
     }
 
+    /// Sets a key and attaches it to the lease `to`, if it is attached to the lease `from`. Returns whether it was.
+    pub(crate) fn move_to_lease(
+        &mut self,
+        key: &str,
+        value: Vec<u8>,
+        from: i64,
+        to: i64,
+    ) -> Result<bool, MemberError> {
+        let mut keys = KvClient::new(self.channel());
+        let is_attached = Compare {
+            result: compare::CompareResult::Equal.into(),
+            target: compare::CompareTarget::Lease.into(),
+            key: Bytes::copy_from_slice(key.as_bytes()),
+            target_union: Some(compare::TargetUnion::Lease(from)),
+            ..Default::default()
+        };
+        let request = TxnRequest {
+            compare: vec![is_attached],
+            success: vec![RequestOp {
+                request: Some(request_op::Request::RequestPut(put(key, value, to))),
+            }],
+            failure: Vec::new(),
+        };
+        let response = self.call("KV.Txn", CHANGE_TIMEOUT, keys.txn(request))?;
+        Ok(response.succeeded)
+    }
+
     /// Deletes a key; returns whether it existed.
     pub(crate) fn delete(&mut self, key: &str) -> Result<bool, MemberError> {
         let mut keys = KvClient::new(self.channel());

@@ -1,6 +1,6 @@
 //! The complete desired state of a host or directory tree.
 
-use super::{backup, monitoring, templates};
+use super::{backup, monitoring, os_update, templates};
 use crate::paths::{self, SERVER_UNIT};
 use crate::spec::{Cluster, Spec, TlsMode};
 
@@ -132,6 +132,8 @@ pub(crate) const PKI_UNIT: &str = "holdfast-pki.service";
 pub(crate) const DRILL_TIMER: &str = "holdfast-backup-drill.timer";
 /// The host check timer.
 pub(crate) const CHECK_TIMER: &str = "holdfast-check.timer";
+/// The timer that starts the maintenance window. It exists only if `os_updates.enabled` is set.
+pub(crate) const OS_UPDATE_TIMER: &str = "holdfast-os-update.timer";
 /// The host metrics timer.
 pub(crate) const METRICS_TIMER: &str = "holdfast-metrics.timer";
 
@@ -269,6 +271,13 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
     if spec.backup.archive.enabled {
         files.push(unit(ARCHIVE_UNIT, backup::archive_service(spec)?));
     }
+    if spec.os_updates.enabled {
+        files.push(unit(
+            "holdfast-os-update.service",
+            os_update::service(spec)?,
+        ));
+        files.push(unit(OS_UPDATE_TIMER, os_update::timer(spec)?));
+    }
     if let Some(disk) = &spec.data_disk {
         let (name, text) = templates::data_mount(spec, disk)?;
         files.push(unit(&name, text));
@@ -315,6 +324,9 @@ fn units(spec: &Spec) -> Vec<DesiredUnit> {
     ];
     if spec.backup.archive.enabled {
         units.push(unit(ARCHIVE_UNIT, true));
+    }
+    if spec.os_updates.enabled {
+        units.push(unit(OS_UPDATE_TIMER, true));
     }
     if spec.tls.is_renewed() {
         units.push(unit(CERT_RENEW_TIMER, true));

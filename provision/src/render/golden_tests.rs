@@ -196,13 +196,18 @@ fn test_cases_and_golden_dirs_have_the_same_names() {
 #[test]
 fn every_template_is_rendered() {
     let templates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../templates");
-    // The second case adds the files for the cluster's own CA, the third the log archive.
+    // The second case adds the files for the cluster's own CA, the third the log archive and OS updates.
     let mut rendered: Vec<String> = ["prod", "tls", "full"]
         .map(render)
         .into_iter()
         .flat_map(|desired| desired.files)
         .map(|file| file.path)
         .collect();
+    // `provision update-os` writes this unit for a single boot.
+    rendered.push(format!(
+        "{}/holdfast-reboot-unlock.service",
+        paths::UNIT_DIR
+    ));
     rendered.sort();
     rendered.dedup();
     // A mount unit is named after its directory, so only the unit for the default directory matches the template's
@@ -254,7 +259,8 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
         0
     };
     let archive = usize::from(case == "full");
-    let expected = 11 + renewal + data_disk + archive;
+    let os_update = 2 * usize::from(case == "full");
+    let expected = 11 + renewal + data_disk + archive + os_update;
     assert_eq!(paths.len(), expected, "server, services, timers");
     (dir, paths)
 }
@@ -288,6 +294,8 @@ fn services_stay_within_systemd_analyze_security_exposure_limit() {
         for path in paths
             .iter()
             .filter(|path| path.extension().is_some_and(|e| e == "service"))
+            // Packages may change any part of the host, so their installation has no sandbox.
+            .filter(|path| !path.ends_with("holdfast-os-update.service"))
         {
             let finished = ChildCommand::new("systemd-analyze")
                 .args(["security", "--offline=true", EXPOSURE_MAX, "--no-pager"])

@@ -3,6 +3,7 @@
 mod backup;
 mod desired;
 mod monitoring;
+mod os_update;
 mod packaged;
 pub(crate) mod quote;
 mod templates;
@@ -11,9 +12,10 @@ mod templates;
 pub(crate) use desired::desired_for;
 pub(crate) use desired::{
     ARCHIVE_UNIT, Access, Account, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER,
-    DRILL_TIMER, DesiredFile, DesiredState, DesiredUnit, FileRole, METRICS_TIMER, PKI_UNIT,
-    RenderError, desired,
+    DRILL_TIMER, DesiredFile, DesiredState, DesiredUnit, FileRole, METRICS_TIMER, OS_UPDATE_TIMER,
+    PKI_UNIT, RenderError, desired,
 };
+pub(crate) use os_update::reboot_unlock_service;
 pub(crate) use packaged::{PACKAGED, is_packaged_content};
 pub(crate) use templates::{PEER_COMMON_NAME, commented_out_config, data_mount, init_config};
 

@@ -6,8 +6,8 @@ use super::desired::{DesiredDir, DesiredUnit, RenderError};
 use super::quote::HostNamedText;
 use crate::spec::{
     AbsolutePath, AdvertisedUrl, Alerts, Backup, Checks, Cluster, Compaction, DataDisk, Defrag,
-    Drill, HttpUrl, LeafRole, NodeName, Profile, Resources, Spec, StartMode, TimeSpan, Tls,
-    TlsMode,
+    Drill, HttpUrl, LeafRole, NodeName, OsUpdates, Profile, Resources, Spec, StartMode, TimeSpan,
+    Tls, TlsMode,
 };
 
 /// Kernel settings, the same for every configuration. Swappiness is low, so that the kernel drops page cache rather
@@ -207,6 +207,7 @@ struct InitConfig<'a> {
     defrag: &'a Defrag,
     backup: &'a Backup,
     drill: &'a Drill,
+    os_updates: &'a OsUpdates,
     checks: &'a Checks,
     resources: &'a Resources,
     alerts: &'a Alerts,
@@ -539,6 +540,7 @@ pub(crate) fn init_config(profile: Profile) -> Result<String, RenderError> {
         defrag: &spec.defrag,
         backup: &spec.backup,
         drill: &spec.drill,
+        os_updates: &spec.os_updates,
         checks: &spec.checks,
         resources: &spec.resources,
         alerts: &spec.alerts,

@@ -29,7 +29,7 @@ pub(crate) trait ClusterOps {
 
 /// An operation on this host's member, while the other members continue without it.
 pub(crate) trait LocalOperation {
-    /// Runs the operation, and waits until the member is healthy.
+    /// Runs the operation, and waits until the member is healthy. A reboot is only scheduled.
     fn execute(&mut self) -> Result<(), RollingError>;
 
     /// Restores the previous state, and waits until the member is healthy.

@@ -23,6 +23,8 @@ pub(crate) const LOCK_KEY: &str = "/provision/lock/maintenance";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// How long the lock outlives a dead holder.
 const TTL: Duration = Duration::from_secs(60);
+/// How long the lock waits for a rebooting host. The firmware of a large server needs up to ten minutes.
+pub(crate) const REBOOT_TTL: Duration = Duration::from_secs(900);
 /// The interval between lease renewals. Three renewals in a row may fail before the lease expires.
 const RENEW_INTERVAL: Duration = Duration::from_secs(15);
 /// How long to retry requests that were dropped during an election. The members do not retry such requests themselves.
@@ -257,6 +259,32 @@ impl ClusterLock {
             ClusterLock::SingleMember | ClusterLock::Leader => Ok(()),
             ClusterLock::Cluster(keeper) => keeper.still_held(),
         }
+    }
+
+    /// Moves the lock to a lease that lasts [`REBOOT_TTL`] and is not revoked when this process ends. Returns that
+    /// lease, or `None` if the lock has no key.
+    pub(crate) fn keep_for_reboot(&self) -> Result<Option<i64>, RollingError> {
+        let ClusterLock::Cluster(keeper) = self else {
+            return Ok(None);
+        };
+        // The holder has no process, so that other commands on this host do not take it for dead.
+        let here = LockHolder::this_process("a reboot");
+        let holder = LockHolder {
+            holder: here.host.clone(),
+            process: 0,
+            ..here
+        };
+        let value = serde_json::to_vec(&holder).expect("strings serialize");
+        let mut client = MemberClient::connect(&keeper.endpoints[0])?;
+        let lease = client.grant_lease(REBOOT_TTL)?;
+        let error = match client.move_to_lease(LOCK_KEY, value, keeper.lease, lease) {
+            Ok(true) => return Ok(Some(lease)),
+            Ok(false) => RollingError::LockLost("it expired or was broken".to_owned()),
+            Err(error) => error.into(),
+        };
+        // If the revocation fails, the lease expires by itself.
+        let _ = client.revoke_lease(lease);
+        Err(error)
     }
 }
 

@@ -20,6 +20,8 @@ pub(crate) use defrag::{
 };
 pub(crate) use error::RollingError;
 pub(crate) use gate::{GateStep, find_blockers};
-pub(crate) use lock::{AcquireResult, ClusterLock, LockHolder, acquire_lock, break_lock, holder};
-pub(crate) use restart::{restart_or_roll_back, run as restart};
+pub(crate) use lock::{
+    AcquireResult, ClusterLock, LockHolder, REBOOT_TTL, acquire_lock, break_lock, holder,
+};
+pub(crate) use restart::{restart_or_roll_back, run as restart, shut_down};
 pub(crate) use view::{ClusterView, MemberView, inspect_cluster, no_space_advice};

@@ -29,6 +29,16 @@ pub(crate) fn run(
     Ok(RestartOutcome { new_leader })
 }
 
+/// Like [`run`], but for an operation that stops the member after this process has ended, such as a reboot.
+///
+/// # Errors
+/// Like [`run`].
+pub(crate) fn shut_down(cluster: &mut dyn ClusterOps) -> Result<RestartOutcome, RollingError> {
+    let (_, new_leader) = prepare_stop(cluster)?;
+    cluster.restart_local()?;
+    Ok(RestartOutcome { new_leader })
+}
+
 /// Like [`run`], but for a change that is rolled back if this host's member does not become healthy.
 ///
 /// # Errors

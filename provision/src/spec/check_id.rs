@@ -356,6 +356,24 @@ checks! {
         fix: "Set the container's memory limit above the quota (systemd-nspawn: MemoryMax= of its unit; docker: --memory).",
         source: "derived: the limit must leave room for a full database",
     }
+    SystemUpdates {
+        name: "sys.updates",
+        question: "Are security updates of the operating system pending?",
+        why: "A known vulnerability in the kernel, the C library or sshd exposes all data on the host.",
+        measured: "A simulated upgrade with apt's present package lists, without network access, and the date of the security suite's list. Held packages and Holdfast's own do not count.",
+        threshold: "ok: none. Warns: updates are pending, or the list is older than 14 days. Not determined: no apt, or no list of a security suite. Never fails.",
+        fix: "provision update-os refreshes the lists and installs the updates; with --plan it only refreshes and lists them. With os_updates.enabled a timer installs them.",
+        source: "Debian and Ubuntu publish security updates several times a week",
+    }
+    SystemReboot {
+        name: "sys.reboot",
+        question: "Do installed updates need a reboot?",
+        why: "The previous kernel and libraries stay in use, with their vulnerabilities, until the host reboots.",
+        measured: "/run/reboot-required, the kernels in /boot (not in a container), and replaced libraries in the memory maps of the server and systemd. Only root can read these maps, and the timer's sandbox cannot; provision update-os therefore creates /run/reboot-required.",
+        threshold: "ok: no reboot is pending. Warns: one is. Never fails.",
+        fix: "provision update-os reboots the host when it is its turn.",
+        source: "needrestart, which compares kernels and libraries in a similar way",
+    }
     SystemSizing {
         name: "sys.sizing",
         question: "Is the machine large enough for its load?",

@@ -10,6 +10,7 @@ use super::archive::RawArchive;
 use super::cluster::RawCluster;
 use super::day::Day;
 use super::drill::RawDrill;
+use super::os_updates::RawOsUpdates;
 use super::remote::RawRemote;
 use super::server::RawServer;
 use super::tls::RawTls;
@@ -89,6 +90,8 @@ pub(crate) struct RawSpec {
     pub(crate) backup: RawBackup,
     #[serde(default)]
     pub(crate) drill: RawDrill,
+    #[serde(default)]
+    pub(crate) os_updates: RawOsUpdates,
     #[serde(default)]
     pub(crate) resources: RawResources,
     #[serde(default)]

@@ -11,6 +11,7 @@ use super::day::Day;
 use super::drill::{Drill, check_drill};
 use super::load::Validator;
 use super::nearest::nearest;
+use super::os_updates::{OsUpdates, check_os_updates};
 use super::raw::{
     CompactionMode, LoadClass, LogFormat, LogLevel, Profile, RawBackup, RawCompaction, RawDefrag,
     RawLimits, RawListen, RawNode, RawPreflight, RawResources, RawSpec, RawStorage, RawTiming,
@@ -96,6 +97,7 @@ pub(crate) struct Spec {
     pub(crate) defrag: Defrag,
     pub(crate) backup: Backup,
     pub(crate) drill: Drill,
+    pub(crate) os_updates: OsUpdates,
     pub(crate) resources: Resources,
     pub(crate) fsync_p99_warn: TimeSpan,
     pub(crate) fsync_p99_fail: TimeSpan,
@@ -327,6 +329,7 @@ impl Spec {
             defrag,
             backup,
             drill,
+            os_updates: check_os_updates(&raw.os_updates, validator),
             resources,
             fsync_p99_warn,
             fsync_p99_fail,

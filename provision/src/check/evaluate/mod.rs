@@ -7,6 +7,7 @@ mod network;
 mod quota;
 mod sizing;
 mod trend;
+mod updates;
 
 use std::time::Duration;
 
@@ -63,6 +64,8 @@ fn evaluate_check(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding 
         CheckId::DataState => machine::data(spec, measured),
         CheckId::SystemSystemd => machine::systemd(measured),
         CheckId::SystemVirtual => machine::virtualization(measured),
+        CheckId::SystemUpdates => updates::pending(measured),
+        CheckId::SystemReboot => updates::reboot(measured),
         CheckId::SystemSizing => sizing::sizing(spec, measured),
     };
     apply_skip(&mut finding, spec, measured.unix_seconds);

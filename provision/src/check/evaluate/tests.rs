@@ -11,6 +11,7 @@ use crate::check::fsync::FsyncRound;
 use crate::check::machine::{Machine, Virtualization};
 use crate::check::measure::DiskSpace;
 use crate::check::ports::{Port, PortUse};
+use crate::check::updates::SecurityUpdates;
 use crate::spec::ByteSize;
 
 const DEV: &str = "profile = \"dev\"\n";
@@ -60,6 +61,11 @@ pub(in crate::check) fn healthy_host() -> Measurements {
         srv: None,
         certificates: None,
         load: None,
+        updates: Ok(SecurityUpdates {
+            packages: Vec::new(),
+            lists_date: 1_800_000_000,
+        }),
+        reboot_reason: None,
     }
 }
 

@@ -31,7 +31,7 @@ pub(crate) struct EndpointArguments {
 pub(crate) struct BreakArguments {
     #[command(flatten)]
     target: EndpointArguments,
-    /// Confirm; the lock of a dead holder expires automatically within a minute
+    /// Confirm; the lock of a dead holder expires automatically within a minute, or 15 minutes after a reboot began
     #[arg(long)]
     yes: bool,
 }
@@ -63,7 +63,7 @@ pub(crate) fn run(
             Ok(Exit::Deferred)
         }
         LockCommand::Break(BreakArguments { yes: false, .. }) => Err(CommandError::Usage(format!(
-            "{holder}; if the holder is dead, the lock expires by itself within a minute. To break it anyway: provision lock break --yes"
+            "{holder}; if the holder is dead, the lock expires by itself within a minute, or 15 minutes after a reboot began. To break it anyway: provision lock break --yes"
         ))),
         LockCommand::Break(_) => {
             rolling::break_lock(&mut client)?;

@@ -6,4 +6,5 @@ pub(crate) mod members;
 pub(crate) mod recover_quorum;
 pub(crate) mod remove;
 pub(crate) mod restart;
+pub(crate) mod update_os;
 pub(crate) mod upgrade;

@@ -24,7 +24,7 @@ use crate::paths::{self, SERVER_UNIT};
 use crate::plan::Goal;
 use crate::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER,
-    METRICS_TIMER,
+    METRICS_TIMER, OS_UPDATE_TIMER,
 };
 use crate::spec::{ByteSize, HttpUrl, Spec, TimeSpan};
 use crate::state::ClusterRecord;
@@ -173,6 +173,9 @@ fn wanted_units(spec: &Spec) -> Vec<(&'static str, bool)> {
     ];
     if spec.backup.archive.enabled {
         wanted.push((ARCHIVE_UNIT, true));
+    }
+    if spec.os_updates.enabled {
+        wanted.push((OS_UPDATE_TIMER, true));
     }
     if spec.tls.is_renewed() {
         wanted.push((CERT_RENEW_TIMER, true));

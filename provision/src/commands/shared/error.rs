@@ -7,6 +7,7 @@ use crate::facts::FactsError;
 use crate::host::HostError;
 use crate::maintenance::MaintenanceError;
 use crate::member::MemberError;
+use crate::os_update::OsUpdateError;
 use crate::pki::PkiError;
 use crate::render::RenderError;
 use crate::rolling::RollingError;
@@ -41,6 +42,8 @@ pub(crate) enum CommandError {
     Pki(#[from] PkiError),
     #[error(transparent)]
     Rolling(#[from] RollingError),
+    #[error(transparent)]
+    OsUpdate(#[from] OsUpdateError),
     #[error(
         "another provision command is changing this host; wait until it has finished (lock: {0})"
     )]
@@ -75,6 +78,7 @@ impl CommandError {
             | CommandError::Facts(_)
             | CommandError::Apply(_)
             | CommandError::Pki(_)
+            | CommandError::OsUpdate(_)
             | CommandError::Member(_) => Exit::Failed,
         }
     }
