@@ -8,7 +8,7 @@ use crate::commands::shared::arguments::{
     ApplyArguments, BootstrapArguments, GlobalArguments, JoinArguments, MembersArguments,
     PlanArguments, RenderArguments, ReplaceArguments,
 };
-use crate::commands::{adopt, backup, cluster, defrag, host, pki};
+use crate::commands::{adopt, backup, cluster, defrag, deploy, host, pki};
 use crate::exit_code::Exit;
 use crate::output::{Output, print_clap_error};
 
@@ -33,8 +33,13 @@ struct CommandLine {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Print a commented configuration with the defaults of a profile
-    InitConfig,
+    /// Print a commented configuration with the defaults of a profile, or the file of a whole cluster
+    InitConfig(deploy::starter::StarterArguments),
+    /// Set up or change a whole cluster over ssh, from one file
+    Deploy(deploy::DeployArguments),
+    /// Print this host's state for provision deploy
+    #[command(hide = true)]
+    Inspect,
     /// Write all files into a directory, laid out as on the target, and change nothing else
     Render(RenderArguments),
     /// Print what apply would do
@@ -119,7 +124,9 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let output = Output::from_process(line.global.json);
     let global = &line.global;
     let result = match &line.command {
-        Command::InitConfig => host::init_config::run(global, &output),
+        Command::InitConfig(arguments) => host::init_config::run(global, arguments, &output),
+        Command::Deploy(arguments) => deploy::run(global, arguments, &output),
+        Command::Inspect => deploy::inspect::run(global, &output),
         Command::Render(arguments) => host::render::run(global, arguments, &output),
         Command::Plan(arguments) => host::plan::run(global, arguments, &output),
         Command::Apply(arguments) => host::apply::run(global, arguments, &output),

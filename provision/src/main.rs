@@ -8,6 +8,7 @@ mod check;
 mod cli;
 mod cluster;
 mod commands;
+mod deploy;
 mod encryption;
 mod execute;
 mod explain;

@@ -21,6 +21,7 @@ mod report;
 mod srv;
 mod updates;
 
+pub(crate) use addresses::own_addresses;
 pub(crate) use clock_sync::{ClockSync, clock_offset, clock_sync};
 pub(crate) use data::{DataState, data_state};
 pub(crate) use device::existing_ancestor;

@@ -300,6 +300,7 @@ fn package_of(program: &str) -> &'static str {
         "timedatectl" => "systemd",
         "chronyc" => "chrony",
         "sfdisk" => "fdisk",
+        "dpkg" | "dpkg-deb" => "dpkg",
         program if program.ends_with("holdfast") => "holdfast",
         _ => "that contains it (apt-file search)",
     }

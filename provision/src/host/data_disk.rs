@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::partition::grow_partition;
@@ -55,6 +56,18 @@ pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
         .args(["start", &name])
         .run_checked()?;
     Ok(())
+}
+
+/// Whether the configured data disk exists but is not mounted, so that it may hold a member's data.
+pub(crate) fn is_data_disk_unmounted(spec: &Spec) -> bool {
+    let device = |path: &Path| std::fs::metadata(path).ok();
+    let disk = spec
+        .data_disk
+        .as_ref()
+        .and_then(|disk| device(&by_label(disk)));
+    disk.is_some_and(|disk| {
+        device(spec.data_dir.as_path()).is_none_or(|dir| dir.dev() != disk.rdev())
+    })
 }
 
 /// Grows the data partition, if there is one, and the file system to the size of the disk; both may be in use. Returns

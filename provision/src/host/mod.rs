@@ -40,7 +40,7 @@ pub(crate) use binaries::{ServerBinary, remove_binaries_except};
 pub(crate) use builder::{exec_builder, exec_package_builder};
 pub(crate) use child::{ChildCommand, ChildError, CommandOutput, catch_termination, ignore_hangup};
 pub(crate) use config_management::{ConfigManager, detect_config_managers};
-pub(crate) use data_disk::{attach_data_disk, grow_data_disk};
+pub(crate) use data_disk::{attach_data_disk, grow_data_disk, is_data_disk_unmounted};
 pub(crate) use etcd::{RunningEtcd, Supervisor};
 pub(crate) use google::read_google_seed;
 pub(crate) use hostname::set_host_name;

@@ -17,7 +17,7 @@ pub(crate) struct JoinedHost {
     /// The names that the host's certificates may contain, as set by the host's token.
     pub(crate) allowed: Vec<String>,
     /// The SHA-256 of each peer certificate with which the host may authenticate, the newest last.
-    shown: Vec<String>,
+    pub(super) shown: Vec<String>,
     /// The time of the host's last request, in seconds since 1970.
     pub(crate) seen: u64,
 }

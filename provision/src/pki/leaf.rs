@@ -156,7 +156,7 @@ impl TrustedCas {
     }
 
     /// The SHA-256 of each CA certificate.
-    pub(super) fn fingerprints(&self) -> Vec<String> {
+    pub(crate) fn fingerprints(&self) -> Vec<String> {
         self.authorities
             .iter()
             .map(|authority| fingerprint(authority))

@@ -14,6 +14,7 @@ mod client;
 #[cfg(test)]
 mod cluster_tests;
 mod hosts;
+mod inventory;
 pub(crate) mod kubeadm;
 mod leaf;
 mod missing;
@@ -30,6 +31,7 @@ mod token;
 pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use cert_dir::{CertDir, FileOwner};
 pub(crate) use client::{JoinTarget, can_renew, join};
+pub(crate) use inventory::PkiInventory;
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
 pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};

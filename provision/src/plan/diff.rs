@@ -94,7 +94,8 @@ fn pem_lines(text: &str) -> BTreeSet<usize> {
     found
 }
 
-fn redact(line: &str) -> String {
+/// `line` without its value, if that looks like a secret.
+pub(crate) fn redact(line: &str) -> String {
     if line.contains("SECRET-KEY-") {
         return REDACTED.to_owned();
     }

@@ -11,5 +11,5 @@ pub(crate) use builder::{Goal, Plan, PlanOptions, plan};
 pub(crate) use compare::Conflict;
 #[cfg(test)]
 pub(crate) use compare::ConflictKind;
-pub(crate) use diff::FileDiff;
+pub(crate) use diff::{FileDiff, redact};
 pub(crate) use step::{Phase, Step, WriteReason};

@@ -168,7 +168,8 @@ impl Validator<'_> {
     }
 }
 
-fn line_of(text: &str, offset: usize) -> usize {
+/// The number of the line that contains the byte at `offset`.
+pub(crate) fn line_of(text: &str, offset: usize) -> usize {
     text.as_bytes()[..offset.min(text.len())]
         .iter()
         .filter(|byte| **byte == b'\n')
@@ -177,7 +178,7 @@ fn line_of(text: &str, offset: usize) -> usize {
 }
 
 /// An issue reported by the TOML parser or by a value's type.
-fn syntax_issue(text: &str, error: &toml::de::Error) -> ConfigIssue {
+pub(crate) fn syntax_issue(text: &str, error: &toml::de::Error) -> ConfigIssue {
     let line = error.span().map(|span| line_of(text, span.start));
     let raw = line.and_then(|line| text.lines().nth(line - 1));
     ConfigIssue {

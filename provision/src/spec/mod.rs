@@ -31,12 +31,14 @@ pub(crate) use cluster::{Cluster, ListedMember, MEMBERS_MAX, StartMode, quorum, 
 pub(crate) use day::Day;
 pub(crate) use drill::Drill;
 pub(crate) use layers::{Layer, Origin, parse_layers};
-pub(crate) use load::{ConfigError, ConfigSource, load, parse, text};
+pub(crate) use load::{
+    ConfigError, ConfigIssue, ConfigSource, line_of, load, parse, syntax_issue, text,
+};
 pub(crate) use names::{ClusterToken, DiskLabel, MemberName};
 pub(crate) use nearest::nearest;
 pub(crate) use os_updates::{OsUpdates, RebootPolicy};
 pub(crate) use path::AbsolutePath;
-pub(crate) use raw::{LoadClass, Profile};
+pub(crate) use raw::{LoadClass, Profile, RawSpec};
 pub(crate) use remote::{KeySource, Remote, RemoteKind};
 pub(crate) use secret::SecretSource;
 pub(crate) use server::is_unreserved_flag;

@@ -115,6 +115,28 @@ impl HttpUrl {
     }
 }
 
+impl FromStr for Host {
+    type Err = String;
+
+    /// Accepts an IPv6 address with or without brackets.
+    fn from_str(text: &str) -> Result<Host, String> {
+        let host = text.parse().map(Host::Ip).ok().or_else(|| parse_host(text));
+        host.ok_or_else(|| {
+            format!("{text:?} is not an IP address or a host name; give it without a user or port")
+        })
+    }
+}
+
+impl Host {
+    /// The name or address, without the brackets of IPv6.
+    pub(crate) fn bare(&self) -> String {
+        match self {
+            Host::Ip(ip) => ip.to_string(),
+            Host::Name(name) => name.clone(),
+        }
+    }
+}
+
 impl fmt::Display for Host {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

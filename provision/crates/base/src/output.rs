@@ -11,10 +11,13 @@ use clap::error::ErrorKind as Usage;
 use serde_json::{Value, json};
 
 use crate::exit_code::Exit;
-use crate::progress::ProgressLine;
+use crate::progress::{ProgressLine, ProgressTable};
 
 /// The version of the JSON output format. It is increased when a key changes its meaning.
 const JSON_VERSION: u32 = 1;
+
+/// If this variable is set, progress is printed to stderr even with `--json`. `provision deploy` relays it.
+pub const PROGRESS_VARIABLE: &str = "PROVISION_PROGRESS";
 
 /// How a step ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,9 +191,9 @@ impl Output {
         self.event(json!({ "result": result }));
     }
 
-    /// Reports progress on stderr. Prints nothing with `--json`.
+    /// Reports progress on stderr. Prints nothing with `--json`, unless [`PROGRESS_VARIABLE`] is set.
     pub fn progress(&self, text: &str) {
-        if !self.json {
+        if !self.json || std::env::var_os(PROGRESS_VARIABLE).is_some() {
             print_stderr(&format!("{}{text}", self.priority(6)));
         }
     }
@@ -216,6 +219,12 @@ impl Output {
     pub fn bar(&self, phase: &'static str) -> ProgressLine {
         let is_shown = !self.json && !self.journal && std::io::stderr().is_terminal();
         ProgressLine::new(phase, is_shown)
+    }
+
+    /// Progress of work on several hosts: one redrawn line for each on a terminal, otherwise a line for each message.
+    pub fn progress_table<'a>(&'a self, phase: &'a str) -> ProgressTable<'a> {
+        let is_drawn = !self.json && !self.journal && std::io::stderr().is_terminal();
+        ProgressTable::new(self, phase, is_drawn)
     }
 
     /// Prints to stderr why a command fails. With `--json`, also prints an event.

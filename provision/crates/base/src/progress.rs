@@ -1,9 +1,11 @@
-//! Progress of long work: one line on stderr, redrawn in place on a terminal.
+//! Progress of long work: lines on stderr, redrawn in place on a terminal.
 
 use std::cell::RefCell;
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+use crate::output::{Output, sanitize};
 
 const BYTES: &str =
     "...      {prefix:<11}  {msg}  [{wide_bar}] {percent:>3} % of {total_bytes}, {eta} left";
@@ -103,6 +105,71 @@ impl ProgressLine {
 impl Drop for ProgressLine {
     fn drop(&mut self) {
         self.clear();
+    }
+}
+
+/// The progress of several hosts. Its rows can be used from different threads.
+#[derive(Debug)]
+pub struct ProgressTable<'a> {
+    output: &'a Output,
+    phase: &'a str,
+    /// `None` without a terminal.
+    screen: Option<MultiProgress>,
+}
+
+/// The progress of one host, which is removed from the terminal on drop.
+#[derive(Debug)]
+pub struct ProgressRow<'a> {
+    table: &'a ProgressTable<'a>,
+    name: &'a str,
+    line: ProgressBar,
+}
+
+impl<'a> ProgressTable<'a> {
+    pub(crate) fn new(output: &'a Output, phase: &'a str, is_drawn: bool) -> ProgressTable<'a> {
+        ProgressTable {
+            output,
+            phase,
+            screen: is_drawn.then(MultiProgress::new),
+        }
+    }
+
+    /// Adds a row for the host `name`.
+    pub fn row(&'a self, name: &'a str) -> ProgressRow<'a> {
+        let style = ProgressStyle::with_template(UNKNOWN).expect("our templates are valid");
+        let mut line = ProgressBar::hidden()
+            .with_style(style)
+            .with_prefix(self.phase.to_owned())
+            .with_message(name.to_owned());
+        if let Some(screen) = &self.screen {
+            line = screen.add(line);
+            line.enable_steady_tick(TICK);
+        }
+        ProgressRow {
+            table: self,
+            name,
+            line,
+        }
+    }
+}
+
+impl ProgressRow<'_> {
+    /// Shows the current activity, unless it is the same as before.
+    pub fn show(&self, text: &str) {
+        let text = format!("{}: {}", self.name, sanitize(text).replace('\n', " "));
+        if self.table.screen.is_none() && self.line.message() != text {
+            let phase = self.table.phase;
+            self.table
+                .output
+                .progress(&format!("...      {phase:<11}  {text}"));
+        }
+        self.line.set_message(text);
+    }
+}
+
+impl Drop for ProgressRow<'_> {
+    fn drop(&mut self) {
+        self.line.finish_and_clear();
     }
 }
 

@@ -16,6 +16,7 @@ use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::confirm::reject_root_flag;
 use crate::exit_code::Exit;
+use crate::host::RunningEtcd;
 use crate::output::Output;
 
 pub(crate) fn run(
@@ -29,4 +30,17 @@ pub(crate) fn run(
     } else {
         takeover::run(global, arguments, output)
     }
+}
+
+/// The configuration that a takeover would write; `None` if no etcd runs on this host.
+pub(crate) fn derived_config() -> Result<Option<String>, CommandError> {
+    if RunningEtcd::all()?.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(discovery::discover()?.text))
+}
+
+/// Whether a takeover was interrupted.
+pub(crate) fn is_unfinished() -> Result<bool, CommandError> {
+    Ok(rollback::AdoptionRecord::unfinished()?.is_some())
 }

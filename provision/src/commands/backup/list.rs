@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use super::common::remote_of;
 use super::point_in_time::{BackupSelection, Recovery};
 use crate::commands::CommandError;
-use crate::commands::shared::arguments::{BackupDirArguments, TestPaths};
+use crate::commands::deploy::all_hosts::{self, ClusterArgument};
+use crate::commands::shared::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
 use crate::commands::shared::report::pluralize;
 use crate::exit_code::Exit;
 use crate::maintenance::catalog::{Incarnation, Lineage};
@@ -23,6 +24,23 @@ pub(crate) struct ListArguments {
     backup_dir: BackupDirArguments,
     #[command(flatten)]
     test_paths: TestPaths,
+    #[command(flatten)]
+    all_hosts: ClusterArgument,
+}
+
+/// Lists the backups of every host, if `--cluster` is given.
+pub(super) fn run_on_all_hosts(
+    global: &GlobalArguments,
+    arguments: &ListArguments,
+    output: &Output,
+) -> Option<Result<Exit, CommandError>> {
+    let file = arguments.all_hosts.cluster.as_ref()?;
+    let dir = arguments.backup_dir.dir.as_ref();
+    let dir = dir.map(|dir| format!("--dir={}", dir.display()));
+    let mut line = vec!["backup", "list"];
+    line.extend(arguments.remote.then_some("--remote"));
+    line.extend(dir.as_deref());
+    Some(all_hosts::run(global, file, &line, output))
 }
 
 pub(crate) fn run(

@@ -50,6 +50,11 @@ pub(crate) fn run(
     command: &BackupCommand,
     output: &Output,
 ) -> Result<Exit, CommandError> {
+    if let BackupCommand::List(arguments) = command
+        && let Some(result) = list::run_on_all_hosts(global, arguments, output)
+    {
+        return result;
+    }
     let configuration = configuration(global, WhenMissing::Defaults)?;
     let spec = &configuration.spec;
     match command {

@@ -24,7 +24,7 @@ const PHASE: &str = "remove";
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArguments {
-    /// The member's name
+    /// The member's name, or its id
     name: String,
     #[command(flatten)]
     membership: MembershipArguments,
@@ -44,7 +44,9 @@ pub(crate) fn run(
     let peer = arguments.membership.peer.as_ref();
     let contact = contact_any(spec, prepared.record(), peer)?;
     let (name, members) = (&arguments.name, &contact.list.members);
-    let Some(leaving) = members.iter().find(|member| member.name == *name) else {
+    let by_name = members.iter().find(|member| member.name == *name);
+    let by_id = || members.iter().find(|it| format!("{:x}", it.id) == *name);
+    let Some(leaving) = by_name.or_else(by_id) else {
         output.result(json!({ "changed": 0 }));
         output.line(&format!(
             "There is no member {name}. Next: provision members"

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::clock;
 use crate::commands::CommandError;
+use crate::commands::deploy::all_hosts::{self, ClusterArgument};
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::confirm::reject_root_flag;
 use crate::exit_code::Exit;
@@ -33,6 +34,8 @@ pub(crate) struct ReportArguments {
     /// Lines of the server's log
     #[arg(long, value_name = "NUMBER", default_value_t = 1000)]
     lines: u32,
+    #[command(flatten)]
+    all_hosts: ClusterArgument,
 }
 
 struct ReportSection {
@@ -56,6 +59,12 @@ pub(crate) fn run(
     let host = nix::unistd::gethostname()
         .map(|name| name.to_string_lossy().into_owned())
         .map_err(|error| file_error("read", "the host name")(error.into()))?;
+    let cluster = arguments
+        .all_hosts
+        .cluster
+        .as_deref()
+        .and_then(Path::file_stem);
+    let host = cluster.map_or(host, |name| name.display().to_string());
     let time = timespec::format_utc(clock::unix_seconds());
     let out = match &arguments.out {
         Some(out) => out.clone(),
@@ -72,6 +81,37 @@ pub(crate) fn run(
         Some(file.map_err(file_error("create", out.display()))?)
     };
 
+    let text = match &arguments.all_hosts.cluster {
+        Some(cluster) => cluster_report(global, cluster, arguments, output),
+        None => host_report(global, &format!("{host}, {time}"), arguments, output),
+    };
+    let text = text.inspect_err(|_| {
+        if file.is_some() {
+            // The file is empty.
+            let _ = std::fs::remove_file(&out);
+        }
+    })?;
+    if let Some(mut file) = file {
+        let written = file
+            .write_all(text.as_bytes())
+            .and_then(|()| file.sync_all());
+        written.map_err(file_error("write", out.display()))?;
+        output.line(&format!("{} is ready to be read and sent", out.display()));
+        output.result(json!({ "report": out, "bytes": text.len() }));
+    } else if output.is_json() {
+        output.result(json!({ "report": text }));
+    } else {
+        output.raw(&text);
+    }
+    Ok(Exit::Done)
+}
+
+fn host_report(
+    global: &GlobalArguments,
+    host_and_time: &str,
+    arguments: &ReportArguments,
+    output: &Output,
+) -> Result<String, CommandError> {
     let own_binary = std::env::current_exe().map_err(file_error("find", "this program"))?;
     let mut contents = String::new();
     let mut body = String::new();
@@ -89,7 +129,7 @@ pub(crate) fn run(
         let _ = writeln!(body, "\n=== {}\n{}", section.title, text.trim_end());
     }
     let text = format!(
-        "Holdfast on {host}, {time}, provision {}\n\
+        "Holdfast on {host_and_time}, provision {}\n\
          Contains no passwords and no private keys. Logs and settings name hosts, addresses and some keys of the store.\n\n\
          {contents}{body}",
         env!("CARGO_PKG_VERSION")
@@ -97,20 +137,34 @@ pub(crate) fn run(
     let lines = text
         .lines()
         .map(|line| redact_secrets(&sanitize(line)) + "\n");
-    let text: String = lines.collect();
-    if let Some(mut file) = file {
-        let written = file
-            .write_all(text.as_bytes())
-            .and_then(|()| file.sync_all());
-        written.map_err(file_error("write", out.display()))?;
-        output.line(&format!("{} is ready to be read and sent", out.display()));
-        output.result(json!({ "report": out, "bytes": text.len() }));
-    } else if output.is_json() {
-        output.result(json!({ "report": text }));
-    } else {
-        output.raw(&text);
+    Ok(lines.collect())
+}
+
+/// The reports of all hosts, or why a host has none.
+fn cluster_report(
+    global: &GlobalArguments,
+    cluster: &Path,
+    arguments: &ReportArguments,
+    output: &Output,
+) -> Result<String, CommandError> {
+    let lines = format!("--lines={}", arguments.lines);
+    let mut line = vec!["report", "--out=-", &lines];
+    line.extend(arguments.no_checks.then_some("--no-checks"));
+    output.progress("Collecting the report of each host");
+    let mut text = String::new();
+    for (name, reply) in all_hosts::collect(global, cluster, &line)? {
+        let report = match reply {
+            Ok(reply) if reply.code == 0 => Ok(reply.stdout),
+            Ok(reply) => Err(format!("{name}: {}", reply.stderr.trim_end())),
+            Err(error) => Err(error.to_string()),
+        };
+        let report = report.unwrap_or_else(|why| {
+            output.progress(&format!("No report from {why}"));
+            format!("No report from {why}\n")
+        });
+        text += &format!("##### {name}\n{}\n", sanitize(&report));
     }
-    Ok(Exit::Done)
+    Ok(text)
 }
 
 /// The sections of the report, most informative first.

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::clock;
 use crate::commands::CommandError;
+use crate::commands::deploy::all_hosts::{self, ClusterArgument};
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::confirm::reject_root_flag;
 use crate::commands::shared::contact::other_peer_urls;
@@ -35,7 +36,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Args)]
 pub(crate) struct StatusArguments {
     /// Refresh continuously, for all members: redrawn on a terminal, otherwise one line each time
-    #[arg(long)]
+    #[arg(long, conflicts_with = "cluster")]
     watch: bool,
     /// Time between two refreshes
     #[arg(long, requires = "watch", value_name = "TIME", default_value = "2s")]
@@ -43,6 +44,8 @@ pub(crate) struct StatusArguments {
     /// Exit after this many refreshes; by default only Ctrl-C ends it
     #[arg(long, requires = "watch", value_name = "NUMBER")]
     times: Option<u64>,
+    #[command(flatten)]
+    all_hosts: ClusterArgument,
 }
 
 pub(crate) fn run(
@@ -51,6 +54,9 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     reject_root_flag(global, "status")?;
+    if let Some(file) = &arguments.all_hosts.cluster {
+        return all_hosts::run(global, file, &["status"], output);
+    }
     let prepared = match prepare(global, WhenMissing::Refuse) {
         Err(CommandError::Host(HostError::NoSystemd)) => {
             return without_systemd(global, arguments, output);

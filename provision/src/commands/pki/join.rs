@@ -9,13 +9,15 @@ use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::prepare::lock_host;
 use crate::exit_code::Exit;
+use crate::host::file_error;
 use crate::output::Output;
 use crate::pki::{self, CertDir, JoinTarget};
 use crate::spec::Spec;
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArguments {
-    /// The token that provision token create printed, and the address where provision pki serve listens
+    /// The token that provision token create printed, and the address where provision pki serve listens; with
+    /// -, they are read from stdin, where other users cannot see them
     // Parsed later: clap prints invalid values in its errors, and this one is a secret.
     #[arg(value_name = "TOKEN@HOST:PORT")]
     invitation: String,
@@ -27,7 +29,11 @@ pub(super) fn run(
     arguments: &JoinArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let invitation: JoinTarget = arguments.invitation.parse().map_err(CommandError::Usage)?;
+    let invitation = match arguments.invitation.as_str() {
+        "-" => std::io::read_to_string(std::io::stdin()).map_err(file_error("read", "stdin"))?,
+        given => given.to_owned(),
+    };
+    let invitation: JoinTarget = invitation.trim().parse().map_err(CommandError::Usage)?;
     let _lock = lock_host(global)?;
     let cert_dir = CertDir::for_host(&spec.tls);
     let now = clock::unix_seconds();

@@ -1,6 +1,7 @@
 //! Why a command failed, and its exit code.
 
 use crate::cluster::ClusterError;
+use crate::deploy::DeployError;
 use crate::execute::ApplyError;
 use crate::exit_code::Exit;
 use crate::facts::FactsError;
@@ -39,6 +40,8 @@ pub(crate) enum CommandError {
     #[error(transparent)]
     Maintenance(#[from] MaintenanceError),
     #[error(transparent)]
+    Deploy(#[from] DeployError),
+    #[error(transparent)]
     Pki(#[from] PkiError),
     #[error(transparent)]
     Rolling(#[from] RollingError),
@@ -71,6 +74,7 @@ impl CommandError {
             CommandError::Locked(_) => Exit::Deferred,
             CommandError::Member(MemberError::Unreachable { .. }) => Exit::Unhealthy,
             CommandError::Cluster(error) => error.exit(),
+            CommandError::Deploy(error) => error.exit,
             CommandError::Maintenance(error) => error.exit_code(),
             CommandError::Rolling(error) => error.exit_code(),
             CommandError::NotSetUp(_)

@@ -125,15 +125,19 @@ fn show_changes(changes: Option<&FileDiff>, output: &Output) {
 pub(crate) fn show_conflicts(plan: &Plan, output: &Output) {
     for conflict in &plan.conflicts {
         let changes = plan.changes.get(&conflict.path);
+        let mut facts = json!({
+            "path": conflict.path,
+            "can_be_overwritten": conflict.can_be_overwritten(),
+        });
+        if let Some(changes) = changes {
+            facts["changes"] = changes.to_json();
+        }
         output.step(&StepLine {
             status: StepStatus::Warning,
             phase: "drift",
             detail: &conflict.to_string(),
             elapsed: None,
-            facts: match changes {
-                Some(changes) => json!({ "path": conflict.path, "changes": changes.to_json() }),
-                None => json!({ "path": conflict.path }),
-            },
+            facts,
         });
         show_changes(changes, output);
     }

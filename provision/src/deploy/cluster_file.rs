@@ -1,0 +1,419 @@
+//! The cluster's file: the keys of `provision.toml`, shared by all hosts, plus `[deploy]`, `[seed]` and `[[hosts]]`.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+use toml::de::{DeTable, DeValue, Deserializer};
+use toml::{Spanned, Table, Value};
+
+use super::settings::Settings;
+use crate::spec::{
+    self, ConfigError, ConfigIssue, ConfigSource, Host, HttpUrl, MemberName, RawSpec, Spec,
+};
+
+/// The keys that are derived from `[[hosts]]`.
+pub(super) const DERIVED_KEYS: [&str; 6] = [
+    "node.name",
+    "cluster.mode",
+    "cluster.members",
+    "cluster.size",
+    "cluster.expect",
+    "cluster.srv_domain",
+];
+/// The keys of the file, and of one host, that are not part of `provision.toml`.
+const FILE_KEYS: [&str; 3] = ["deploy", "seed", "hosts"];
+const HOST_KEYS: [&str; 4] = ["name", "address", "ssh", "seed"];
+
+/// A validated cluster file.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterFile {
+    pub(crate) path: PathBuf,
+    /// The Debian packages for the hosts, one for each architecture. Without any, hosts keep their version.
+    pub(crate) packages: Vec<PathBuf>,
+    pub(crate) ssh_config: Option<PathBuf>,
+    /// Whether the operator's machine keeps a copy of the CA's key.
+    pub(crate) keep_ca_copy: bool,
+    /// Never empty.
+    pub(crate) hosts: Vec<HostEntry>,
+}
+
+/// One host, with its complete configuration.
+#[derive(Clone, Debug)]
+pub(crate) struct HostEntry {
+    pub(crate) name: MemberName,
+    /// Where members and clients reach the host.
+    pub(crate) address: Host,
+    /// The destination for `ssh`.
+    pub(crate) ssh: String,
+    /// `[seed]`, with this host's overrides; not validated.
+    pub(crate) seed: Table,
+    pub(crate) settings: Settings,
+    pub(crate) spec: Spec,
+}
+
+#[derive(Deserialize)]
+struct RawFile {
+    #[serde(default)]
+    deploy: RawDeploy,
+    #[serde(default)]
+    seed: Table,
+    #[serde(default)]
+    hosts: Vec<RawHost>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawDeploy {
+    #[serde(default)]
+    packages: Vec<PathBuf>,
+    ssh_config: Option<PathBuf>,
+    keep_ca_copy: Option<bool>,
+}
+
+#[derive(Deserialize)]
+#[serde(expecting = "a table such as { name = \"db-1\", address = \"10.0.0.1\" }")]
+struct RawHost {
+    name: Spanned<MemberName>,
+    address: Spanned<Address>,
+    ssh: Option<Spanned<Destination>>,
+    #[serde(default)]
+    seed: Table,
+}
+
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+struct Address(Host);
+
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+struct Destination(String);
+
+impl TryFrom<String> for Address {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Address, String> {
+        text.to_ascii_lowercase().parse().map(Address)
+    }
+}
+
+impl TryFrom<String> for Destination {
+    type Error = String;
+
+    /// `ssh` may pass the destination to a shell, in a `ProxyCommand`.
+    fn try_from(text: String) -> Result<Destination, String> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "@.:/_-+[]".contains(c);
+        let is_option = text.split(['@', '/']).any(|part| part.starts_with('-'));
+        if text.is_empty() || is_option || !text.chars().all(is_allowed) {
+            return Err(format!(
+                "{text:?} is not a destination for ssh; write HOST, USER@HOST or ssh://USER@HOST:PORT, and put options into ~/.ssh/config"
+            ));
+        }
+        Ok(Destination(text))
+    }
+}
+
+impl HostEntry {
+    /// The host's `provision.toml`.
+    pub(crate) fn config_text(&self) -> String {
+        self.settings.to_config()
+    }
+}
+
+impl RawHost {
+    fn destination(&self) -> String {
+        let given = self.ssh.as_ref().map(|ssh| ssh.get_ref().0.clone());
+        given.unwrap_or_else(|| self.address.get_ref().0.bare())
+    }
+}
+
+impl ClusterFile {
+    /// Reads and validates the file.
+    pub(crate) fn read(path: &Path) -> Result<ClusterFile, ConfigError> {
+        let source_name = path.display().to_string();
+        let bytes = std::fs::read(path).map_err(|error| ConfigError {
+            source_name: source_name.clone(),
+            issues: vec![issue(format!(
+                "{error}; to write such a file: provision init-config --hosts HOST..."
+            ))],
+        })?;
+        let text = spec::text(&ConfigSource::File(source_name), &bytes)?;
+        ClusterFile::parse(path, text)
+    }
+
+    /// Validates `text`. Relative paths in it start at the directory of `path`.
+    pub(crate) fn parse(path: &Path, text: &str) -> Result<ClusterFile, ConfigError> {
+        parse(path, text).map_err(|issues| ConfigError {
+            source_name: path.display().to_string(),
+            issues,
+        })
+    }
+}
+
+fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
+    let syntax = |error| vec![spec::syntax_issue(text, &error)];
+    check_setting_types(text).map_err(syntax)?;
+    let raw: RawFile = toml::from_str(text).map_err(syntax)?;
+    let table: Table = text.parse().map_err(syntax)?;
+    let shared = without(&table, &FILE_KEYS);
+    let entries = table.get("hosts").and_then(Value::as_array).into_iter();
+    let own = entries.flatten().filter_map(Value::as_table);
+    let own: Vec<Settings> = own.map(|host| without(host, &HOST_KEYS)).collect();
+
+    let mut issues = duplicates(text, &raw.hosts);
+    if raw.hosts.is_empty() || own.len() != raw.hosts.len() {
+        let message = "no host is listed; add for each one a table [[hosts]] with name and address";
+        issues.push(issue(message.to_owned()));
+    }
+    let is_set = |key: &&str| own.iter().chain([&shared]).any(|it| it.get(key).is_some());
+    let derived = DERIVED_KEYS.into_iter().filter(is_set);
+    issues.extend(derived.map(|key| issue(format!("{key} follows from [[hosts]]; remove it"))));
+    if !issues.is_empty() {
+        return Err(issues);
+    }
+
+    let complete = |(host, own): (&RawHost, &Settings)| {
+        with_defaults(&host.address.get_ref().0, &shared.clone().merged(own))
+    };
+    let all: Vec<Settings> = raw.hosts.iter().zip(&own).map(complete).collect();
+    let members: Vec<Value> = raw.hosts.iter().zip(&all).map(member).collect();
+    let mut hosts = Vec::new();
+    for (host, mut settings) in raw.hosts.iter().zip(all) {
+        let name = host.name.get_ref().clone();
+        settings.set("node.name", name.as_str());
+        settings.set("cluster.mode", "static");
+        settings.set("cluster.members", members.clone());
+        let spec = settings.spec().map_err(|issues| {
+            let for_host = |found: ConfigIssue| issue(format!("{name}: {}", found.message));
+            issues.into_iter().map(for_host).collect::<Vec<_>>()
+        })?;
+        let mut seed = raw.seed.clone();
+        seed.extend(host.seed.clone());
+        hosts.push(HostEntry {
+            name,
+            address: host.address.get_ref().0.clone(),
+            ssh: host.destination(),
+            seed,
+            settings,
+            spec,
+        });
+    }
+    let first = &hosts[0].spec;
+    let differs = |host: &&HostEntry| {
+        (&host.spec.token, host.spec.tls.mode) != (&first.token, first.tls.mode)
+    };
+    if let Some(host) = hosts.iter().find(differs) {
+        return Err(vec![issue(format!(
+            "{} and {} differ in cluster.token or tls.mode, which must be the same on all hosts",
+            hosts[0].name, host.name
+        ))]);
+    }
+    let resolve = |relative: &PathBuf| path.parent().unwrap_or(Path::new("")).join(relative);
+    Ok(ClusterFile {
+        path: path.to_owned(),
+        packages: raw.deploy.packages.iter().map(resolve).collect(),
+        ssh_config: raw.deploy.ssh_config.as_ref().map(resolve),
+        keep_ca_copy: raw.deploy.keep_ca_copy.unwrap_or(true),
+        hosts,
+    })
+}
+
+/// Checks the keys of `provision.toml` where they stand in the text, so that an error has its line number.
+fn check_setting_types(text: &str) -> Result<(), toml::de::Error> {
+    fn check(
+        mut table: DeTable<'_>,
+        span: Range<usize>,
+        own: &[&str],
+    ) -> Result<(), toml::de::Error> {
+        for key in own {
+            table.remove(*key);
+        }
+        RawSpec::deserialize(Deserializer::from(Spanned::new(span, table))).map(drop)
+    }
+    let root = DeTable::parse(text)?;
+    check(root.get_ref().clone(), root.span(), &FILE_KEYS)?;
+    let hosts = root.get_ref().get("hosts").map(Spanned::get_ref);
+    for host in hosts.and_then(DeValue::as_array).into_iter().flatten() {
+        if let Some(table) = host.get_ref().as_table() {
+            check(table.clone(), host.span(), &HOST_KEYS)?;
+        }
+    }
+    Ok(())
+}
+
+fn without(table: &Table, keys: &[&str]) -> Settings {
+    let mut table = table.clone();
+    table.retain(|key, _| !keys.contains(&key));
+    Settings::from_table(table)
+}
+
+fn issue(message: String) -> ConfigIssue {
+    ConfigIssue {
+        line: None,
+        message,
+    }
+}
+
+fn duplicates(text: &str, hosts: &[RawHost]) -> Vec<ConfigIssue> {
+    let mut issues = Vec::new();
+    for (position, host) in hosts.iter().enumerate() {
+        for other in &hosts[..position] {
+            let (name, address) = (host.name.get_ref(), &host.address.get_ref().0);
+            let (span, what) = if name == other.name.get_ref() {
+                (host.name.span(), "name".to_owned())
+            } else if *address == other.address.get_ref().0 {
+                (host.address.span(), format!("address, {address}"))
+            } else if host.destination() == other.destination() {
+                let span = host.ssh.as_ref().map_or(host.address.span(), Spanned::span);
+                (span, format!("ssh destination, {}", host.destination()))
+            } else {
+                continue;
+            };
+            issues.push(ConfigIssue {
+                line: Some(spec::line_of(text, span.start)),
+                message: format!(
+                    "{name} and {} have the same {what}; give each host its own",
+                    other.name.get_ref()
+                ),
+            });
+        }
+    }
+    issues
+}
+
+/// Adds the defaults in which a cluster differs from a single host: TLS is on, and members listen on all addresses.
+fn with_defaults(address: &Host, given: &Settings) -> Settings {
+    let mut defaults = Settings::default();
+    defaults.set("tls.mode", "cluster-ca");
+    let is_off = given.get("tls.mode").and_then(Value::as_str) == Some("off");
+    let plain = given.get("tls.plain").and_then(Value::as_array);
+    let any = match address {
+        Host::Ip(ip) if ip.is_ipv6() => "[::]",
+        _ => "0.0.0.0",
+    };
+    for (kind, port) in [("client", 2379), ("peer", 2380)] {
+        let is_plain = is_off || plain.is_some_and(|plain| plain.contains(&kind.into()));
+        let scheme = if is_plain { "http" } else { "https" };
+        let urls = vec![format!("{scheme}://{any}:{port}")];
+        defaults.set(&format!("listen.{kind}"), urls);
+    }
+    defaults.merged(given)
+}
+
+/// The host's entry in `cluster.members`.
+fn member((host, settings): (&RawHost, &Settings)) -> Value {
+    let first = |key| settings.get(key)?.get(0)?.as_str()?.parse::<HttpUrl>().ok();
+    let peer = match first("listen.advertise_peer") {
+        Some(url) => url.to_string(),
+        None => {
+            // Validation reports an empty `listen.peer`.
+            let listen = first("listen.peer").unwrap_or(HttpUrl::on_loopback(2380));
+            let address = &host.address.get_ref().0;
+            format!("{}://{address}:{}", listen.scheme(), listen.port())
+        }
+    };
+    let name = host.name.get_ref().as_str();
+    Value::Table(toml::toml! {
+        name = name
+        peer = peer
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::TlsMode;
+
+    const HOSTS: &str = "[[hosts]]\nname = \"a\"\naddress = \"10.0.0.1\"\n\
+                         [[hosts]]\nname = \"b\"\naddress = \"10.0.0.2\"\n";
+
+    fn parse(text: &str) -> Result<ClusterFile, String> {
+        ClusterFile::parse(Path::new("dir/c.toml"), text).map_err(|error| error.to_string())
+    }
+
+    fn members(host: &HostEntry) -> Vec<String> {
+        let listed = host.spec.cluster.listed().iter();
+        listed.map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn hosts_get_shared_settings_own_overrides_and_tls() {
+        let file = parse(&format!(
+            "[storage]\nquota = \"4GiB\"\n[deploy]\npackages = [\"h.deb\"]\n{HOSTS}\
+             ssh = \"admin@b.example\"\nnode.wal_dir = \"/srv/wal\"\nlisten.peer = [\"https://0.0.0.0:7\"]\n"
+        ))
+        .expect("valid");
+        assert_eq!(file.packages, [Path::new("dir/h.deb")]);
+        let [a, b] = &file.hosts[..] else { panic!() };
+        assert_eq!((&*a.ssh, &*b.ssh), ("10.0.0.1", "admin@b.example"));
+        assert!(a.spec.wal_dir.is_none() && b.spec.wal_dir.is_some());
+        for host in [a, b] {
+            assert_eq!(host.spec.quota.to_string(), "4GiB");
+            assert_eq!(host.spec.tls.mode, TlsMode::ClusterCa);
+            assert_eq!(host.spec.fixed_name(), Some(host.name.as_str()));
+            let expected = ["a=https://10.0.0.1:2380", "b=https://10.0.0.2:7"];
+            assert_eq!(members(host), expected);
+            assert_eq!(
+                spec::parse(&host.config_text(), None),
+                Ok(host.spec.clone())
+            );
+        }
+    }
+
+    #[test]
+    fn urls_follow_tls_mode_and_address_family() {
+        let text = "[tls]\nmode = \"off\"\n[[hosts]]\nname = \"a\"\naddress = \"fd00::1\"\n";
+        let host = &parse(text).expect("valid").hosts[0];
+        assert_eq!(members(host), ["a=http://[fd00::1]:2380"]);
+        assert_eq!(host.spec.listen.client[0].to_string(), "http://[::]:2379");
+        assert_eq!(host.ssh, "fd00::1");
+    }
+
+    #[test]
+    fn mistakes_are_reported_with_line_or_host() {
+        let third = |rest: &str| format!("{HOSTS}[[hosts]]\n{rest}\n");
+        for (text, expected) in [
+            (String::new(), ": no host is listed"),
+            (
+                format!("[storage]\nqouta = \"1GiB\"\n{HOSTS}"),
+                ":2: unknown key \"qouta\"; did you mean \"quota\"?",
+            ),
+            (format!("{HOSTS}node.waldir = \"/x\""), ":7: unknown key"),
+            (
+                format!("[deploy]\npackage = []\n{HOSTS}"),
+                ":2: unknown key",
+            ),
+            (third("name = \"c\""), "address"),
+            (
+                third("name = \"c\"\naddress = \"10.0.0.1\""),
+                ":9: c and a have the same address, 10.0.0.1",
+            ),
+            (
+                third("name = \"a\"\naddress = \"10.0.0.3\""),
+                ":8: a and a have the same name",
+            ),
+            (format!("{HOSTS}ssh = \"10.0.0.1\""), "same ssh destination"),
+            (
+                third("name = \"c\"\naddress = \"root@c\""),
+                ":9: \"root@c\" is not an IP address or a host name",
+            ),
+            (
+                format!("{HOSTS}ssh = \"-oProxyCommand=x\""),
+                "not a destination",
+            ),
+            (format!("{HOSTS}ssh = \"a@$(id)\""), "not a destination"),
+            (
+                format!("[cluster]\nmode = \"join\"\n{HOSTS}"),
+                "cluster.mode follows from [[hosts]]",
+            ),
+            (
+                format!("{HOSTS}timing.election = \"1ms\""),
+                ": b: timing.election",
+            ),
+            (format!("{HOSTS}cluster.token = \"x\""), "a and b differ"),
+        ] {
+            let error = parse(&text).expect_err(&text);
+            assert!(error.contains(expected), "{text}\n{error}");
+        }
+    }
+}

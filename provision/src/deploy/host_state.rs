@@ -1,0 +1,91 @@
+//! The state of one host, as `provision inspect` reports it to `provision deploy`.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::pki::PkiInventory;
+use crate::state::{ClusterRecord, Stage};
+
+/// The two commands may be of different versions, so keep the keys, and add new ones with a default.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct HostState {
+    /// The files of the present configuration; later ones override earlier ones.
+    pub(crate) config_files: Vec<ConfigFile>,
+    /// The configuration that `provision adopt` derives, if an etcd runs on the host.
+    pub(crate) etcd_config: Option<String>,
+    /// Whether `provision adopt` was interrupted.
+    pub(crate) is_adopting: bool,
+    pub(crate) addresses: BTreeSet<IpAddr>,
+    /// The member's name in the present configuration, if there is one.
+    pub(crate) name: Option<String>,
+    /// Whether there is data, or a data disk that is not mounted yet.
+    pub(crate) has_data: bool,
+    pub(crate) record: Option<ClusterRecord>,
+    /// The version of the server's process, if it runs.
+    pub(crate) running_version: Option<String>,
+    /// Whether the process is of another binary than the installed one, or on trial.
+    pub(crate) is_binary_stale: bool,
+    /// The host's member, if it responds and has a leader.
+    pub(crate) member: Option<MemberState>,
+    /// The members of its cluster; empty without a quorum.
+    pub(crate) members: Vec<ClusterMember>,
+    pub(crate) pki: PkiInventory,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ConfigFile {
+    pub(crate) path: String,
+    pub(crate) text: String,
+}
+
+/// The ids are hexadecimal, as in [`ClusterRecord`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct MemberState {
+    pub(crate) id: String,
+    pub(crate) cluster_id: String,
+    pub(crate) is_leader: bool,
+    pub(crate) database_bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ClusterMember {
+    pub(crate) id: String,
+    /// Empty for an added member that has not started.
+    pub(crate) name: String,
+    pub(crate) peer_urls: Vec<String>,
+    /// Empty before the member's first start.
+    pub(crate) client_urls: Vec<String>,
+    pub(crate) is_learner: bool,
+    /// Whether the member counts towards the quorum.
+    pub(crate) is_serving: bool,
+    pub(crate) is_out_of_space: bool,
+}
+
+impl HostState {
+    pub(crate) fn stage(&self) -> Option<Stage> {
+        self.record.as_ref().map(|record| record.stage)
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.is_leader)
+    }
+
+    /// The id of the host's member, even if it does not run.
+    pub(crate) fn member_id(&self) -> Option<&str> {
+        let running = self.member.as_ref().map(|member| member.id.as_str());
+        running.or_else(|| self.record.as_ref()?.member_id.as_deref())
+    }
+}
+
+impl ClusterMember {
+    /// The name, or the id of a member without one.
+    pub(crate) fn label(&self) -> &str {
+        if self.name.is_empty() {
+            &self.id
+        } else {
+            &self.name
+        }
+    }
+}

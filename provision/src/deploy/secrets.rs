@@ -1,0 +1,132 @@
+//! The directory beside the cluster's file in which the operator's machine keeps its secrets.
+//!
+//! ```text
+//! cluster.secrets/
+//!     ca.key        a copy of the CA, to replace the host that has it
+//!     cluster-id    to notice that the hosts are empty although a cluster was deployed
+//!     client/       client.env, ca.crt, client.crt, client.key
+//! ```
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use crate::clock;
+use crate::host::{HostError, Ownership, file_error, parent_dir, replace_file};
+use crate::pki::{CertificateAuthority, LeafCertificate, TrustedCas, verify_key_pair};
+use crate::spec::LeafRole;
+
+const CA_KEY: &str = "ca.key";
+const CLUSTER_ID: &str = "cluster-id";
+const CLIENT_ENV: &str = "client/client.env";
+/// The files of the client, each with its variable.
+const CLIENT_FILES: [(&str, &str); 3] = [
+    ("client/ca.crt", "ETCDCTL_CACERT"),
+    ("client/client.crt", "ETCDCTL_CERT"),
+    ("client/client.key", "ETCDCTL_KEY"),
+];
+
+#[derive(Clone, Debug)]
+pub(crate) struct SecretsDir(PathBuf);
+
+impl SecretsDir {
+    pub(crate) fn beside(cluster_file: &Path) -> SecretsDir {
+        SecretsDir(cluster_file.with_extension("secrets"))
+    }
+
+    pub(crate) fn ca_path(&self) -> PathBuf {
+        self.0.join(CA_KEY)
+    }
+
+    pub(crate) fn client_env_path(&self) -> PathBuf {
+        self.0.join(CLIENT_ENV)
+    }
+
+    pub(crate) fn ca(&self) -> Result<Option<CertificateAuthority>, HostError> {
+        let parse = |text: String| {
+            let why =
+                |why| file_error("read", self.ca_path().display())(std::io::Error::other(why));
+            CertificateAuthority::read(None, &text).map_err(why)
+        };
+        self.read(CA_KEY)?.map(parse).transpose()
+    }
+
+    /// Stores the CA. A different one that was stored before is kept under another name.
+    pub(crate) fn save_ca(&self, ca: &CertificateAuthority) -> Result<(), HostError> {
+        if let Some(old) = self.read(CA_KEY)? {
+            self.write(&format!("{CA_KEY}.orig-{}", clock::unix_seconds()), &old)?;
+        }
+        self.write(CA_KEY, &ca.key_pem())
+    }
+
+    pub(crate) fn cluster_id(&self) -> Result<Option<String>, HostError> {
+        Ok(self.read(CLUSTER_ID)?.map(|id| id.trim().to_owned()))
+    }
+
+    pub(crate) fn save_cluster_id(&self, id: &str) -> Result<(), HostError> {
+        self.write(CLUSTER_ID, &format!("{id}\n"))
+    }
+
+    /// Whether the client's certificate is from `ca`, and less than `renew_at` of its lifetime has passed.
+    pub(crate) fn has_current_client(&self, ca: &str, renew_at: f64) -> bool {
+        let texts = CLIENT_FILES.map(|(name, _)| self.read(name).ok().flatten());
+        let [Some(bundle), Some(certificate), Some(key)] = texts else {
+            return false;
+        };
+        let now = clock::unix_seconds();
+        let check = || {
+            let (trust, leaf) = (
+                TrustedCas::read(&bundle)?,
+                LeafCertificate::read(&certificate)?,
+            );
+            leaf.verify(LeafRole::Client, &trust, now)?;
+            verify_key_pair(&certificate, &key)?;
+            let is_due = leaf.time_at_fraction(renew_at) <= now.cast_signed();
+            Ok::<_, String>(!is_due && trust.fingerprints() == [ca])
+        };
+        check().unwrap_or(false)
+    }
+
+    /// Stores the trusted CAs, the certificate and the key.
+    pub(crate) fn save_client(&self, texts: [&str; 3]) -> Result<(), HostError> {
+        let mut files = CLIENT_FILES.iter().zip(texts);
+        files.try_for_each(|((name, _), text)| self.write(name, text))
+    }
+
+    /// Stores the variables for `holdfast` and `etcdctl`.
+    pub(crate) fn save_client_env(&self, endpoints: &str, has_tls: bool) -> Result<(), HostError> {
+        let dir = std::path::absolute(&self.0).map_err(file_error("find", self.0.display()))?;
+        let export = |name, value: &str| format!("export {name}={}\n", super::ssh::quote(value));
+        let mut text = "# Written by provision deploy, for holdfast and etcdctl.\n".to_owned();
+        text += &export("ETCDCTL_ENDPOINTS", endpoints);
+        for (name, variable) in CLIENT_FILES.into_iter().filter(|_| has_tls) {
+            text += &export(variable, &dir.join(name).to_string_lossy());
+        }
+        self.write(CLIENT_ENV, &text)
+    }
+
+    /// Creates the directory, so that a run which cannot store its secrets fails before it changes a host.
+    pub(crate) fn create(&self) -> Result<(), HostError> {
+        self.write(".gitignore", "*\n")
+    }
+
+    fn read(&self, name: &str) -> Result<Option<String>, HostError> {
+        let path = self.0.join(name);
+        match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            result => result.map(Some).map_err(file_error("read", path.display())),
+        }
+    }
+
+    /// Leaves a file with this content untouched.
+    fn write(&self, name: &str, text: &str) -> Result<(), HostError> {
+        if self.read(name)?.as_deref() == Some(text) {
+            return Ok(());
+        }
+        let path = self.0.join(name);
+        let dir = parent_dir(&path);
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        created.map_err(file_error("create", dir.display()))?;
+        replace_file(&path, text.as_bytes(), Ownership::current_user(0o600))
+    }
+}

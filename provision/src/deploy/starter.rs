@@ -1,0 +1,223 @@
+//! The first version of a cluster's file, from a list of hosts.
+
+use std::fmt::Write;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use toml::Value;
+
+use super::PresentConfig;
+use super::cluster_file::DERIVED_KEYS;
+use super::settings::{Key, Settings};
+use crate::spec::{Host, HttpUrl, Profile, Spec};
+
+/// `[NAME=][USER@]ADDRESS` on the command line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct HostArgument {
+    name: Option<String>,
+    user: Option<String>,
+    address: Host,
+}
+
+/// The content of the file.
+#[derive(Clone, Debug)]
+pub(crate) struct Starter {
+    shared: Settings,
+    packages: Vec<PathBuf>,
+    hosts: Vec<StarterHost>,
+}
+
+#[derive(Clone, Debug)]
+struct StarterHost {
+    name: String,
+    address: String,
+    ssh: String,
+    own: Settings,
+}
+
+impl FromStr for HostArgument {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<HostArgument, String> {
+        fn prefix(text: &str, separator: char) -> (Option<String>, &str) {
+            let parts = text.split_once(separator);
+            parts.map_or((None, text), |(first, rest)| (Some(first.to_owned()), rest))
+        }
+        let (name, rest) = prefix(text, '=');
+        let (user, address) = prefix(rest, '@');
+        Ok(HostArgument {
+            name,
+            user,
+            address: address.parse()?,
+        })
+    }
+}
+
+impl Starter {
+    pub(crate) fn new(
+        hosts: &[HostArgument],
+        profile: Profile,
+        token: &str,
+        packages: Vec<PathBuf>,
+    ) -> Starter {
+        let host = |(position, host): (usize, &HostArgument)| {
+            let name = host.name.clone().unwrap_or_else(|| match &host.address {
+                Host::Name(name) => name.split('.').next().unwrap_or(name).to_owned(),
+                Host::Ip(_) => format!("db-{}", position + 1),
+            });
+            let address = host.address.bare();
+            let user = host.user.as_ref().map(|user| format!("{user}@"));
+            StarterHost {
+                name,
+                ssh: format!("{}{address}", user.unwrap_or_default()),
+                address,
+                own: Settings::default(),
+            }
+        };
+        let mut shared = Settings::default();
+        shared.set("profile", profile.to_string());
+        shared.set("cluster.token", token);
+        shared.set("storage.quota", Spec::defaults(profile).quota.to_string());
+        shared.set("tls.mode", "cluster-ca");
+        Starter {
+            shared,
+            packages,
+            hosts: hosts.iter().enumerate().map(host).collect(),
+        }
+    }
+
+    /// Takes the names and settings of the hosts that have a member. Settings that all of these have are shared.
+    pub(crate) fn import(&mut self, members: &[Option<(String, PresentConfig)>]) {
+        let mut imported: Vec<&mut StarterHost> = Vec::new();
+        for (host, member) in self.hosts.iter_mut().zip(members) {
+            let Some((name, present)) = member else {
+                continue;
+            };
+            host.name.clone_from(name);
+            // A host's defaults differ from those of a cluster's file.
+            host.own.set("tls.mode", "off");
+            host.own = host.own.clone().merged(&present.own);
+            let is_derived = |key: &Key| DERIVED_KEYS.contains(&key.join(".").as_str());
+            host.own.0.retain(|key, _| !is_derived(key));
+            let listed = present.spec().map(|spec| spec.cluster.listed().to_vec());
+            let mut listed = listed.unwrap_or_default().into_iter();
+            let peer = listed.find(|member| member.name.as_str() == name);
+            if let Some(peer) = peer.map(|it| it.peer).filter(|it| !it.is_loopback()) {
+                host.address = HttpUrl::host(&peer).bare();
+            }
+            imported.push(host);
+        }
+        let Some(first) = imported.first() else {
+            return;
+        };
+        let mut shared = first.own.clone();
+        for host in &imported {
+            shared
+                .0
+                .retain(|key, value| host.own.0.get(key) == Some(value));
+        }
+        for host in &mut imported {
+            host.own.0.retain(|key, _| !shared.0.contains_key(key));
+        }
+        self.shared = shared;
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let mut text = "# A cluster, for: provision deploy FILE\n\
+             # Any key of provision.toml (see: provision init-config) applies to all hosts; in [[hosts]], to that host.\n\n"
+            .to_owned();
+        text += &self.shared.to_table().to_string();
+        let path = |path: &PathBuf| Value::from(path.to_string_lossy().as_ref());
+        let packages: Value = self.packages.iter().map(path).collect::<Vec<_>>().into();
+        // Writing to a string does not fail.
+        let _ = writeln!(
+            text,
+            "\n[deploy]\n# The package for each architecture (make deb); without one, hosts keep the version that they have.\n\
+             packages = {packages}"
+        );
+        for host in &self.hosts {
+            text += "\n[[hosts]]\n";
+            let identity = [
+                ("name", &host.name),
+                ("address", &host.address),
+                ("ssh", &host.ssh),
+            ];
+            for (key, value) in identity {
+                let _ = writeln!(text, "{key} = {}", Value::from(value.as_str()));
+            }
+            for (key, value) in &host.own.0 {
+                let parts: Vec<String> = key.iter().map(|part| quote_key(part)).collect();
+                let _ = writeln!(text, "{} = {value}", parts.join("."));
+            }
+        }
+        text
+    }
+}
+
+fn quote_key(part: &str) -> String {
+    let is_bare = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    if part.bytes().all(is_bare) {
+        part.to_owned()
+    } else {
+        Value::from(part).to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::deploy::{ClusterFile, HostState};
+
+    fn starter(hosts: &[&str]) -> Starter {
+        let hosts: Result<Vec<HostArgument>, _> = hosts.iter().map(|it| it.parse()).collect();
+        Starter::new(&hosts.expect("valid"), Profile::Prod, "t", Vec::new())
+    }
+
+    fn parse(starter: &Starter) -> ClusterFile {
+        ClusterFile::parse(Path::new("c.toml"), &starter.text()).expect("a valid file")
+    }
+
+    #[test]
+    fn names_default_to_first_label_or_position() {
+        let file = parse(&starter(&[
+            "a=admin@10.0.0.1",
+            "kv2.example.org",
+            "root@fd00::3",
+        ]));
+        let hosts = file.hosts.iter();
+        let hosts: Vec<String> = hosts
+            .map(|host| format!("{} {} {}", host.name, host.address, host.ssh))
+            .collect();
+        let expected = [
+            "a 10.0.0.1 admin@10.0.0.1",
+            "kv2 kv2.example.org kv2.example.org",
+            "db-3 [fd00::3] root@fd00::3",
+        ];
+        assert_eq!(hosts, expected);
+    }
+
+    #[test]
+    fn imported_file_changes_no_setting() {
+        let kubeadm = include_str!("../../tests/adopted/kubeadm/provision.toml");
+        let member = |number: usize| {
+            let (head, rest) = kubeadm.split_once("[listen]").expect("a section");
+            let name = format!("cp-{number}");
+            let head = head.replacen("cp-1", &name, 1);
+            let rest = rest.replace("10.0.0.11", &format!("10.0.0.1{number}"));
+            let state = HostState {
+                etcd_config: Some(format!("{head}[listen]{rest}")),
+                ..HostState::default()
+            };
+            Some((name, PresentConfig::of(&state).expect("TOML")))
+        };
+        let members = [member(1), member(2), member(3)];
+        let mut starter = starter(&["one", "two", "three"]);
+        starter.import(&members);
+        for (host, (_, present)) in parse(&starter).hosts.iter().zip(members.iter().flatten()) {
+            assert_eq!(Some(&host.spec), present.spec().as_ref());
+            assert_eq!(present.changes(&host.settings), []);
+        }
+    }
+}

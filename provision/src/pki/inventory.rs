@@ -1,0 +1,54 @@
+//! A summary of a host's certificates without secrets, from which `provision deploy` tells which hosts need new ones.
+
+use serde::{Deserialize, Serialize};
+
+use super::client::SignerRecord;
+use super::hosts::JoinedHosts;
+use super::{CertDir, PkiError, missing_certificates, names};
+use crate::spec::{LeafRole, Spec, TlsMode};
+
+/// Certificates are identified by their SHA-256.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct PkiInventory {
+    /// The trusted CAs.
+    pub(crate) trusted: Vec<String>,
+    /// The CA whose key is on this host.
+    pub(crate) authority: Option<String>,
+    /// On the host with the CA: the peer certificates with which other hosts can renew.
+    pub(crate) renewable: Vec<String>,
+    pub(crate) peer: Option<String>,
+    /// Where this host renews its certificates, as `HOST:PORT`.
+    pub(crate) signer: Option<String>,
+    /// Whether a certificate is missing or unusable.
+    pub(crate) is_incomplete: bool,
+    /// The names that the host's certificates must contain.
+    pub(crate) names: Vec<String>,
+}
+
+impl PkiInventory {
+    /// Compares the files of the host named `host` with `spec`. Empty unless the cluster has its own CA.
+    pub(crate) fn read(spec: &Spec, host: &str, now: u64) -> Result<PkiInventory, PkiError> {
+        if spec.tls.mode != TlsMode::ClusterCa {
+            return Ok(PkiInventory::default());
+        }
+        let dir = CertDir::for_host(&spec.tls);
+        let authority = dir.has_authority().then(|| dir.authority()).transpose()?;
+        let joined = JoinedHosts::read(&dir)?.hosts.into_iter();
+        let roles = LeafRole::ALL.into_iter();
+        let mut names: Vec<String> = roles.flat_map(|role| names(spec, role, host)).collect();
+        names.sort();
+        names.dedup();
+        // A damaged certificate counts as missing, and is replaced.
+        let peer = dir.leaf(LeafRole::Peer).ok().flatten();
+        Ok(PkiInventory {
+            trusted: dir.trust()?.map(|it| it.fingerprints()).unwrap_or_default(),
+            authority: authority.map(|authority| authority.fingerprint()),
+            renewable: joined.flat_map(|host| host.shown).collect(),
+            peer: peer.map(|peer| peer.fingerprint()),
+            signer: SignerRecord::read(&dir)?.map(|signer| signer.to_string()),
+            is_incomplete: missing_certificates(spec, &dir, host, now)
+                .is_some_and(|missing| !missing.roles.is_empty()),
+            names,
+        })
+    }
+}
