@@ -5,26 +5,37 @@ use std::time::Duration;
 
 use super::OsUpdateError;
 use crate::host::ChildCommand;
-use crate::spec::OsUpdates;
+use crate::spec::{Calendar, OsUpdates};
 
 /// The time from `now` to the end of the window; zero outside a window.
 pub(crate) fn remaining(settings: &OsUpdates, now: u64) -> Result<Duration, OsUpdateError> {
     let length = settings.window.as_duration().as_secs();
+    // Windows may overlap, and systemd only looks forward, so a binary search finds the latest start.
+    let (mut low, mut high) = (now.saturating_sub(length), now);
+    let (mut base, mut end) = (low, now);
+    while low < high {
+        match next_start(&settings.on_calendar, base)? {
+            Some(start) if base < start && start <= now => (low, end) = (start, start + length),
+            _ => high = base,
+        }
+        base = low.midpoint(high);
+    }
+    Ok(Duration::from_secs(end - now))
+}
+
+/// The first time of the schedule after `base`, if there is one.
+fn next_start(schedule: &Calendar, base: u64) -> Result<Option<u64>, OsUpdateError> {
     let output = ChildCommand::new("systemd-analyze")
-        .arg("calendar")
-        .arg(format!("--base-time=@{}", now.saturating_sub(length)))
-        .arg(settings.on_calendar.as_str())
+        .args([
+            "calendar",
+            &format!("--base-time=@{base}"),
+            schedule.as_str(),
+        ])
         .run_checked()?
         .stdout;
-    if output.contains("Next elapse: never") {
-        return Ok(Duration::ZERO);
-    }
     match parse_next_elapse(&output) {
-        Some(start) if start <= now => {
-            Ok(Duration::from_secs((start + length).saturating_sub(now)))
-        }
-        Some(_) => Ok(Duration::ZERO),
-        None => Err(OsUpdateError::Calendar(output)),
+        None if !output.contains("Next elapse: never") => Err(OsUpdateError::Calendar(output)),
+        start => Ok(start),
     }
 }
 
@@ -61,6 +72,8 @@ mod tests {
         check("Sun 02:00 UTC", START, 7200);
         check("Sun 02:00 UTC", START + 7199, 1);
         check("Sun 02:00 UTC", START + 7200, 0);
+        check("minutely", START + 61, 7199);
+        check("Sun 01,02:00 UTC", START, 7200);
         check("2020-01-01", START, 0);
     }
 
