@@ -144,7 +144,7 @@ test-reproducible: image ## Bake the single-node image and its base again, and c
 # The emulated guest uses one CPU, the containers the other. The longest jobs start first.
 .PHONY: test-hosts
 test-hosts: deps etcd programs ## Test the single-node image, hosts and clusters in containers, and the packages
-	@$(MAKE) --jobs=2 test-baked test-clusters test-adoption test-cuts test-other-host test-deb
+	@$(MAKE) --jobs=2 test-clusters test-deploy test-baked test-adoption test-cuts test-other-host test-deb
 
 .PHONY: test-baked
 test-baked:
@@ -156,7 +156,7 @@ test-host: programs ## Set up a host in a container with systemd: SUITE=bookworm
 	$(WITH_TIMEOUT) 60m provision/tests/bootstrap-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 .PHONY: test-bootstrap
-test-bootstrap: test-other-host test-clusters test-adoption test-cuts ## Run all container tests except the package test
+test-bootstrap: test-other-host test-clusters test-deploy test-adoption test-cuts ## Run all container tests except the package test
 
 .PHONY: test-other-host
 test-other-host: programs ## Like `make test-host`, on another release (default: trixie)
@@ -165,6 +165,10 @@ test-other-host: programs ## Like `make test-host`, on another release (default:
 .PHONY: test-clusters
 test-clusters: programs etcd ## Set up clusters in containers, and adopt an etcd cluster
 	@$(TIMED) "clusters of hosts" $(WITH_TIMEOUT) 60m provision/tests/cluster-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
+
+.PHONY: test-deploy
+test-deploy: programs etcd ## Deploy, change and repair a cluster over ssh, in containers
+	@$(TIMED) "deploy" $(WITH_TIMEOUT) 60m provision/tests/deploy-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
 
 .PHONY: test-adoption
 test-adoption: programs etcd ## Adopt common etcd installations, and hand them back

@@ -1,1 +1,313 @@
+//! Plans for clusters in the states that a deployment can meet.
 
+use std::path::Path;
+
+use super::*;
+use crate::pki::PkiInventory;
+use crate::state::{ClusterRecord, RecordedMember, Stage};
+
+const CA: &str = "ca";
+
+/// Hosts named by the letters of `names`.
+fn file(names: &str) -> ClusterFile {
+    let host = |name: char| format!("[[hosts]]\nname = \"{name}\"\naddress = \"{name}.test\"\n");
+    let text: String = names.chars().map(host).collect();
+    ClusterFile::parse(Path::new("c.toml"), &text).expect("valid")
+}
+
+fn fresh(entry: &HostEntry) -> Observed<'_> {
+    let mut state = HostState::default();
+    state.pki.is_incomplete = true;
+    Observed {
+        entry,
+        state,
+        present: None,
+        changes: Vec::new(),
+        has_package: true,
+        needs_install: true,
+        needs_apply: true,
+        needs_restart: false,
+        drifted: Vec::new(),
+        conflicts: Vec::new(),
+    }
+}
+
+/// The hosts of `file` in a cluster of `members`, whose first member leads and has the CA. Members in capitals are down.
+/// The hosts in `empty` are fresh.
+fn cluster<'a>(file: &'a ClusterFile, members: &str, empty: &str) -> Vec<Observed<'a>> {
+    let member = |letter: char| {
+        let name = letter.to_ascii_lowercase().to_string();
+        ClusterMember {
+            id: format!("id-{name}"),
+            peer_urls: vec![format!("https://{name}.test:2380")],
+            client_urls: vec![format!("https://{name}.test:2379")],
+            is_serving: letter.is_lowercase(),
+            name,
+            ..ClusterMember::default()
+        }
+    };
+    let members: Vec<ClusterMember> = members.chars().map(member).collect();
+    let observe = |entry: &'a HostEntry| {
+        let name = entry.name.to_string();
+        let own = members.iter().find(|it| it.name == name);
+        let Some(own) = own.filter(|_| !empty.contains(&name)) else {
+            return fresh(entry);
+        };
+        let is_first = own.id == members[0].id;
+        let recorded = |member: &ClusterMember| RecordedMember {
+            name: member.name.clone(),
+            peer: member.peer_urls[0].clone(),
+        };
+        let mut state = HostState {
+            name: Some(name.clone()),
+            has_data: true,
+            record: Some(ClusterRecord {
+                stage: Stage::Member,
+                cluster_id: Some("c1".to_owned()),
+                member_id: Some(own.id.clone()),
+                members: members.iter().map(recorded).collect(),
+            }),
+            pki: PkiInventory {
+                trusted: vec![CA.to_owned()],
+                authority: is_first.then(|| CA.to_owned()),
+                renewable: members.iter().map(|it| it.name.clone()).collect(),
+                peer: Some(name),
+                signer: Some(format!("{}.test:2382", members[0].name)),
+                ..PkiInventory::default()
+            },
+            ..HostState::default()
+        };
+        if own.is_serving {
+            state.running_version = Some("1".to_owned());
+        }
+        if own.is_serving && members.iter().filter(|it| it.is_serving).count() > members.len() / 2 {
+            state.members.clone_from(&members);
+            state.member = Some(MemberState {
+                id: own.id.clone(),
+                cluster_id: "c1".to_owned(),
+                is_leader: is_first,
+                database_bytes: 0,
+            });
+        }
+        Observed {
+            state,
+            present: Some(entry.spec.clone()),
+            needs_install: false,
+            needs_apply: false,
+            ..fresh(entry)
+        }
+    };
+    file.hosts.iter().map(observe).collect()
+}
+
+/// The steps as `Action(hosts)`, or the refusal.
+fn outcome(hosts: &[Observed<'_>], intent: &Intent) -> String {
+    let describe = |step: &Step| {
+        let names: String = step.hosts.iter().map(|it| hosts[*it].name()).collect();
+        let action = match &step.action {
+            Action::GetCertificates { signer, .. } => format!("From-{}", hosts[*signer].name()),
+            Action::Apply { now: false } => "Apply".to_owned(),
+            Action::Apply { now: true } => "ApplyNow".to_owned(),
+            Action::Remove(name) => format!("Remove-{name}"),
+            Action::RemoveLost(name) => format!("RemoveLost-{name}"),
+            action => format!("{action:?}"),
+        };
+        format!("{action}({names})")
+    };
+    match plan(hosts, intent) {
+        Ok(plan) => Vec::from_iter(plan.steps.iter().map(describe)).join(" "),
+        Err(error) => format!("refused: {error}"),
+    }
+}
+
+#[track_caller]
+fn check(hosts: &[Observed<'_>], expected: &str) {
+    assert_eq!(outcome(hosts, &Intent::default()), expected);
+}
+
+#[track_caller]
+fn check_refused(hosts: &[Observed<'_>], intent: &Intent, words: &str) {
+    let outcome = outcome(hosts, intent);
+    assert!(outcome.starts_with("refused") && outcome.contains(words), "{outcome}");
+}
+
+fn names(names: &str) -> Vec<String> {
+    names.chars().map(String::from).collect()
+}
+
+#[test]
+fn fresh_hosts_are_checked_before_any_change() {
+    check(
+        &cluster(&file("abc"), "", ""),
+        "Check(abc) Install(abc) InitCa(a) Apply(a) From-a(b) From-a(c) Bootstrap(abc)",
+    );
+}
+
+#[test]
+fn matching_cluster_needs_no_step() {
+    check(&cluster(&file("abc"), "abc", ""), "");
+}
+
+#[test]
+fn upgrade_and_settings_roll_with_leader_last() {
+    let file = file("abc");
+    let mut hosts = cluster(&file, "bac", "");
+    for host in &mut hosts {
+        (host.needs_install, host.needs_apply) = (true, true);
+    }
+    check(
+        &hosts,
+        "Install(a) Upgrade(a) Apply(a) Install(c) Upgrade(c) Apply(c) Install(b) Upgrade(b) Apply(b)",
+    );
+}
+
+#[test]
+fn version_chosen_on_host_stays_unless_file_names_package() {
+    let file = file("abc");
+    let mut hosts = cluster(&file, "abc", "");
+    hosts[1].state.is_binary_stale = true;
+    check(&hosts, "Upgrade(b)");
+    hosts[1].has_package = false;
+    check(&hosts, "");
+}
+
+#[test]
+fn full_cluster_gets_settings_without_lock_before_upgrade() {
+    let file = file("abc");
+    let mut hosts = cluster(&file, "abc", "");
+    for host in &mut hosts {
+        (host.needs_install, host.needs_apply) = (true, true);
+        host.state.members[0].is_out_of_space = true;
+    }
+    check(&hosts, "ApplyNow(b) ApplyNow(c) ApplyNow(a)");
+}
+
+#[test]
+fn all_lost_members_are_removed_before_any_host_joins() {
+    check(
+        &cluster(&file("abcdef"), "abCDe", "cd"),
+        "Check(cdf) Install(cdf) From-a(c) From-a(d) From-a(f) RemoveLost-c(b) RemoveLost-d(b) Replace(c) Replace(d) Join(f)",
+    );
+}
+
+#[test]
+fn removal_needs_flag_and_healthy_member_leaves_after_its_successor_joined() {
+    let file = file("abf");
+    let hosts = cluster(&file, "abcdE", "");
+    let mut intent = Intent {
+        remove: names("cd"),
+        ..Intent::default()
+    };
+    check_refused(&hosts, &intent, "--remove e");
+    intent.remove = names("cde");
+    assert_eq!(
+        outcome(&hosts, &intent),
+        "Check(f) Install(f) From-a(f) Remove-e(b) Join(f) Remove-c(b) Remove-d(b)"
+    );
+}
+
+#[test]
+fn lost_ca_is_restored_on_a_member_from_matching_copy_only() {
+    let file = file("abc");
+    let hosts = cluster(&file, "Abc", "a");
+    let with_copy = |ca: &str| Intent {
+        saved_ca: Some(ca.to_owned()),
+        ..Intent::default()
+    };
+    check_refused(&hosts, &with_copy("other"), "no host has the CA's key");
+    assert_eq!(
+        outcome(&hosts, &with_copy(CA)),
+        "Check(a) Install(a) RestoreCa(b) InitCa(b) From-b(c) From-b(a) RemoveLost-a(b) Replace(a)"
+    );
+}
+
+#[test]
+fn foreign_ca_on_empty_host_is_moved_aside() {
+    let file = file("abc");
+    let mut hosts = cluster(&file, "bcA", "a");
+    hosts[0].state.pki.authority = Some("other".to_owned());
+    check(
+        &hosts,
+        "Check(a) Install(a) DiscardCertificates(a) From-b(a) RemoveLost-a(c) Replace(a)",
+    );
+}
+
+#[test]
+fn stopped_members_are_started_and_never_replaced_without_flag() {
+    let file = file("abc");
+    check(&cluster(&file, "abC", ""), "Bootstrap(c)");
+    check(&cluster(&file, "aBC", ""), "Bootstrap(bc)");
+    check(&cluster(&file, "ABC", ""), "Bootstrap(abc)");
+    let intent = Intent {
+        replace: names("bc"),
+        ..Intent::default()
+    };
+    let replaced = outcome(&cluster(&file, "abC", ""), &intent);
+    assert_eq!(replaced, "RemoveLost-c(b) Replace(c)");
+}
+
+#[test]
+fn no_new_cluster_is_created_in_place_of_a_lost_one() {
+    let (file, default) = (file("abc"), Intent::default());
+    check_refused(&cluster(&file, "aBC", "bc"), &default, "recover-quorum");
+    let mut hosts = cluster(&file, "ABC", "");
+    for host in &mut hosts {
+        host.state.has_data = false;
+    }
+    check_refused(&hosts, &default, "none has its data");
+    let known = Intent {
+        known_cluster: Some("c1".to_owned()),
+        ..Intent::default()
+    };
+    check_refused(&cluster(&file, "", ""), &known, "--recreate");
+}
+
+#[test]
+fn interrupted_creation_and_join_resume() {
+    let file = file("abc");
+    let mut hosts = cluster(&file, "aBC", "");
+    hosts[0].state.record.as_mut().expect("a record").stage = Stage::Founding;
+    for host in &mut hosts[1..] {
+        (host.state.has_data, host.state.record) = (false, None);
+    }
+    check(&hosts, "Check(bc) Bootstrap(abc)");
+
+    let mut hosts = cluster(&file, "abC", "");
+    (hosts[2].state.has_data, hosts[2].state.record) = (false, None);
+    hosts[0].state.members[2].client_urls.clear();
+    check(&hosts, "Check(c) Bootstrap(c)");
+    hosts[0].state.members[2].name.clear();
+    check(&hosts, "Check(c) Join(c)");
+}
+
+#[test]
+fn hosts_that_do_not_fit_their_entry_are_refused() {
+    let file = file("abc");
+    let refused = |words, change: &dyn Fn(&mut Observed<'_>)| {
+        let mut hosts = cluster(&file, "abc", "");
+        change(&mut hosts[2]);
+        check_refused(&hosts, &Intent::default(), words);
+    };
+    refused("data of member x", &|it| it.state.name = Some("x".to_owned()));
+    refused("another cluster", &|it| {
+        it.state.member.as_mut().expect("a member").cluster_id = "c2".to_owned();
+    });
+    refused("--replace c", &|it| {
+        (it.state.member, it.state.members) = (None, Vec::new());
+        it.state.record.as_mut().expect("a record").member_id = Some("gone".to_owned());
+    });
+    refused("a healthy member of this name", &|it| *it = fresh(it.entry));
+    refused("tls.mode", &|it| it.present.as_mut().expect("a spec").tls.mode = crate::spec::TlsMode::Off);
+    refused("--adopt", &|it| it.state.etcd_config = Some(String::new()));
+}
+
+#[test]
+fn single_member_is_reconfigured_before_others_join_but_two_cannot_restart() {
+    let (three, two) = (file("abc"), file("ab"));
+    let mut hosts = cluster(&three, "a", "");
+    hosts[0].needs_apply = true;
+    check(&hosts, "Check(bc) Install(bc) From-a(b) From-a(c) Apply(a) Join(b) Join(c)");
+    let mut hosts = cluster(&two, "ab", "");
+    hosts[0].needs_restart = true;
+    check_refused(&hosts, &Intent::default(), "add a third host");
+}

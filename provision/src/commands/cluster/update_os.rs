@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde_json::json;
 
 use crate::clock::{self, Deadline};
 use crate::commands::CommandError;
+use crate::commands::deploy::{self, all_hosts::ClusterArgument};
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::confirm::reject_root_flag;
 use crate::commands::shared::maintenance_lock::wait_for_maintenance_lock;
@@ -37,11 +38,13 @@ pub(crate) struct UpdateOsArguments {
     #[arg(long, value_name = "WHEN", default_value = "needed")]
     pub(crate) reboot: RebootPolicy,
     /// Wait, install and reboot only during the window of `[os_updates]`; used by the timer
-    #[arg(long, conflicts_with_all = ["plan", "wait"], hide = true)]
+    #[arg(long, conflicts_with_all = ["plan", "wait", "cluster"], hide = true)]
     in_window: bool,
     /// Revoke the lease of the cluster's lock when the member is healthy; used by a unit after the reboot
-    #[arg(long, value_name = "LEASE", conflicts_with = "plan", hide = true)]
+    #[arg(long, value_name = "LEASE", conflicts_with_all = ["plan", "cluster"], hide = true)]
     unlock: Option<i64>,
+    #[command(flatten)]
+    all_hosts: ClusterArgument,
 }
 
 pub(crate) fn run(
@@ -50,6 +53,13 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     reject_root_flag(global, PHASE)?;
+    if let Some(file) = &arguments.all_hosts.cluster {
+        let reboot = arguments.reboot.to_possible_value().expect("no value is hidden");
+        let wait = arguments.wait.to_string();
+        let mut line = vec![PHASE, "--wait", &wait, "--reboot", reboot.get_name()];
+        line.extend(arguments.plan.then_some("--plan"));
+        return deploy::update_os::run(global, file, (&line, arguments.plan), output);
+    }
     if !apt::is_installed() {
         return Err(OsUpdateError::NoApt.into());
     }

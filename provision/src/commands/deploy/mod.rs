@@ -7,6 +7,7 @@ pub(crate) mod starter;
 mod steps;
 mod summary;
 mod survey;
+pub(crate) mod update_os;
 
 use std::path::PathBuf;
 
