@@ -128,7 +128,10 @@ fn check(hosts: &[Observed<'_>], expected: &str) {
 #[track_caller]
 fn check_refused(hosts: &[Observed<'_>], intent: &Intent, words: &str) {
     let outcome = outcome(hosts, intent);
-    assert!(outcome.starts_with("refused") && outcome.contains(words), "{outcome}");
+    assert!(
+        outcome.starts_with("refused") && outcome.contains(words),
+        "{outcome}"
+    );
 }
 
 fn names(names: &str) -> Vec<String> {
@@ -288,7 +291,9 @@ fn hosts_that_do_not_fit_their_entry_are_refused() {
         change(&mut hosts[2]);
         check_refused(&hosts, &Intent::default(), words);
     };
-    refused("data of member x", &|it| it.state.name = Some("x".to_owned()));
+    refused("data of member x", &|it| {
+        it.state.name = Some("x".to_owned())
+    });
     refused("another cluster", &|it| {
         it.state.member.as_mut().expect("a member").cluster_id = "c2".to_owned();
     });
@@ -297,7 +302,9 @@ fn hosts_that_do_not_fit_their_entry_are_refused() {
         it.state.record.as_mut().expect("a record").member_id = Some("gone".to_owned());
     });
     refused("a healthy member of this name", &|it| *it = fresh(it.entry));
-    refused("tls.mode", &|it| it.present.as_mut().expect("a spec").tls.mode = crate::spec::TlsMode::Off);
+    refused("tls.mode", &|it| {
+        it.present.as_mut().expect("a spec").tls.mode = crate::spec::TlsMode::Off
+    });
     refused("--adopt", &|it| it.state.etcd_config = Some(String::new()));
 }
 
@@ -306,7 +313,10 @@ fn single_member_is_reconfigured_before_others_join_but_two_cannot_restart() {
     let (three, two) = (file("abc"), file("ab"));
     let mut hosts = cluster(&three, "a", "");
     hosts[0].needs_apply = true;
-    check(&hosts, "Check(bc) Install(bc) From-a(b) From-a(c) Apply(a) Join(b) Join(c)");
+    check(
+        &hosts,
+        "Check(bc) Install(bc) From-a(b) From-a(c) Apply(a) Join(b) Join(c)",
+    );
     let mut hosts = cluster(&two, "ab", "");
     hosts[0].needs_restart = true;
     check_refused(&hosts, &Intent::default(), "add a third host");

@@ -242,7 +242,7 @@ impl<'a> HostJoinEnvironment<'a> {
             membership,
             via: None,
             cluster_id: None,
-            checked: false,
+            checked: membership.checked,
             has_backup: membership.no_backup,
             lock: None,
             output,

@@ -54,7 +54,10 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     reject_root_flag(global, PHASE)?;
     if let Some(file) = &arguments.all_hosts.cluster {
-        let reboot = arguments.reboot.to_possible_value().expect("no value is hidden");
+        let reboot = arguments
+            .reboot
+            .to_possible_value()
+            .expect("no value is hidden");
         let wait = arguments.wait.to_string();
         let mut line = vec![PHASE, "--wait", &wait, "--reboot", reboot.get_name()];
         line.extend(arguments.plan.then_some("--plan"));

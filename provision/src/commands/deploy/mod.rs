@@ -112,9 +112,12 @@ fn converge(
 ) -> Result<Exit, CommandError> {
     let start_time = clock::now();
     let secrets = SecretsDir::beside(&fleet.file.path);
-    let mut previous = Vec::new();
+    let (mut previous, mut is_new) = (Vec::new(), false);
     for _ in 0..ROUNDS_MAX {
         let hosts = survey::observe(fleet, arguments.downgrade, output)?;
+        is_new |= hosts
+            .iter()
+            .all(|it| !it.state.has_data && it.state.etcd_config.is_none());
         let intent = Intent {
             remove: arguments.remove.clone(),
             replace: arguments.replace.clone(),
@@ -140,6 +143,9 @@ fn converge(
         if plan.steps.is_empty() {
             if *changes > 0 {
                 executor.write_and_read_key()?;
+            }
+            if is_new {
+                executor.make_first_backup();
             }
             fleet.remove_staged_files();
             return summary::finish(&executor, &plan, *changes, start_time.elapsed());

@@ -212,7 +212,7 @@ impl Remote<'_> {
             "it has no dpkg; use a Debian or Ubuntu host, or install Holdfast there yourself and leave deploy.packages empty".to_owned()
         } else if !packages.is_empty() && package.is_none() {
             format!(
-                "its architecture is {architecture}, but no package is; run make deb on such a machine, and add the result to deploy.packages"
+                "its architecture is {architecture}, which no package in deploy.packages has; run make deb on such a machine, and add the result there"
             )
         } else {
             self.ssh.use_sudo = fact("uid") != "0";

@@ -44,6 +44,7 @@ const ISSUE_CLIENT: &str = r#"
     dir=$(mktemp -d /run/provision/client.XXXXXX); trap 'rm -rf "$dir"' EXIT;
     "$1" pki issue --role client --out "$dir" >/dev/null;
     for name in ca.crt client.crt client.key; do grep . "$dir/$name"; echo; done"#;
+const BACK_UP: &str = "systemctl start holdfast-backup.service";
 const CLIENT: &str = r#"exec holdfast "$@""#;
 
 pub(super) struct Executor<'a> {
@@ -164,6 +165,10 @@ impl Executor<'_> {
         };
         // The planner has refused any drift that the operator did not give up.
         let overwrite = (!self.hosts[index].drifted.is_empty()).then_some("--overwrite-drift");
+        // The plan has checked the empty hosts, and the running members whose settings change. A second check could
+        // fail after other hosts were changed.
+        let state = &self.hosts[index].state;
+        let checked = (!state.has_data || state.member.is_some()).then_some("--checked");
         let configure = |line: &[&str]| {
             staged(&[line, overwrite.as_slice()].concat())?;
             move_drop_ins_aside()
@@ -192,7 +197,7 @@ impl Executor<'_> {
             Action::GetCertificates { signer, address } => {
                 self.get_certificates(index, *signer, address, progress)?;
             }
-            Action::Bootstrap => configure(&["bootstrap", &wait])?,
+            Action::Bootstrap => configure(&[&["bootstrap", &wait], checked.as_slice()].concat())?,
             Action::Apply { now: false } => configure(&["apply", &wait])?,
             Action::Apply { now: true } => configure(&["apply", "--now"])?,
             Action::RemoveLost(name) => as_configured(&["replace", "--yes", "--", name], None)?,
@@ -203,8 +208,11 @@ impl Executor<'_> {
                     configure(&["apply", "--now"])?;
                 }
                 match action {
-                    Action::Join => staged(&["join"])?,
-                    _ => staged(&["replace", "--yes", "--", remote.entry.name.as_str()])?,
+                    Action::Join => staged(&[&["join"], checked.as_slice()].concat())?,
+                    _ => {
+                        let name = ["--yes", "--", remote.entry.name.as_str()];
+                        staged(&[&["replace"], checked.as_slice(), &name].concat())?;
+                    }
                 }
                 move_drop_ins_aside()?;
             }
@@ -354,6 +362,22 @@ impl Executor<'_> {
         };
         let saved = self.secrets.save_client([bundle, certificate, key]);
         saved.map_err(|error| DeployError::new(Exit::Failed, error.to_string()))
+    }
+
+    /// Runs the backup unit of a new cluster once, so that a wrong directory or bucket shows now and not at night.
+    pub(super) fn make_first_backup(&self) {
+        let remote = &self.fleet.hosts[0];
+        if !remote.entry.spec.backup.enabled {
+            return;
+        }
+        let (status, text) = match remote.script((BACK_UP, &[]), Input::None, &|_| {}) {
+            Ok(_) => (StepStatus::Changed, "made the first backup"),
+            Err(_) => (
+                StepStatus::Warning,
+                "the first backup failed; see on that host: journalctl -u holdfast-backup",
+            ),
+        };
+        self.show(status, 0, ("backup", text));
     }
 
     /// Writes a key through the first member, reads it through all, and deletes it.

@@ -50,7 +50,7 @@ pub(crate) fn run(
     if !ready.plan.conflicts.is_empty() {
         return Ok(plan::show(&ready.plan, output, "provision bootstrap"));
     }
-    if !ready.plan.is_empty() {
+    if !ready.plan.is_empty() && !arguments.checked {
         output.progress("Checking this host (the disk probe takes up to ten seconds)");
         let findings = check::findings(&ready.prepared.configuration.spec, output)?;
         if check::has_failed(&findings) {
@@ -60,6 +60,8 @@ pub(crate) fn run(
             output.result(json!({ "failed": "check" }));
             return Ok(Exit::CheckFailed);
         }
+    }
+    if !ready.plan.is_empty() {
         if must_bootstrap {
             let prepared = &mut ready.prepared;
             wait_for_members::resolve_srv_members(prepared)?;

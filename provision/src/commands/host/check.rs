@@ -66,10 +66,12 @@ pub(crate) fn run(
     let configuration = configuration(global, WhenMissing::Defaults)?;
     let mut spec = configuration.spec;
     spec.skipped_checks.extend(arguments.skip.iter().cloned());
-    output.progress(&format!(
-        "Checking this host for {} (the disk probes take up to ten seconds)",
-        configuration.source
-    ));
+    if !output.is_json() {
+        output.progress(&format!(
+            "Checking this host for {} (the disk probes take up to ten seconds)",
+            configuration.source
+        ));
+    }
     let mut others = other_members(&spec);
     others.peers.extend(arguments.peers.iter().cloned());
     others.srv_domain = arguments.discovery_srv.clone().or(others.srv_domain);

@@ -70,6 +70,9 @@ pub(crate) struct BootstrapArguments {
     /// In a cluster, how long to wait for the other members, or for this host's turn to restart
     #[arg(long, value_name = "TIME", default_value = "10m")]
     pub(crate) wait: TimeSpan,
+    /// Skip the checks of this host, which provision deploy has just run
+    #[arg(long, hide = true)]
+    pub(crate) checked: bool,
 }
 
 /// Arguments of all commands that change the membership of the cluster.
@@ -84,6 +87,9 @@ pub(crate) struct MembershipArguments {
     /// Skip the backup
     #[arg(long)]
     pub(crate) no_backup: bool,
+    /// Skip the checks of this host, which provision deploy has just run
+    #[arg(long, hide = true)]
+    pub(crate) checked: bool,
 }
 
 #[derive(Debug, Args)]

@@ -135,6 +135,7 @@ fn become_member(
                 plan: false,
                 overwrite_drift: false,
                 wait: BOOTSTRAP_TIMEOUT,
+                checked: false,
             };
             bootstrap::run(global, &arguments, output)
         }
