@@ -485,7 +485,8 @@ impl<'a> Planner<'a> {
             if host.state.stage() != Some(Stage::Member) && !is_full {
                 // Unlike `apply`, this records the membership, which keeps the server from starting without its data.
                 self.together(Action::Bootstrap, &[index]);
-            } else if host.needs_apply {
+            } else if host.needs_apply || (host.needs_install && !is_full) {
+                // A package replaces the alert rules with those for the default settings.
                 self.together(Action::Apply { now: is_full }, &[index]);
             }
         }
