@@ -22,7 +22,7 @@ pub(super) fn security_updates() -> Result<SecurityUpdates, String> {
         .ok_or("apt has no list of security updates; provision update-os --plan downloads it")?;
     // apt's messages have several lines, which do not fit into the report.
     let packages = apt::pending(APT_TIMEOUT)
-        .map_err(|_| "apt cannot simulate an upgrade; see: provision update-os --plan")?;
+        .map_err(|_| "apt failed or was too slow; see: provision update-os --plan")?;
     Ok(SecurityUpdates {
         packages,
         lists_date,
