@@ -60,6 +60,8 @@ enum Command {
     Adopt(adopt::AdoptArguments),
     /// List the members of the cluster
     Members(MembersArguments),
+    /// Write for each host of a cluster file the seed with which an image forms the cluster at its first boot
+    Seeds(cluster::seeds::SeedsArguments),
     /// Determine this host's identity and make it a member; run by a unit of the image
     FirstBoot,
     /// Extend the partition and file system of the data to the size of the disk; run by a unit
@@ -137,6 +139,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Remove(arguments) => cluster::remove::run(global, arguments, &output),
         Command::Adopt(arguments) => adopt::run(global, arguments, &output),
         Command::Members(arguments) => cluster::members::run(global, arguments, &output),
+        Command::Seeds(arguments) => cluster::seeds::run(arguments, &output),
         Command::FirstBoot => host::first_boot::run(global, &output),
         Command::GrowData => host::grow_disk::run(global, &output),
         Command::Status(arguments) => host::status::run(global, arguments, &output),

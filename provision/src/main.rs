@@ -26,6 +26,7 @@ mod pki;
 mod plan;
 mod render;
 mod rolling;
+mod seed;
 mod spec;
 mod state;
 mod store;

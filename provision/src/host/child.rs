@@ -301,6 +301,7 @@ fn package_of(program: &str) -> &'static str {
         "chronyc" => "chrony",
         "sfdisk" => "fdisk",
         "dpkg" | "dpkg-deb" => "dpkg",
+        "mformat" | "mcopy" => "mtools",
         program if program.ends_with("holdfast") => "holdfast",
         _ => "that contains it (apt-file search)",
     }

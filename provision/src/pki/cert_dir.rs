@@ -232,6 +232,16 @@ impl CertDir {
         PrivateKey::read(read(&self.key_path(role)).ok()??)
     }
 
+    /// Stores the key of a role that has no certificate yet.
+    pub(super) fn write_key(&self, role: LeafRole, pem: &str) -> Result<(), PkiError> {
+        let ownership = self.owner.ownership(0o640);
+        Ok(replace_file(
+            &self.key_path(role),
+            pem.as_bytes(),
+            ownership,
+        )?)
+    }
+
     /// Replaces a certificate and its key: writes both to temporary files, reads them back, verifies them, and
     /// renames them.
     ///

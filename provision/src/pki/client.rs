@@ -13,8 +13,8 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore,
-    SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct,
+    RootCertStore, SignatureScheme,
 };
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,7 @@ use super::protocol::{
 use super::renewal::{
     IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, install_certificate, key,
 };
-use super::token::Token;
+use super::token::{Token, TokenSecret};
 use super::{CertDir, CertificateSpec, PkiError, TrustedCas, cert_dir};
 use crate::host::{Ownership, replace_file};
 use crate::member::TlsFiles;
@@ -61,6 +61,25 @@ impl FromStr for JoinTarget {
             signer: format!("https://{signer}").parse()?,
         })
     }
+}
+
+/// How a host and the signing host authenticate each other.
+#[derive(Clone, Copy)]
+pub(super) enum Credential<'a> {
+    /// Both have certificates.
+    Member,
+    /// The host proves that it has the token; the handshake checks the CA that the token pins.
+    Pinned(&'a TokenSecret),
+    /// Both prove that they know the token.
+    Seed(&'a TokenSecret),
+}
+
+/// The keys of a host that joins, and its requests for certificates.
+pub(super) struct JoinRequest {
+    host: String,
+    certificates: Vec<CertificateSpec>,
+    csrs: Vec<LeafCsr>,
+    keys: Vec<PrivateKey>,
 }
 
 impl fmt::Display for SignerRecord {
@@ -116,35 +135,79 @@ pub(crate) fn join(
     }
 
     // 2. Create keys, which never leave this host, and signing requests.
-    let requests: Vec<CertificateSpec> = spec
-        .tls
-        .roles()
-        .iter()
-        .map(|role| certificate_spec(spec, *role, host))
-        .collect();
-    let (csrs, keys) = certificate_requests(dir, &requests, KeyPolicy::Reuse)?;
-    let config = pinned_config(&token.pin)?;
-    let response = exchange(signer, config, host, csrs, Some(token))?;
+    let request = JoinRequest::new(dir, spec, host)?;
+    let config = Arc::new(joining_config(Some(&token.pin))?);
+    let response = request.send(signer, config, Credential::Pinned(&token.without_pin()))?;
 
     // 3. Verify everything before any file is replaced.
     let trust = TrustedCas::read(&response.bundle).map_err(|why| refused(signer, &why))?;
     if !trust.fingerprints().contains(&token.pin) {
         return Err(refused(signer, "it does not trust the token's CA itself"));
     }
-    dir.create(false)?;
-    dir.write_bundle(&response.bundle)?;
-    SignerRecord {
-        address: signer.authority(),
-        host: host.to_owned(),
+    request.install(dir, signer, &response, &trust, now)
+}
+
+impl JoinRequest {
+    /// Uses the keys in `dir`, and generates those that are missing.
+    pub(super) fn new(dir: &CertDir, spec: &Spec, host: &str) -> Result<JoinRequest, PkiError> {
+        let roles = spec.tls.roles().iter();
+        let certificates: Vec<CertificateSpec> = roles
+            .map(|role| certificate_spec(spec, *role, host))
+            .collect();
+        let (csrs, keys) = certificate_requests(dir, &certificates, KeyPolicy::Reuse)?;
+        Ok(JoinRequest {
+            host: host.to_owned(),
+            certificates,
+            csrs,
+            keys,
+        })
     }
-    .write(dir)?;
-    let mut issued = Vec::new();
-    for ((request, key), pem) in requests.iter().zip(&keys).zip(&response.leaves) {
-        let why = RenewalReason::Requested;
-        let installed = install_certificate(dir, request, why, pem, &key.pem, &trust, now)?;
-        issued.push(installed);
+
+    /// Stores the generated keys, so that a later attempt uses the same ones.
+    pub(super) fn store_keys(&self, dir: &CertDir) -> Result<(), PkiError> {
+        dir.create(false)?;
+        for (certificate, key) in self.certificates.iter().zip(&self.keys) {
+            if dir.key(certificate.role).is_none() {
+                dir.write_key(certificate.role, &key.pem)?;
+            }
+        }
+        Ok(())
     }
-    Ok(issued)
+
+    pub(super) fn send(
+        &self,
+        signer: &HttpUrl,
+        config: Arc<ClientConfig>,
+        credential: Credential<'_>,
+    ) -> Result<GrantedCertificates, PkiError> {
+        exchange(signer, config, &self.host, self.csrs.clone(), credential)
+    }
+
+    /// Writes the CAs, the signing host's address and the certificates.
+    pub(super) fn install(
+        &self,
+        dir: &CertDir,
+        signer: &HttpUrl,
+        response: &GrantedCertificates,
+        trust: &TrustedCas,
+        now: u64,
+    ) -> Result<Vec<IssuedCertificate>, PkiError> {
+        dir.create(false)?;
+        dir.write_bundle(&response.bundle)?;
+        SignerRecord {
+            address: signer.authority(),
+            host: self.host.clone(),
+        }
+        .write(dir)?;
+        let mut issued = Vec::new();
+        let requests = self.certificates.iter().zip(&self.keys);
+        for ((request, key), pem) in requests.zip(&response.leaves) {
+            let why = RenewalReason::Requested;
+            let installed = install_certificate(dir, request, why, pem, &key.pem, trust, now)?;
+            issued.push(installed);
+        }
+        Ok(issued)
+    }
 }
 
 /// Requests the trusted CAs.
@@ -212,7 +275,7 @@ fn request_as_member(
     let config = files
         .client_config()
         .map_err(|error| PkiError::Refused(error.to_string()))?;
-    exchange(&url, config, &signer.host, leaves, None)
+    exchange(&url, config, &signer.host, leaves, Credential::Member)
 }
 
 fn exchange(
@@ -220,7 +283,7 @@ fn exchange(
     config: Arc<ClientConfig>,
     host: &str,
     leaves: Vec<LeafCsr>,
-    token: Option<&Token>,
+    credential: Credential<'_>,
 ) -> Result<GrantedCertificates, PkiError> {
     let expected = leaves.len();
     let request = SigningRequest {
@@ -228,7 +291,7 @@ fn exchange(
         leaves,
     };
     let body = serde_json::to_string(&request).expect("a request can be serialized");
-    match round_trip(signer, config, body, token) {
+    match round_trip(signer, config, body, credential) {
         Ok(SigningResponse::Granted(granted)) if granted.leaves.len() == expected => Ok(granted),
         Ok(SigningResponse::Granted(granted)) => {
             let found = granted.leaves.len();
@@ -236,6 +299,9 @@ fn exchange(
             Err(refused(signer, &why))
         }
         Ok(SigningResponse::Refused(why)) => Err(refused(signer, &why)),
+        Err(error) if matches!(credential, Credential::Seed(_)) && demands_certificate(&error) => {
+            Err(refused(signer, "all tokens there are used or expired"))
+        }
         Err(error) => Err(PkiError::SignerUnreachable {
             signer: signer.authority(),
             cause: error.to_string(),
@@ -243,11 +309,19 @@ fn exchange(
     }
 }
 
+/// Whether the signing host admits only hosts that have joined.
+fn demands_certificate(error: &std::io::Error) -> bool {
+    let tls: Option<&rustls::Error> = error.get_ref().and_then(|inner| inner.downcast_ref());
+    tls == Some(&rustls::Error::AlertReceived(
+        AlertDescription::CertificateRequired,
+    ))
+}
+
 fn round_trip(
     signer: &HttpUrl,
     config: Arc<ClientConfig>,
     body: String,
-    token: Option<&Token>,
+    credential: Credential<'_>,
 ) -> std::io::Result<SigningResponse> {
     let address = signer.authority().to_socket_addrs()?.next();
     let address = address.ok_or_else(|| {
@@ -260,24 +334,36 @@ fn round_trip(
     };
     let tls = ClientConnection::new(config, name).map_err(std::io::Error::other)?;
     let mut connection = Connection::open(tls, socket)?;
-    let token = match token {
-        Some(token) => Some(TokenProof {
+    let binding = connection.binding()?;
+    let token = match credential {
+        Credential::Pinned(token) | Credential::Seed(token) => Some(TokenProof {
             id: token.id.clone(),
-            proof: token.proof(&connection.binding()?, &body),
+            proof: token.proof(&binding, &body),
         }),
-        None => None,
+        Credential::Member => None,
     };
     connection.send(&Envelope { body, token })?;
-    connection.receive()
+    let response = connection.receive()?;
+    if let (Credential::Seed(token), SigningResponse::Granted(granted)) = (credential, &response)
+        && !token.verify_signer(
+            &binding,
+            granted.signer_proof.as_deref().unwrap_or_default(),
+        )
+    {
+        let why = "it did not prove that it knows the token, so its CA is not trusted";
+        return Ok(SigningResponse::Refused(why.to_owned()));
+    }
+    Ok(response)
 }
 
-fn refused(signer: &HttpUrl, why: &str) -> PkiError {
+pub(super) fn refused(signer: &HttpUrl, why: &str) -> PkiError {
     PkiError::Refused(format!("{}: {why}", signer.authority()))
 }
 
-fn pinned_config(pin: &str) -> Result<Arc<ClientConfig>, PkiError> {
+/// Without `pin` the handshake accepts any server, so the exchange must use [`Credential::Seed`].
+pub(super) fn joining_config(pin: Option<&str>) -> Result<ClientConfig, PkiError> {
     let verifier = PinnedCaVerifier {
-        pin: pin.to_owned(),
+        pin: pin.map(str::to_owned),
         provider: provider(),
     };
     let config = ClientConfig::builder_with_provider(provider())
@@ -286,14 +372,15 @@ fn pinned_config(pin: &str) -> Result<Arc<ClientConfig>, PkiError> {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
-    Ok(Arc::new(config))
+    Ok(config)
 }
 
 /// Trusts only the CA with the pinned SHA-256, which the server must send in its certificate chain, and verifies the
 /// server's certificate and name as usual.
 #[derive(Debug)]
 struct PinnedCaVerifier {
-    pin: String,
+    /// Absent for the token of a seed: then the server authenticates after the handshake.
+    pin: Option<String>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -306,9 +393,12 @@ impl ServerCertVerifier for PinnedCaVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        let Some(pin) = &self.pin else {
+            return Ok(ServerCertVerified::assertion());
+        };
         let pinned = intermediates
             .iter()
-            .find(|authority| fingerprint(authority) == self.pin)
+            .find(|authority| fingerprint(authority) == *pin)
             .ok_or(rustls::Error::InvalidCertificate(
                 CertificateError::UnknownIssuer,
             ))?;

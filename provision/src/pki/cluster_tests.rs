@@ -16,13 +16,13 @@ use crate::member::test_server::{TestServer, free_ports, path, rendered_env};
 use crate::member::{MemberAddress, MemberClient};
 use crate::spec::{self, HttpUrl, LeafRole, Spec};
 
-struct Node {
-    name: &'static str,
-    dir: CertDir,
-    spec: Spec,
+pub(super) struct Node {
+    pub(super) name: &'static str,
+    pub(super) dir: CertDir,
+    pub(super) spec: Spec,
 }
 
-fn node(root: &Path, name: &'static str, [client, peer]: [u16; 2]) -> Node {
+pub(super) fn node(root: &Path, name: &'static str, [client, peer]: [u16; 2]) -> Node {
     let mut spec = spec::parse(
         &format!(
             "[node]\nname = \"{name}\"\n[listen]\nclient = [\"https://127.0.0.1:{client}\"]\npeer = [\"https://127.0.0.1:{peer}\"]\nmetrics = []\n[tls]\nmode = \"cluster-ca\"\n"
@@ -39,7 +39,7 @@ fn node(root: &Path, name: &'static str, [client, peer]: [u16; 2]) -> Node {
     }
 }
 
-fn temp_dir() -> tempfile::TempDir {
+pub(super) fn temp_dir() -> tempfile::TempDir {
     tempfile::Builder::new()
         .prefix("holdfast-test-")
         .tempdir()
@@ -72,7 +72,10 @@ fn token(signer: &Node, allowed: &str, hosts_max: u32) -> Token {
 }
 
 /// Runs the signing server of `signer` while `work` runs with its URL. Returns the results of all connections.
-fn with_signing_server(signer: &Node, work: impl FnOnce(&HttpUrl)) -> Vec<ConnectionOutcome> {
+pub(super) fn with_signing_server(
+    signer: &Node,
+    work: impl FnOnce(&HttpUrl),
+) -> Vec<ConnectionOutcome> {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
     let url = HttpUrl::on_loopback(port).with_tls(true);

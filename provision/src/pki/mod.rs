@@ -24,6 +24,9 @@ mod protocol;
 mod rate_limit;
 mod renewal;
 mod rotation;
+mod seed;
+#[cfg(test)]
+mod seed_tests;
 mod serve;
 mod status;
 mod token;
@@ -35,16 +38,18 @@ pub(crate) use inventory::PkiInventory;
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
 pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};
+pub(crate) use protocol::SIGNER_PORT;
 pub(crate) use renewal::{
     IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, ensure_ca, install_certificate,
     issue_missing, renew, renew_all, renewal_reason,
 };
 pub(crate) use rotation::{RotationProgress, advance_rotation};
+pub(crate) use seed::{SeedJoin, confirm_join, create_seeded_ca, waiting_hosts};
 pub(crate) use serve::{Admission, ConnectionOutcome, admission, serve};
 #[cfg(test)]
 pub(crate) use status::CertificateProblem;
 pub(crate) use status::{CertificateStatus, ProblemKind, certificate_statuses};
-pub(crate) use token::{StoredToken, TokenPolicy, TokenStore};
+pub(crate) use token::{StoredToken, TokenPolicy, TokenSecret, TokenStore};
 
 use std::path::PathBuf;
 

@@ -16,6 +16,8 @@ const MESSAGE_BYTES_MAX: usize = 256 << 10;
 pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Label of the key material that binds a proof to its connection.
 const BINDING_LABEL: &[u8] = b"EXPORTER-holdfast-pki";
+/// The port on which the signing host listens.
+pub(crate) const SIGNER_PORT: u16 = 2382;
 
 /// The message that a host sends.
 #[derive(Debug, Serialize, Deserialize)]
@@ -39,7 +41,7 @@ pub(super) struct SigningRequest {
     pub(super) leaves: Vec<LeafCsr>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LeafCsr {
     pub(super) role: LeafRole,
     pub(super) names: Vec<String>,
@@ -61,6 +63,9 @@ pub(super) struct GrantedCertificates {
     pub(super) authority: String,
     /// The issued certificates, in the order of the request.
     pub(super) leaves: Vec<String>,
+    /// In response to a token: the proof that the signing host has the token's record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) signer_proof: Option<String>,
 }
 
 /// A connection after its handshake.

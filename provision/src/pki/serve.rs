@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use certificates::provider;
-use rcgen::CertificateSigningRequestParams;
+use rcgen::{CertificateSigningRequestParams, PublicKeyData};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -146,7 +146,10 @@ fn handle_connection(
 
 /// Builds the server's TLS configuration. The files are read again for each connection, because they change during a
 /// rotation.
-fn server_config(dir: &CertDir, admission: Admission) -> Result<Arc<ServerConfig>, String> {
+pub(super) fn server_config(
+    dir: &CertDir,
+    admission: Admission,
+) -> Result<Arc<ServerConfig>, String> {
     let text = |path: std::path::PathBuf| {
         cert_dir::read(&path)
             .map_err(|error| error.to_string())?
@@ -212,31 +215,44 @@ fn handle_request(
         return Err(format!("{bad:?} is not a valid name for a certificate"));
     }
 
+    let mut csrs = Vec::new();
+    let mut public_keys = Vec::new();
+    for leaf in &request.leaves {
+        let csr = CertificateSigningRequestParams::from_pem(&leaf.request)
+            .map_err(|error| format!("the request for {}: {error}", leaf.role))?;
+        public_keys.extend(csr.public_key.subject_public_key_info());
+        csrs.push(csr);
+    }
+
     // 1. Check that the host is allowed to have the certificates.
     let mut hosts = JoinedHosts::read(dir).map_err(to_message)?;
-    let allowed = match &envelope.token {
+    let (allowed, signer_proof) = match &envelope.token {
         Some(proof) => {
             let binding = connection.binding().map_err(|error| error.to_string())?;
             let claim = TokenClaim {
                 id: &proof.id,
                 host: &request.host,
+                keys: &fingerprint(&public_keys),
                 binding: &binding,
                 message: &envelope.body,
                 proof: &proof.proof,
             };
-            TokenStore::update(dir, |tokens| tokens.redeem(&claim, &names, now))
-                .map_err(to_message)??
+            let redeemed = TokenStore::update(dir, |tokens| tokens.redeem(&claim, &names, now))
+                .map_err(to_message)??;
+            (redeemed.allowed, Some(redeemed.signer_proof))
         }
-        None => authorize_joined_host(&hosts, connection, &request, &names)?,
+        None => {
+            let allowed = authorize_joined_host(&hosts, connection, &request, &names)?;
+            delete_seed_token(dir, &request.host, &allowed).map_err(to_message)?;
+            (allowed, None)
+        }
     };
 
     // 2. Sign the certificates.
     let authority = dir.authority().map_err(to_message)?;
     let mut leaves = Vec::new();
     let mut issued = None;
-    for leaf in &request.leaves {
-        let csr = CertificateSigningRequestParams::from_pem(&leaf.request)
-            .map_err(|error| format!("the request for {}: {error}", leaf.role))?;
+    for (leaf, csr) in request.leaves.iter().zip(&csrs) {
         let listens = matches!(leaf.role, LeafRole::Server | LeafRole::Peer);
         if listens == leaf.names.is_empty() {
             return Err(format!(
@@ -277,8 +293,25 @@ fn handle_request(
         bundle,
         authority: authority.pem().to_owned(),
         leaves,
+        signer_proof,
     };
     Ok((SigningResponse::Granted(granted), what))
+}
+
+/// Deletes the token of a host's seed, after the host has shown that it has its certificates.
+fn delete_seed_token(dir: &CertDir, host: &str, allowed: &[String]) -> Result<(), PkiError> {
+    // Most requests are renewals, which must not depend on writing the tokens.
+    if TokenStore::read(dir)?
+        .seed_token_of(host, allowed)
+        .is_none()
+    {
+        return Ok(());
+    }
+    TokenStore::update(dir, |tokens| {
+        if let Some(at) = tokens.seed_token_of(host, allowed) {
+            tokens.tokens.remove(at);
+        }
+    })
 }
 
 /// The names allowed for a host that authenticates with a peer certificate from this signing host.

@@ -1,5 +1,5 @@
 //! Tokens with which a host gets certificates: `NT1.<sha256 of the CA>.<id>.<secret>`. The signing host stores only a
-//! hash of the secret.
+//! hash of the secret. The token of a seed has no fingerprint; see [`super::seed`].
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,6 +33,13 @@ pub(crate) struct Token {
     pub(super) secret: String,
 }
 
+/// A token without the fingerprint of a CA.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TokenSecret {
+    pub(super) id: String,
+    pub(super) secret: String,
+}
+
 /// The stored part of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredToken {
@@ -48,6 +55,26 @@ pub(crate) struct StoredToken {
     /// The expiry time, in Unix seconds.
     pub(crate) ends: u64,
     failures: u32,
+    /// Present if the token comes from a seed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    seed: Option<SeedUse>,
+}
+
+/// How far the host of a seed has come with its token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum SeedUse {
+    Unused,
+    /// The token was redeemed for the public keys with this digest, and works for no others.
+    BoundTo(String),
+}
+
+/// The result of a redeemed token.
+#[derive(Debug)]
+pub(super) struct Redeemed {
+    /// Names and addresses that the certificates may contain.
+    pub(super) allowed: Vec<String>,
+    /// Proves to the host that the signing host has the token's record.
+    pub(super) signer_proof: String,
 }
 
 /// The stored tokens.
@@ -78,6 +105,12 @@ impl fmt::Debug for Token {
     }
 }
 
+impl fmt::Debug for TokenSecret {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "TokenSecret({})", self.id)
+    }
+}
+
 impl FromStr for Token {
     type Err = String;
 
@@ -104,6 +137,53 @@ impl FromStr for Token {
 }
 
 impl Token {
+    pub(super) fn without_pin(&self) -> TokenSecret {
+        TokenSecret {
+            id: self.id.clone(),
+            secret: self.secret.clone(),
+        }
+    }
+}
+
+impl TokenSecret {
+    /// # Errors
+    /// When the system provides no random numbers.
+    pub(crate) fn generate() -> Result<TokenSecret, PkiError> {
+        Ok(TokenSecret {
+            id: hex(&random_bytes::<6>()?),
+            secret: hex(&random_bytes::<32>()?),
+        })
+    }
+
+    /// The signing host's record of this token as the token of one host's seed.
+    pub(crate) fn seed_record(&self, allowed: Vec<String>, expires_at: u64) -> StoredToken {
+        let policy = TokenPolicy {
+            allowed,
+            hosts_max: 1,
+            expires_at,
+        };
+        self.record(policy, Some(SeedUse::Unused))
+    }
+
+    fn record(&self, policy: TokenPolicy, seed: Option<SeedUse>) -> StoredToken {
+        StoredToken {
+            id: self.id.clone(),
+            key: key(&self.secret),
+            allowed: policy.allowed,
+            hosts_max: policy.hosts_max,
+            hosts: BTreeSet::new(),
+            ends: policy.expires_at,
+            failures: 0,
+            seed,
+        }
+    }
+
+    /// Whether `proof` shows that the other side of the connection `binding` has this token's record.
+    pub(super) fn verify_signer(&self, binding: &[u8], proof: &str) -> bool {
+        let key = signer_proof_key(&key(&self.secret));
+        decode_hex(proof).is_some_and(|proof| hmac::verify(&key, binding, &proof).is_ok())
+    }
+
     /// Proves that the sender of `message` on the connection `binding` has the token.
     pub(super) fn proof(&self, binding: &[u8], message: &str) -> String {
         let tag = hmac::sign(
@@ -178,21 +258,17 @@ impl TokenStore {
                 "{bad:?} is not a valid value for --allow; use a host name, \"*.example.org\", an IP address, a network such as 10.0.0.0/24, or * for everything"
             )));
         }
-        let token = Token {
-            pin,
-            id: hex(&random_bytes::<6>()?),
-            secret: hex(&random_bytes::<32>()?),
-        };
-        self.tokens.push(StoredToken {
-            id: token.id.clone(),
-            key: key(&token.secret),
-            allowed: policy.allowed,
-            hosts_max: policy.hosts_max,
-            hosts: BTreeSet::new(),
-            ends: policy.expires_at,
-            failures: 0,
-        });
-        Ok(token)
+        let token = TokenSecret::generate()?;
+        self.tokens.push(token.record(policy, None));
+        let TokenSecret { id, secret } = token;
+        Ok(Token { pin, id, secret })
+    }
+
+    /// The position of the seed's token with which this host joined, if it is still stored.
+    pub(super) fn seed_token_of(&self, host: &str, allowed: &[String]) -> Option<usize> {
+        self.tokens.iter().position(|token| {
+            token.seed.is_some() && token.hosts.contains(host) && token.allowed == allowed
+        })
     }
 
     /// Whether any token is still valid.
@@ -201,7 +277,7 @@ impl TokenStore {
     }
 
     /// Checks the proof, and counts `host` as one of the hosts that used the token. The same host may use the token
-    /// again. Returns the allowed names.
+    /// again; with a seed's token, only for the same keys.
     ///
     /// # Errors
     /// When the claim is rejected. The error is sent to the requesting host, so it has no details that would help an
@@ -211,7 +287,7 @@ impl TokenStore {
         claim: &TokenClaim<'_>,
         names: &[String],
         now: u64,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Redeemed, String> {
         let unknown = || "the token is unknown or expired, or its proof is wrong".to_owned();
         let token = self.tokens.iter_mut().find(|token| token.id == claim.id);
         let token = token
@@ -227,12 +303,26 @@ impl TokenStore {
                 token.allowed.join(", ")
             ));
         }
+        match &mut token.seed {
+            Some(SeedUse::BoundTo(keys)) if keys != claim.keys => {
+                return Err("the token was already used by another host".to_owned());
+            }
+            Some(state) => {
+                *state = SeedUse::BoundTo(claim.keys.to_owned());
+                // The keys identify the host, whose name may change while it boots.
+                token.hosts.clear();
+            }
+            None => {}
+        }
         let hosts_max = usize::try_from(token.hosts_max).unwrap_or(usize::MAX);
         if !token.hosts.contains(claim.host) && token.hosts.len() >= hosts_max {
             return Err("the token was already used by as many hosts as it allows".to_owned());
         }
         token.hosts.insert(claim.host.to_owned());
-        Ok(token.allowed.clone())
+        Ok(Redeemed {
+            allowed: token.allowed.clone(),
+            signer_proof: hex(hmac::sign(&signer_proof_key(&token.key), claim.binding).as_ref()),
+        })
     }
 }
 
@@ -240,6 +330,8 @@ impl TokenStore {
 pub(super) struct TokenClaim<'a> {
     pub(super) id: &'a str,
     pub(super) host: &'a str,
+    /// A digest of the public keys in the request.
+    pub(super) keys: &'a str,
     pub(super) binding: &'a [u8],
     pub(super) message: &'a str,
     pub(super) proof: &'a str,
@@ -271,6 +363,11 @@ fn key(secret: &str) -> String {
 
 fn proof_key(key: &str) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes())
+}
+
+/// The label keeps a server from passing off the host's own proof as its proof.
+fn signer_proof_key(key: &str) -> hmac::Key {
+    proof_key(&format!("holdfast signer {key}"))
 }
 
 fn proof_input(binding: &[u8], message: &str) -> Vec<u8> {
@@ -350,6 +447,7 @@ mod tests {
         TokenClaim {
             id: &token.id,
             host,
+            keys: "keys",
             binding: b"binding",
             message: "message",
             proof,
@@ -363,7 +461,7 @@ mod tests {
         name: &str,
         now: u64,
     ) -> Result<(), String> {
-        let proof = token.proof(b"binding", "message");
+        let proof = token.without_pin().proof(b"binding", "message");
         let claim = claim(token, host, &proof);
         tokens.redeem(&claim, &[name.to_owned()], now).map(|_| ())
     }
@@ -405,11 +503,11 @@ mod tests {
     fn join_proof_is_rejected_for_another_token_or_connection_or_message() {
         let (mut tokens, token) = created(&["*"], 1);
         let (_, other) = created(&["*"], 1);
-        let right = token.proof(b"binding", "message");
+        let right = token.without_pin().proof(b"binding", "message");
         let wrong = [
-            other.proof(b"binding", "message"),
-            token.proof(b"another", "message"),
-            token.proof(b"binding", "another"),
+            other.without_pin().proof(b"binding", "message"),
+            token.without_pin().proof(b"another", "message"),
+            token.without_pin().proof(b"binding", "another"),
             right[..62].to_owned(),
             "zz".repeat(32),
             "é".repeat(16),
@@ -426,6 +524,22 @@ mod tests {
             assert!(tokens.redeem(&claim, &[], 0).is_err());
         }
         assert!(redeem(&mut tokens, &token, "n2", "x", 0).is_err());
+    }
+
+    #[test]
+    fn signer_proof_is_valid_only_for_its_token_and_connection() {
+        let (mut tokens, token) = created(&["*"], 1);
+        let secret = token.without_pin();
+        let proof = secret.proof(b"binding", "message");
+        let redeemed = tokens.redeem(&claim(&token, "n2", &proof), &[], 0);
+        let signer_proof = redeemed.expect("valid").signer_proof;
+        assert!(secret.verify_signer(b"binding", &signer_proof));
+        assert!(!secret.verify_signer(b"another", &signer_proof));
+        let other = TokenSecret::generate().expect("random numbers");
+        assert!(!other.verify_signer(b"binding", &signer_proof));
+        for wrong in [&proof, &secret.proof(b"binding", ""), ""] {
+            assert!(!secret.verify_signer(b"binding", wrong), "{wrong}");
+        }
     }
 
     #[test]

@@ -10,6 +10,8 @@ pub const USER_DATA_LAYER: &str = "/etc/holdfast/provision.d/50-user-data.toml";
 pub const IMAGE_LAYERS: &str = "/usr/lib/holdfast/provision.d";
 /// A marker file that exists once the first boot has made this host a member.
 pub const FIRST_BOOT_DONE: &str = "/var/lib/provision/first-boot.done";
+/// The part of a seed that is not configuration: its token and network settings; 0600.
+pub const SEED_FILE: &str = "/var/lib/provision/seed.json";
 /// The unit that makes a host that was started from an image a member. The unit retries until it succeeds.
 pub const FIRST_BOOT_UNIT: &str = "/etc/systemd/system/provision-first-boot.service";
 /// The message that is shown on the console above the login prompt.

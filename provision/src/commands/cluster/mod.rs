@@ -6,5 +6,6 @@ pub(crate) mod members;
 pub(crate) mod recover_quorum;
 pub(crate) mod remove;
 pub(crate) mod restart;
+pub(crate) mod seeds;
 pub(crate) mod update_os;
 pub(crate) mod upgrade;

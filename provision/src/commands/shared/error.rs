@@ -12,6 +12,7 @@ use crate::os_update::OsUpdateError;
 use crate::pki::PkiError;
 use crate::render::RenderError;
 use crate::rolling::RollingError;
+use crate::seed::SeedError;
 use crate::spec::ConfigError;
 
 /// Why a command failed.
@@ -47,6 +48,8 @@ pub(crate) enum CommandError {
     Rolling(#[from] RollingError),
     #[error(transparent)]
     OsUpdate(#[from] OsUpdateError),
+    #[error(transparent)]
+    Seed(#[from] SeedError),
     #[error(
         "another provision command is changing this host; wait until it has finished (lock: {0})"
     )]
@@ -77,6 +80,7 @@ impl CommandError {
             CommandError::Deploy(error) => error.exit,
             CommandError::Maintenance(error) => error.exit_code(),
             CommandError::Rolling(error) => error.exit_code(),
+            CommandError::Seed(error) => error.exit(),
             CommandError::NotSetUp(_)
             | CommandError::Host(_)
             | CommandError::Facts(_)

@@ -14,11 +14,16 @@ pub(crate) fn mark_done(source: &str) -> Result<(), HostError> {
     }
     let done = json!({ "source": source }).to_string();
     write(paths::FIRST_BOOT_DONE, &format!("{done}\n"), 0o644)?;
+    clear_announcement();
+    Ok(())
+}
+
+/// Removes the first boot's message from the console and the login.
+pub(crate) fn clear_announcement() {
     for path in [paths::ISSUE_FILE, paths::MOTD_FILE] {
         // These files usually do not exist, so an error is ignored.
         let _ = std::fs::remove_file(path);
     }
-    Ok(())
 }
 
 pub(crate) fn write(path: &str, text: &str, mode: u32) -> Result<(), HostError> {

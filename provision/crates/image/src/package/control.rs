@@ -44,7 +44,7 @@ pub(super) fn host_control(facts: &ControlFields<'_>) -> String {
 Package: holdfast
 {facts}Depends: {depends}
 Recommends: time-daemon
-Suggests: etcd-client, {PACKAGE}, prometheus-node-exporter
+Suggests: etcd-client, {PACKAGE}, mtools, prometheus-node-exporter
 Section: database
 Priority: optional
 Description: drop-in replacement for etcd, and its provisioner

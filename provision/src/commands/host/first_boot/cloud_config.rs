@@ -1,6 +1,7 @@
-//! Parses the cloud-init formats on a seed disk, as Proxmox, virt-install and others write them: host name, SSH keys
-//! and network addresses. All other cloud-init directives are ignored.
+//! Parses the cloud-init formats on a seed disk, as Proxmox, virt-install and others write them: host name, SSH keys,
+//! network addresses, and the files of a cluster's seed. All other cloud-init directives are ignored.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
@@ -16,6 +17,8 @@ pub(crate) struct UserData {
     pub(crate) host_name: Option<String>,
     /// The SSH keys of all users, merged because the images have only the root user.
     pub(crate) ssh_keys: Vec<String>,
+    /// The contents of `write_files`, by path.
+    pub(crate) files: BTreeMap<String, String>,
 }
 
 impl UserData {
@@ -44,7 +47,12 @@ impl UserData {
             .filter(|key| is_single_line(key))
             .collect();
         ssh_keys.dedup();
+        let files = items(&document["write_files"]).filter_map(|file| {
+            let (path, content) = (file["path"].as_str()?, file["content"].as_str()?);
+            Some((path.to_owned(), content.to_owned()))
+        });
         Ok(Some(UserData {
+            files: files.collect(),
             host_name: host.filter(|host| !host.is_empty()).map(str::to_owned),
             ssh_keys,
         }))

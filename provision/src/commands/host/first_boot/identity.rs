@@ -41,13 +41,16 @@ pub(super) fn identify(inputs: &BootInputs) -> Result<Identity, String> {
         layers.push(("40-command-line.toml", text));
         source = "the kernel's command line";
     }
-    if let Some(name) = inputs.seed.meta_data.as_deref().and_then(local_host_name) {
+    // The configuration in a cluster's seed has the name, and stays the host's only file.
+    let seed = Some(&inputs.seed).filter(|_| !inputs.has_cluster_seed);
+    let meta_data = seed.and_then(|seed| seed.meta_data.as_deref());
+    if let Some(name) = meta_data.and_then(local_host_name) {
         let text = name_layer(name, "local-hostname of the seed's meta-data")?;
         layers.push(("45-meta-data.toml", text));
         source = "the seed's meta-data";
     }
     // Parse errors are ignored here, because they were reported earlier.
-    let user_data = inputs.seed.user_data.as_deref();
+    let user_data = seed.and_then(|seed| seed.user_data.as_deref());
     if let Some(Ok(Some(parsed))) = user_data.map(UserData::parse)
         && let Some(name) = parsed.host_name
         && !layers.iter().any(|(file, _)| *file == "45-meta-data.toml")

@@ -15,6 +15,8 @@ pub(super) struct BootInputs {
     pub(super) credential_config: Option<String>,
     pub(super) credential_name: Option<String>,
     pub(super) has_user_data: bool,
+    /// Whether the user data comes from `provision seeds`.
+    pub(super) has_cluster_seed: bool,
     pub(super) seed: Seed,
     pub(super) token: Option<String>,
     pub(super) command_line: String,
@@ -68,6 +70,7 @@ pub(super) fn read_boot_inputs() -> Result<BootInputs, HostError> {
         credential_config: credential("provision.config")?,
         credential_name: credential("provision.name")?,
         has_user_data: Path::new(paths::USER_DATA_LAYER).exists(),
+        has_cluster_seed: false,
         seed: Seed {
             user_data,
             meta_data,

@@ -13,10 +13,14 @@
 //!
 //! The `cidata` disk also supplies root's SSH keys and the interface addresses, as Proxmox and virt-install write them.
 //! The host gets its certificates with `provision.token`, which is either a credential or a file on that disk.
+//!
+//! User data from `provision seeds` has all of this in one text, and its own way to certificates; see [`crate::seed`].
 
 mod certificates;
 mod cloud_config;
+mod cluster_seed;
 mod console;
+mod enrollment;
 mod identity;
 mod inputs;
 mod seed;
@@ -28,7 +32,7 @@ use crate::commands::cluster::join;
 use crate::commands::shared::arguments::{
     BootstrapArguments, GlobalArguments, JoinArguments, MembershipArguments,
 };
-use crate::commands::shared::first_boot::{mark_done, write};
+use crate::commands::shared::first_boot::{clear_announcement, mark_done, write};
 use crate::commands::shared::plan;
 use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host, prepare};
 use crate::exit_code::Exit;
@@ -36,9 +40,11 @@ use crate::host::{Host, UnitAction, set_host_name};
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
 use crate::plan::Goal;
+use crate::seed::SeedDocument;
 use crate::spec::{Cluster, Spec, TimeSpan};
 use certificates::get_certificates;
 use console::{announce, announce_failure, unconfigured};
+use enrollment::{Enrolled, confirm, enroll};
 use identity::{LOCAL_FILES, identify};
 use inputs::{BootInputs, read_boot_inputs};
 use seed::apply_seed;
@@ -48,7 +54,8 @@ use tuning::{forget_quota, tune};
 const BOOTSTRAP_TIMEOUT: TimeSpan = TimeSpan::from_secs(24 * 3600);
 
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
-    let inputs = read_boot_inputs()?;
+    let mut inputs = read_boot_inputs()?;
+    let cluster_seed = cluster_seed::unpack(&mut inputs)?;
     apply_seed(&inputs.seed, output)?;
     let identity = identify(&inputs).map_err(CommandError::Usage)?;
     for (name, text) in &identity.layers {
@@ -75,15 +82,29 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         if identity.source == LOCAL_FILES && is_baked_config && spec.cluster == Cluster::Single {
             start_as_baked(global, output)
         } else {
-            become_member(global, &inputs, &spec, output)
+            become_member(global, &inputs, cluster_seed.as_ref(), &spec, output)
         };
     match &result {
-        Ok(Exit::Done) => mark_done(identity.source)?,
+        Ok(Exit::Done) => {
+            // Again, because the signing host may have been restarting.
+            if let Some(seed) = &cluster_seed {
+                confirm(seed, &spec, output);
+            }
+            mark_done(identity.source)?;
+        }
+        // Another command has taken the host over.
+        Ok(Exit::Deferred) if cluster_seed.is_some() => return Ok(Exit::Done),
         // The command has already logged what failed, so the message only refers to the journal.
         Ok(_) => announce(
             "This host is not a member yet. The reason: journalctl -u provision-first-boot\n\
              If it does not continue by itself: systemctl restart provision-first-boot",
         )?,
+        Err(error) if cluster_seed.is_some() && error.exit() == Exit::RefusedForSafety => {
+            announce(&format!(
+                "This host is not a member yet: {error}\n{}\nTo try again with this seed: systemctl restart provision-first-boot",
+                cluster_seed::DEPLOY_HINT
+            ))?;
+        }
         Err(error) => announce_failure(&identity, error)?,
     }
     result
@@ -110,13 +131,25 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
 fn become_member(
     global: &GlobalArguments,
     inputs: &BootInputs,
+    cluster_seed: Option<&SeedDocument>,
     spec: &Spec,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     if let Some(name) = spec.fixed_name() {
         set_host_name(name)?;
     }
-    get_certificates(global, inputs.token.as_deref(), spec, output)?;
+    match cluster_seed {
+        // An operator who passes a token wants it to be used instead of the seed's.
+        Some(seed) if inputs.token.is_none() => {
+            if enroll(global, seed, spec, output)? == Enrolled::ByAnotherCommand {
+                clear_announcement();
+                output.progress("Another command is setting this host up, so the first boot ends here. If that was provision pki join, continue with: systemctl restart provision-first-boot");
+                return Ok(Exit::Deferred);
+            }
+            confirm(seed, spec, output);
+        }
+        _ => get_certificates(global, inputs.token.as_deref(), spec, output)?,
+    }
     tune(global, output)?;
     match &spec.cluster {
         Cluster::Join { .. } => {

@@ -1,0 +1,69 @@
+//! Seeds: what each host needs so that hosts from one image form a cluster without a login.
+//!
+//! A seed is one `#cloud-config` text with the host's name, root's SSH keys and two files: the host's configuration and
+//! a [`SeedDocument`]. Where cloud-init runs, it writes the files; elsewhere `provision first-boot` does. No seed has
+//! a private key: `pki/seed.rs` describes how the hosts get their certificates.
+
+mod directory;
+mod disk;
+mod settings;
+mod user_data;
+
+pub(crate) use directory::{SeedFiles, SeedSet, write_seeds};
+
+use serde::{Deserialize, Serialize};
+
+use crate::exit_code::Exit;
+use crate::host::HostError;
+use crate::pki::{PkiError, StoredToken, TokenSecret};
+
+/// The content of [`crate::paths::SEED_FILE`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SeedDocument {
+    /// When the seed stops working, in Unix seconds.
+    pub(crate) expires_at: u64,
+    /// Absent unless the cluster has its own CA.
+    pub(crate) enrollment: Option<Enrollment>,
+    /// A static address, as cloud-init's network-config; absent for DHCP.
+    pub(crate) network_config: Option<serde_json::Value>,
+}
+
+/// How a host gets its certificates.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum Enrollment {
+    /// The first host creates the CA, and signs for the holders of these tokens.
+    CreateCa { tokens: Vec<StoredToken> },
+    /// The other hosts request certificates from the URL `signer`.
+    Join { signer: String, token: TokenSecret },
+}
+
+/// Why no seeds were written.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SeedError {
+    #[error("{0}")]
+    Invalid(String),
+    /// The directory has other seeds, from which hosts may have booted.
+    #[error(
+        "{0}; nothing was written. New seeds do not fit hosts that booted from the old ones: change a running cluster with provision deploy. To start over with all hosts, add --replace"
+    )]
+    Conflict(String),
+    #[error("another command is writing seeds into {0}; wait until it has finished")]
+    Locked(String),
+    #[error(transparent)]
+    Host(#[from] HostError),
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+}
+
+impl SeedError {
+    pub(crate) fn exit(&self) -> Exit {
+        match self {
+            SeedError::Invalid(_) => Exit::BadConfiguration,
+            SeedError::Conflict(_) => Exit::RefusedForSafety,
+            SeedError::Locked(_) => Exit::Deferred,
+            SeedError::Host(_) | SeedError::Pki(_) => Exit::Failed,
+        }
+    }
+}
