@@ -63,11 +63,26 @@ appliance: ## Bake the single-node image, boot it, put and get a key through it
 booted-image: image
 	@$(PROVISION) image start $(IMAGE)
 
+# $(call stop-guests,SUBCOMMAND,WHAT) uses the newest build, because an older one may lack the subcommand.
+stop-guests = program=$$(ls -t $(CARGO_TARGET_DIR)/{trial,release,debug}/provision 2>/dev/null | head -n 1 || true); \
+    if [ -n "$$program" ]; then "$$program" image $(1); else echo "nothing is built, so no $(2) is running"; fi
+
 .PHONY: appliance-stop
 appliance-stop: ## Stop the appliance and keep its disk
-	@for program in $(CARGO_TARGET_DIR)/{trial,release,debug}/provision; do \
-	    if [ -x "$$program" ]; then exec "$$program" image stop; fi; \
-	done; echo "nothing is built, so no appliance is running"
+	@$(call stop-guests,stop,appliance)
+
+.PHONY: cluster
+cluster: ## Bake the cluster image, boot three VMs from seeds, put and get a key through different members
+	@$(MAKE) deps-bake
+	@$(MAKE) BUILD=$(QUICK_BUILD) booted-cluster
+
+.PHONY: booted-cluster
+booted-cluster: image-cluster
+	@$(PROVISION) image start-cluster $(CLUSTER_IMAGE)
+
+.PHONY: cluster-stop
+cluster-stop: ## Stop the three VMs and keep their disks
+	@$(call stop-guests,stop-cluster,cluster)
 
 # Compile everything first: the tests are sensitive to timing.
 .PHONY: test
@@ -104,6 +119,10 @@ release-pgo: ## Build binaries and packages for publication, the server with PGO
 .PHONY: appliance-remove
 appliance-remove: appliance-stop ## Stop the appliance and remove its disk with all keys
 	rm -rf target/appliance
+
+.PHONY: cluster-remove
+cluster-remove: cluster-stop ## Stop the three VMs and remove their disks with all keys
+	rm -rf target/cluster
 
 .PHONY: image-cluster
 image-cluster: programs-and-base ## Bake the image for cluster hosts: target/images/holdfast-cluster.qcow2

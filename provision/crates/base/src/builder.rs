@@ -18,6 +18,8 @@ pub const CALLER_ENV: &str = "PROVISION_PROGRAM";
 pub const DEFAULT_IMAGE: &str = "images/single";
 /// The directory of the appliance unless another is named.
 pub const DEFAULT_APPLIANCE_DIR: &str = "target/appliance";
+/// The directory of the local cluster unless another is named.
+pub const DEFAULT_CLUSTER_DIR: &str = "target/cluster";
 
 /// The builder's subcommands.
 #[derive(Debug, Subcommand)]
@@ -30,6 +32,10 @@ pub enum BuilderCommand {
     Start(StartArguments),
     /// Stop the appliance and keep its disk
     Stop(StopArguments),
+    /// Start three local VMs from the cluster image and seeds, and put and get a key through different members
+    StartCluster(StartClusterArguments),
+    /// Stop the local cluster and keep its disks
+    StopCluster(StopClusterArguments),
     /// Write this release's image descriptions and Packer files to a directory, for customisation
     Export(ExportArguments),
     /// Sign an image with an OpenSSH key
@@ -201,6 +207,31 @@ pub struct StartArguments {
 pub struct StopArguments {
     /// Directory for the appliance's disk, SSH key and logs
     #[arg(long, value_name = "DIR", default_value = DEFAULT_APPLIANCE_DIR)]
+    pub folder: PathBuf,
+}
+
+/// Arguments of `image start-cluster`.
+#[derive(Debug, Args)]
+pub struct StartClusterArguments {
+    /// The cluster image
+    #[arg(value_name = "IMAGE")]
+    pub image_file: PathBuf,
+    /// The cluster's directory.
+    #[command(flatten)]
+    pub place: StopClusterArguments,
+    /// QEMU accelerator for the guests
+    #[arg(long, value_enum, default_value = "auto")]
+    pub accelerator: AcceleratorChoice,
+    /// Memory of each guest, in MiB
+    #[arg(long, value_name = "MIB", default_value_t = 1024, value_parser = memory())]
+    pub memory: u32,
+}
+
+/// Arguments of `image stop-cluster`.
+#[derive(Debug, Args)]
+pub struct StopClusterArguments {
+    /// Directory for the cluster's file, seeds, disks, keys and logs
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_CLUSTER_DIR)]
     pub folder: PathBuf,
 }
 

@@ -197,7 +197,7 @@ impl<'a> BootTest<'a> {
                     guest: CLIENT_PORT,
                 },
             ],
-            authorized_key: self.key.public_line.clone(),
+            authorized_key: Some(self.key.public_line.clone()),
             network: None,
             disks: Vec::new(),
             credentials: Vec::new(),

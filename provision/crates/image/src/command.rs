@@ -7,8 +7,8 @@ use serde_json::json;
 
 use provision_base::builder::{
     BaseArguments, BuildArguments, BuilderCommand, CALLER_ENV, DEFAULT_APPLIANCE_DIR,
-    DEFAULT_IMAGE, DiffArguments, ExportArguments, OutputDirs, SignArguments, StartArguments,
-    TestArguments, VerifyArguments,
+    DEFAULT_CLUSTER_DIR, DEFAULT_IMAGE, DiffArguments, ExportArguments, OutputDirs, SignArguments,
+    StartArguments, StartClusterArguments, TestArguments, VerifyArguments,
 };
 use provision_base::output::Output;
 
@@ -22,6 +22,7 @@ use super::description::{BaseSystem, ImageDescription};
 use super::diff::SystemDiff;
 use super::error::{ImageError, file_error};
 use super::guest::find_etcdctl;
+use super::local_cluster;
 use super::lock::DirLock;
 use super::manifest::ImageFormat;
 use super::packer::{self, FinishOptions};
@@ -35,6 +36,8 @@ pub(super) fn run(command: &BuilderCommand, output: &Output) -> Result<(), Image
         BuilderCommand::Test(arguments) => test(arguments, output),
         BuilderCommand::Start(arguments) => start(arguments, output),
         BuilderCommand::Stop(arguments) => appliance::stop(&arguments.folder),
+        BuilderCommand::StartCluster(arguments) => start_cluster(arguments, output),
+        BuilderCommand::StopCluster(arguments) => local_cluster::stop(&arguments.folder),
         BuilderCommand::Export(arguments) => export(arguments, output),
         BuilderCommand::Sign(arguments) => sign(arguments, output),
         BuilderCommand::Verify(arguments) => verify(arguments, output),
@@ -270,7 +273,7 @@ fn start(arguments: &StartArguments, output: &Output) -> Result<(), ImageError> 
         image: arguments.image_file.clone(),
         dir: dir.clone(),
         client: find_client(arguments.etcdctl.as_deref())?,
-        stop_command: stop_command(dir, current_workspace().is_some()),
+        stop_command: stop_command(dir, DEFAULT_APPLIANCE_DIR, "stop", "appliance-stop"),
         accelerator: arguments.accelerator,
         memory_mib: arguments.memory,
     };
@@ -286,9 +289,43 @@ fn start(arguments: &StartArguments, output: &Output) -> Result<(), ImageError> 
          \x20 its disk   {}",
         client.display(),
         plan.stop_command,
-        appliance.disk.display()
+        appliance.vm.disk.display()
     ));
     output.result(json!(appliance));
+    Ok(())
+}
+
+fn start_cluster(arguments: &StartClusterArguments, output: &Output) -> Result<(), ImageError> {
+    let dir = &arguments.place.folder;
+    let plan = AppliancePlan {
+        image: arguments.image_file.clone(),
+        dir: dir.clone(),
+        client: find_client(None)?,
+        stop_command: stop_command(dir, DEFAULT_CLUSTER_DIR, "stop-cluster", "cluster-stop"),
+        accelerator: arguments.accelerator,
+        memory_mib: arguments.memory,
+    };
+    let provisioner = find_provisioner()?;
+    let cluster = local_cluster::start(&plan, &provisioner)?;
+    let [client, provision] =
+        [&plan.client, &provisioner].map(|path| Path::new(".").join(relative(path)));
+    let [file, ssh_config, certificates] =
+        [&cluster.file, &cluster.ssh_config, &cluster.certificates]
+            .map(|path| relative(path).display());
+    output.line(&format!(
+        "\nThe cluster is running, with mutual TLS.\n\
+         \x20 read a key {} get hello --endpoints {} \\\n\
+         \x20                --cacert {certificates}/ca.crt --cert {certificates}/client.crt --key {certificates}/client.key\n\
+         \x20 status     {provision} status --cluster {file}\n\
+         \x20 change it  edit {file}, then: {provision} deploy {file}\n\
+         \x20 log in     ssh -F {ssh_config} n1    # or n2, n3\n\
+         \x20 stop it    {}",
+        client.display(),
+        cluster.endpoints.join(","),
+        plan.stop_command,
+        provision = provision.display(),
+    ));
+    output.result(json!(cluster));
     Ok(())
 }
 
@@ -307,12 +344,13 @@ fn find_client(etcdctl: Option<&Path>) -> Result<PathBuf, ImageError> {
     })
 }
 
-fn stop_command(dir: &Path, is_in_checkout: bool) -> String {
-    if dir != Path::new(DEFAULT_APPLIANCE_DIR) {
-        format!("provision image stop --folder {}", dir.display())
-    } else if is_in_checkout {
-        "make appliance-stop".to_owned()
+/// The subcommand, or in a checkout the make target, that stops the guests of `dir`.
+fn stop_command(dir: &Path, default_dir: &str, subcommand: &str, target: &str) -> String {
+    if dir != Path::new(default_dir) {
+        format!("provision image {subcommand} --folder {}", dir.display())
+    } else if current_workspace().is_some() {
+        format!("make {target}")
     } else {
-        "provision image stop".to_owned()
+        format!("provision image {subcommand}")
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Write;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +17,13 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 const TRANSCRIPT_BYTES_MAX: usize = 16 << 10;
 /// Timeout for one request to the server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// A guest is on a loopback port that may change, and gets a new host key with each new disk.
+const SSH_OPTIONS: [&str; 4] = [
+    "StrictHostKeyChecking=no",
+    "UserKnownHostsFile=/dev/null",
+    "IdentitiesOnly=yes",
+    "LogLevel=ERROR",
+];
 
 /// An SSH key pair for one guest.
 #[derive(Debug, Clone)]
@@ -136,16 +144,38 @@ impl Guest {
     pub(super) fn ssh_arguments(&self) -> Vec<String> {
         let mut arguments = vec!["-i".to_owned(), self.key.private.display().to_string()];
         arguments.extend(["-p".to_owned(), self.ssh_port.to_string()]);
-        for option in [
-            "StrictHostKeyChecking=no",
-            "UserKnownHostsFile=/dev/null",
-            "IdentitiesOnly=yes",
-            "LogLevel=ERROR",
-        ] {
+        for option in SSH_OPTIONS {
             arguments.extend(["-o".to_owned(), option.to_owned()]);
         }
         arguments.push("root@127.0.0.1".to_owned());
         arguments
+    }
+
+    /// The same as an entry of `ssh_config`.
+    pub(super) fn ssh_config(&self, name: &str) -> String {
+        let (port, key) = (
+            self.ssh_port,
+            self.key.private.display().to_string().replace('%', "%%"),
+        );
+        let options = SSH_OPTIONS.join("\n    ").replace('=', " ");
+        format!(
+            "Host {name}\n    HostName 127.0.0.1\n    Port {port}\n    User root\n    IdentityFile \"{key}\"\n    {options}\n"
+        )
+    }
+
+    /// Copies the CA, and the client certificate with its key, into a private directory.
+    pub(super) fn fetch_certificates(&self, dir: &Path) -> Result<(), ImageError> {
+        let created = fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir);
+        created.map_err(file_error("create", dir))?;
+        for name in ["ca.crt", "client.crt", "client.key"] {
+            let path = dir.join(name);
+            let text = self.run(&["cat", &format!("/etc/holdfast/pki/{name}")])?;
+            fs::write(&path, text.stdout).map_err(file_error("write", &path))?;
+        }
+        Ok(())
     }
 
     fn ssh(&self, command: &[&str]) -> Subprocess {

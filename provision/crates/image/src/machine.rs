@@ -44,8 +44,22 @@ pub(super) enum Firmware {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct PrivateNetwork {
     pub(super) port: u16,
-    /// The guest's number, which determines its MAC address.
-    pub(super) guest: u8,
+    /// The guest's index, which determines its addresses.
+    pub(super) guest: usize,
+}
+
+impl PrivateNetwork {
+    /// The last byte of the first guest's addresses.
+    const FIRST: usize = 11;
+
+    /// The IP address of a guest, in a network with a prefix of 24 bits.
+    pub(super) fn address(guest: usize) -> String {
+        format!("10.77.0.{}", Self::FIRST + guest)
+    }
+
+    pub(super) fn mac(guest: usize) -> String {
+        format!("52:54:00:77:00:{:02x}", Self::FIRST + guest)
+    }
 }
 
 /// A disk in addition to the root disk.
@@ -75,8 +89,8 @@ pub(super) struct MachinePlan {
     /// Where `serial.log` and `qemu.log` go.
     pub(super) dir: PathBuf,
     pub(super) forwards: Vec<PortForward>,
-    /// Public key that may log in as root.
-    pub(super) authorized_key: String,
+    /// Public key that may log in as root; absent if a seed has the key.
+    pub(super) authorized_key: Option<String>,
     pub(super) network: Option<PrivateNetwork>,
     pub(super) disks: Vec<ExtraDisk>,
     /// systemd credentials: their names, and the files that hold them.
@@ -90,6 +104,12 @@ pub(super) struct MachinePlan {
 impl MachinePlan {
     pub(super) fn serial_log(&self) -> PathBuf {
         self.dir.join(format!("{}.serial.log", self.name))
+    }
+
+    /// The last line of the serial log.
+    pub(super) fn latest_line(&self) -> String {
+        let printed = fs::read(self.serial_log()).unwrap_or_default();
+        last_lines(&String::from_utf8_lossy(&printed), 1)
     }
 
     /// QEMU's arguments.
@@ -162,10 +182,10 @@ impl MachinePlan {
             .collect();
         add("-netdev", format!("user,id=net{forwards}"));
         add("-device", "virtio-net-pci,netdev=net,romfile=".to_owned());
-        if let Some(PrivateNetwork { port, guest }) = self.network {
-            let group = format!("mcast=230.0.0.1:{port},localaddr=127.0.0.1");
+        if let Some(network) = self.network {
+            let group = format!("mcast=230.0.0.1:{},localaddr=127.0.0.1", network.port);
             add("-netdev", format!("socket,id=private,{group}"));
-            let mac = format!("52:54:00:77:00:{guest:02x}");
+            let mac = PrivateNetwork::mac(network.guest);
             add(
                 "-device",
                 format!("virtio-net-pci,netdev=private,mac={mac},romfile="),
@@ -190,12 +210,15 @@ impl MachinePlan {
             );
         }
         add("-device", "virtio-rng-pci".to_owned());
-        let key = format!("{}\n", self.authorized_key.trim());
+        let key = self
+            .authorized_key
+            .as_ref()
+            .map(|key| format!("{}\n", key.trim()));
         let short = self
             .short_credentials
             .iter()
             .map(|(name, text)| (*name, text));
-        for (name, text) in short.chain([("ssh.authorized_keys.root", &key)]) {
+        for (name, text) in short.chain(key.iter().map(|key| ("ssh.authorized_keys.root", key))) {
             let text = BASE64_STANDARD.encode(text.as_bytes());
             add(
                 "-smbios",
@@ -280,7 +303,7 @@ impl Machine {
             if clock::now() >= deadline {
                 break format!("timed out after {} s: {what}", limit.as_secs());
             }
-            step.tick(|| self.latest_line());
+            step.tick(|| self.plan.latest_line());
             std::thread::sleep(GUEST_POLL_INTERVAL);
         };
         Err(self.plan.error(failure))
@@ -300,7 +323,7 @@ impl Machine {
                 }
                 return Err(self.plan.error(format!("QEMU exited with {status}")));
             }
-            step.tick(|| self.latest_line());
+            step.tick(|| self.plan.latest_line());
             std::thread::sleep(clock::POLL_INTERVAL);
         }
         Err(self
@@ -321,11 +344,6 @@ impl Machine {
         let printed = fs::read(self.plan.serial_log()).unwrap_or_default();
         let end = &printed[printed.len().saturating_sub(SERIAL_BYTES_MAX)..];
         String::from_utf8_lossy(end).contains("Kernel panic")
-    }
-
-    fn latest_line(&self) -> String {
-        let printed = fs::read(self.plan.serial_log()).unwrap_or_default();
-        last_lines(&String::from_utf8_lossy(&printed), 1)
     }
 }
 
@@ -419,7 +437,7 @@ mod tests {
                     guest: 2379,
                 },
             ],
-            authorized_key: "ssh-ed25519 AAAA x".to_owned(),
+            authorized_key: Some("ssh-ed25519 AAAA x".to_owned()),
             network: None,
             disks: Vec::new(),
             credentials: Vec::new(),
@@ -457,7 +475,7 @@ mod tests {
         let mut changed = plan();
         changed.network = Some(PrivateNetwork {
             port: 4001,
-            guest: 10,
+            guest: 1,
         });
         changed.credentials = vec![("provision.name", PathBuf::from("/a,b"))];
         let arguments = changed.arguments();
@@ -467,7 +485,7 @@ mod tests {
         );
         assert!(
             value_of(&arguments, "-device").contains(
-                &"virtio-net-pci,netdev=private,mac=52:54:00:77:00:0a,romfile=".to_owned()
+                &"virtio-net-pci,netdev=private,mac=52:54:00:77:00:0c,romfile=".to_owned()
             )
         );
         assert_eq!(

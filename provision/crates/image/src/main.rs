@@ -23,6 +23,8 @@ mod error;
 mod finish;
 mod guest;
 mod health;
+mod local_cluster;
+mod local_vm;
 mod lock;
 mod machine;
 mod manifest;

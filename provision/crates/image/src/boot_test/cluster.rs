@@ -172,7 +172,10 @@ impl BootTest<'_> {
             }
         });
         self.step("set the host's identity over SSH", || {
-            let network = format!("[Match]\nName=eth1\n[Network]\nAddress={}/24\n", address(0));
+            let network = format!(
+                "[Match]\nName=eth1\n[Network]\nAddress={}/24\n",
+                PrivateNetwork::address(0)
+            );
             write(&guest, "/etc/systemd/network/10-private.network", &network)?;
             guest.run(&["networkctl", "reload"])?;
             let text = format!("{}[node]\nname = \"n1\"\n", setup.configuration);
@@ -201,7 +204,10 @@ impl BootTest<'_> {
                 Some(event["result"]["token"].as_str()?.to_owned())
             });
             let token = token.ok_or_else(|| failed("provision token create", &printed))?;
-            Ok((format!("{token}@{}:2382", address(0)), String::new()))
+            Ok((
+                format!("{token}@{}:2382", PrivateNetwork::address(0)),
+                String::new(),
+            ))
         })
     }
 
@@ -222,13 +228,12 @@ impl BootTest<'_> {
         identity: IdentitySource,
     ) -> Result<RunningGuest, ImageError> {
         let name = NAMES[index];
-        let number = u8::try_from(11 + index).unwrap_or(u8::MAX);
         let mut firmware = Firmware::Kernel {
             file: setup.kernel.clone(),
             cmdline: format!(
                 "root=/dev/nvme0n1p3 rootwait ro console=ttyS0 net.ifnames=0 panic=-1 quiet \
                  ip={}:::255.255.255.0::eth1:off",
-                address(index)
+                PrivateNetwork::address(index)
             ),
         };
         let mut disks = Vec::new();
@@ -279,7 +284,7 @@ impl BootTest<'_> {
             plan.cpus = 1;
             plan.network = Some(PrivateNetwork {
                 port: setup.port,
-                guest: number,
+                guest: index,
             });
             plan.disks = disks;
             plan.credentials = credentials;
@@ -294,7 +299,7 @@ impl BootTest<'_> {
         let etcdctl = self.plan.etcdctl.clone();
         let limit = self.accelerator.boot_timeout() * 2;
         self.step("the members bootstrap a cluster with TLS", || {
-            fetch_certificates(&first, &dir)?;
+            first.fetch_certificates(&dir)?;
             for member in members.iter_mut() {
                 member.client = KvClient::with_tls(&etcdctl, member.client_port, &dir);
                 wait_for_response(member, limit)?;
@@ -447,21 +452,6 @@ impl BootTest<'_> {
     }
 }
 
-/// Copies the client's certificates and key from a host.
-fn fetch_certificates(guest: &Guest, dir: &Path) -> Result<(), ImageError> {
-    fs::create_dir_all(dir).map_err(file_error("create", dir))?;
-    for name in ["ca.crt", "client.crt", "client.key"] {
-        let path = dir.join(name);
-        let text = guest.run(&["cat", &format!("/etc/holdfast/pki/{name}")])?;
-        fs::write(&path, text.stdout).map_err(file_error("write", &path))?;
-    }
-    Ok(())
-}
-
-fn address(index: usize) -> String {
-    format!("10.77.0.{}", 11 + index)
-}
-
 /// The configuration shared by all hosts of the cluster.
 fn configuration(members: usize) -> String {
     let members: String = (0..members)
@@ -469,7 +459,7 @@ fn configuration(members: usize) -> String {
             format!(
                 "  {{ name = \"{}\", peer = \"https://{}:2380\" }},\n",
                 NAMES[index],
-                address(index)
+                PrivateNetwork::address(index)
             )
         })
         .collect();
