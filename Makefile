@@ -160,10 +160,10 @@ test-reproducible: image ## Bake the single-node image and its base again, and c
 	@$(PROVISION) image diff $(IMAGES)/debian-12-base.qcow2 target/reproducible/debian-12-base.qcow2
 	@$(PROVISION) image diff $(IMAGE) target/reproducible/holdfast-single.qcow2
 
-# The emulated guest uses one CPU, the containers the other. The longest jobs start first.
+# The emulated guest uses one CPU; the containers mostly wait. The longest jobs start first.
 .PHONY: test-hosts
 test-hosts: deps etcd programs ## Test the single-node image, hosts and clusters in containers, and the packages
-	@$(MAKE) --jobs=2 test-clusters test-deploy test-baked test-adoption test-cuts test-other-host test-deb
+	@$(MAKE) --jobs=3 test-clusters test-deploy test-baked test-adoption test-cuts test-other-host test-deb
 
 .PHONY: test-baked
 test-baked:

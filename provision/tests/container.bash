@@ -201,6 +201,8 @@ boot() {
         done
     ) >"$WORK/$node.console" 2>&1 &
     NSPAWN[$node]=$!
+    # Otherwise bash prints the whole subshell when it is killed.
+    disown
 }
 
 # run_nspawn NODE [OPTION...]: replaces this shell with nspawn, without systemd on this host: with its own cgroups and a

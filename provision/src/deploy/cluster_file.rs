@@ -152,8 +152,9 @@ impl ClusterFile {
 
 fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
     let syntax = |error| vec![spec::syntax_issue(text, &error)];
-    check_setting_types(text).map_err(syntax)?;
+    // A misspelled `address` is reported as missing, which helps more than a list of the keys of `provision.toml`.
     let raw: RawFile = toml::from_str(text).map_err(syntax)?;
+    check_setting_types(text).map_err(syntax)?;
     let table: Table = text.parse().map_err(syntax)?;
     let shared = without(&table, &FILE_KEYS);
     let entries = table.get("hosts").and_then(Value::as_array).into_iter();
@@ -259,22 +260,28 @@ fn duplicates(text: &str, hosts: &[RawHost]) -> Vec<ConfigIssue> {
     for (position, host) in hosts.iter().enumerate() {
         for other in &hosts[..position] {
             let (name, address) = (host.name.get_ref(), &host.address.get_ref().0);
+            let same =
+                |what: &str| format!("{name} and {} have the same {what}", other.name.get_ref());
             let (span, what) = if name == other.name.get_ref() {
-                (host.name.span(), "name".to_owned())
+                let line = spec::line_of(text, other.name.span().start);
+                (
+                    host.name.span(),
+                    format!("{name} is also the name of the host in line {line}"),
+                )
             } else if *address == other.address.get_ref().0 {
-                (host.address.span(), format!("address, {address}"))
+                (host.address.span(), same(&format!("address, {address}")))
             } else if host.destination() == other.destination() {
                 let span = host.ssh.as_ref().map_or(host.address.span(), Spanned::span);
-                (span, format!("ssh destination, {}", host.destination()))
+                (
+                    span,
+                    same(&format!("ssh destination, {}", host.destination())),
+                )
             } else {
                 continue;
             };
             issues.push(ConfigIssue {
                 line: Some(spec::line_of(text, span.start)),
-                message: format!(
-                    "{name} and {} have the same {what}; give each host its own",
-                    other.name.get_ref()
-                ),
+                message: format!("{what}; give each host its own"),
             });
         }
     }
@@ -375,8 +382,8 @@ mod tests {
         for (text, expected) in [
             (String::new(), ": no host is listed"),
             (
-                format!("[storage]\nqouta = \"1GiB\"\n{HOSTS}"),
-                ":2: unknown key \"qouta\"; did you mean \"quota\"?",
+                format!("[storage]\nquotaa = \"1GiB\"\n{HOSTS}"),
+                ":2: unknown key \"quotaa\"; did you mean \"quota\"?",
             ),
             (format!("{HOSTS}node.waldir = \"/x\""), ":7: unknown key"),
             (
@@ -390,7 +397,7 @@ mod tests {
             ),
             (
                 third("name = \"a\"\naddress = \"10.0.0.3\""),
-                ":8: a and a have the same name",
+                ":8: a is also the name of the host in line 2",
             ),
             (format!("{HOSTS}ssh = \"10.0.0.1\""), "same ssh destination"),
             (

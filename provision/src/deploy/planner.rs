@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::{ClusterMember, DeployError, HostEntry, HostState, SettingChange};
 use crate::exit_code::Exit;
 use crate::paths;
-use crate::spec::{AdvertisedUrl, Host, HttpUrl, Spec, TlsMode, quorum};
+use crate::spec::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, TlsMode, quorum};
 use crate::state::Stage;
 
 /// The port of `provision pki serve`.
@@ -22,6 +22,8 @@ pub(crate) struct Observed<'a> {
     /// The configuration that is in effect.
     pub(crate) present: Option<Spec>,
     pub(crate) changes: Vec<SettingChange>,
+    /// Whether `deploy` did not write the present `provision.toml`.
+    pub(crate) has_manual_config: bool,
     /// Whether the file names a package for this host, and whether another one is installed.
     pub(crate) has_package: bool,
     pub(crate) needs_install: bool,
@@ -212,6 +214,15 @@ impl<'a> Planner<'a> {
                 );
                 self.refuse(host, &text);
             }
+            let mut skipped = host.entry.spec.skipped_checks.iter();
+            let is_behind_nat = skipped.any(|check| check.id == CheckId::NameResolve);
+            if !host.state.addresses.contains(ip) && !is_behind_nat {
+                let text = format!(
+                    "no interface of {} has the address {ip}; correct it. Behind NAT, override the check name.resolve in [preflight] skip",
+                    host.entry.ssh
+                );
+                self.refuse(host, &text);
+            }
         }
         let is_member = self.keeps_data(host) || host.state.etcd_config.is_some();
         if let Some(name) = &host.state.name
@@ -346,6 +357,19 @@ impl<'a> Planner<'a> {
             member.name.is_empty() && member.peer_urls.first() == peer.as_ref()
         };
         let is_joining = state.stage() == Some(Stage::Joining);
+        // The other members would reject the new certificate before the member could tell them its new address.
+        if let Some((own, peer)) = own.zip(peer.as_ref())
+            && !own.peer_urls.contains(peer)
+            && members.len() > 1
+            && (own.is_serving || self.keeps_data(host))
+        {
+            let text = format!(
+                "the cluster knows it as {}, not as {peer}; correct the file. To move the member, stop holdfast.service on the host and add --replace {}",
+                own.peer_urls.join(", "),
+                host.name()
+            );
+            self.refuse(host, &text);
+        }
         match own {
             Some(own) if is_joining || (own.is_learner && state.has_data) => Standing::Joining,
             Some(own) if own.is_serving && state.member.is_some() => Standing::Serving,

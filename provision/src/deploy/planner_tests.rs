@@ -23,6 +23,7 @@ fn fresh(entry: &HostEntry) -> Observed<'_> {
         state,
         present: None,
         changes: Vec::new(),
+        has_manual_config: false,
         has_package: true,
         needs_install: true,
         needs_apply: true,
@@ -285,7 +286,19 @@ fn interrupted_creation_and_join_resume() {
 
 #[test]
 fn hosts_that_do_not_fit_their_entry_are_refused() {
-    let file = file("abc");
+    let at = |address: &str| {
+        let text = format!("[[hosts]]\nname = \"c\"\naddress = \"{address}\"\n");
+        ClusterFile::parse(Path::new("c.toml"), &text).expect("valid")
+    };
+    let (file, moved, mistyped) = (file("abc"), at("new.test"), at("10.0.0.33"));
+    for (entry, words) in [
+        (&moved, "the cluster knows it as"),
+        (&mistyped, "no interface of"),
+    ] {
+        let mut hosts = cluster(&file, "abc", "");
+        hosts[2].entry = &entry.hosts[0];
+        check_refused(&hosts, &Intent::default(), words);
+    }
     let refused = |words, change: &dyn Fn(&mut Observed<'_>)| {
         let mut hosts = cluster(&file, "abc", "");
         change(&mut hosts[2]);

@@ -25,6 +25,8 @@ pub(crate) struct PresentConfig {
     manual: BTreeMap<Key, String>,
     /// Whether there are files in `provision.d`.
     pub(crate) has_drop_ins: bool,
+    /// Whether there is a `provision.toml` that `deploy` did not write.
+    pub(crate) is_manual: bool,
     /// Whether the host has any configuration.
     pub(crate) exists: bool,
 }
@@ -61,6 +63,7 @@ impl PresentConfig {
             present.exists = true;
             present.has_drop_ins |= file.path.starts_with(paths::CONFIG_LAYERS);
             let is_manual = !is_from_deploy(&file.text);
+            present.is_manual |= is_manual && file.path == paths::CONFIG_FILE;
             for (key, value) in settings.0 {
                 present.manual.remove(&key);
                 if is_manual {
@@ -91,15 +94,24 @@ impl PresentConfig {
         let (present, wanted) = (self.complete(&self.own), self.complete(wanted));
         let wanted_spec = wanted.spec().ok();
         let keys: BTreeSet<&Key> = present.0.keys().chain(wanted.0.keys()).collect();
+        // Whether the present values below `prefix` would change the wanted configuration.
+        let has_effect = |prefix: &[String]| {
+            let mut reverted = wanted.clone();
+            reverted.0.retain(|key, _| !key.starts_with(prefix));
+            let old = present.0.iter().filter(|(key, _)| key.starts_with(prefix));
+            reverted
+                .0
+                .extend(old.map(|(key, value)| (key.clone(), value.clone())));
+            reverted.spec().ok() != wanted_spec
+        };
         let change = |key: &Key| {
             let (name, old, new) = (key.join("."), present.0.get(key), wanted.0.get(key));
             if old == new || DERIVED_KEYS.contains(&name.as_str()) {
                 return None;
             }
-            let mut reverted = wanted.clone();
-            reverted.0.remove(key);
-            reverted.0.extend(old.map(|old| (key.clone(), old.clone())));
-            (reverted.spec().ok() != wanted_spec).then(|| SettingChange {
+            // In a table such as `retention`, the defaults of some keys depend on the others.
+            let table = &key[..key.len() - 1];
+            (has_effect(key) && (table.len() < 2 || has_effect(table))).then(|| SettingChange {
                 old: show(key, old),
                 new: show(key, new),
                 set_in: self.manual.get(key).cloned(),

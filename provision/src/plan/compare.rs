@@ -61,7 +61,7 @@ impl fmt::Display for Conflict {
             }
             ConflictKind::WithoutData(old) => write!(
                 formatter,
-                "{0} is empty, and this member's data is in {old}. To move it: systemctl stop holdfast.service; mkdir -p {0}; mv {old}/member {0}/ Otherwise correct node.data_dir",
+                "{0} is empty, and this member's data is in {old}. To move it: systemctl stop holdfast.service; mkdir -p {0}; mv {old}/member {0}/ (or correct node.data_dir)",
                 self.path
             ),
             ConflictKind::NotAFile(kind) => {

@@ -32,7 +32,7 @@ pub(crate) fn collect(
     arguments: &[&str],
 ) -> Result<Vec<HostReply>, CommandError> {
     let file = read_file(global, path)?;
-    let mut fleet = Fleet::new(&file, false)?;
+    let mut fleet = Fleet::new(&file, None)?;
     Ok(parallel_map(&mut fleet.hosts, |host| {
         let reply = host
             .probe(&[])

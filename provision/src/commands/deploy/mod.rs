@@ -72,7 +72,7 @@ pub(crate) fn run(
     let file = remote::read_file(global, &arguments.file)?;
     check_names(&file, arguments)?;
     let mut changes = 0;
-    let result = Fleet::connect(&file, output)
+    let result = Fleet::connect(&file, arguments.wait.as_duration(), output)
         .map_err(CommandError::from)
         .and_then(|mut fleet| converge(&mut fleet, arguments, &mut changes, output));
     let Err(CommandError::Deploy(mut error)) = result else {

@@ -16,10 +16,12 @@ use crate::member::parallel_map;
 use crate::output::{Output, PROGRESS_VARIABLE};
 use crate::state::Sha256Hex;
 
-/// The time limit for a script that does little work; it includes the wait in [`LOCK`].
+/// The time limit for a script that does little work, or installs the package.
 const SHORT_LIMIT: Duration = Duration::from_secs(20 * 60);
 /// The time limit for a command that has its own timeouts, and may back up or copy a large database.
 const LONG_LIMIT: Duration = Duration::from_secs(6 * 3600);
+/// How long commands other than `deploy` wait for a step of a running `deploy`.
+pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const INSTALLED_PROVISION: &str = "/usr/bin/provision";
 /// Packages are unpacked here, so that their `provision` can check a host before anything is installed.
 const STAGING_DIR: &str = "/var/cache/holdfast-deploy";
@@ -39,7 +41,7 @@ const LOCK: &str = r#"
     mkdir -p /run/provision; exec 9>/run/provision/deploy.lock;
     if ! flock -n 9; then
         echo "Waiting for a command of another run of provision deploy" >&2;
-        flock -w 900 9 || { echo "another run of provision deploy is still working here" >&2; exit 5; };
+        flock -w "$lock_seconds" 9 || { echo "another run of provision deploy is still working here; try again later, or with a longer --wait" >&2; exit 5; };
     fi;"#;
 const IS_STAGED: &str = r#"if [ -d "$1" ]; then echo yes; fi"#;
 const STAGE_PACKAGE: &str = r#"
@@ -66,8 +68,8 @@ pub(super) struct Fleet<'a> {
 pub(super) struct Remote<'a> {
     pub(super) entry: &'a HostEntry,
     ssh: Ssh,
-    /// Whether scripts wait for those of other runs.
-    is_exclusive: bool,
+    /// How long a script waits for those of other runs; `None` if it only reads, and does not wait.
+    lock_timeout: Option<Duration>,
     /// Identifies the machine until its next boot.
     pub(super) boot: String,
     /// The package for this host, if the file has any.
@@ -104,8 +106,11 @@ pub(crate) fn read_file(
 }
 
 impl<'a> Fleet<'a> {
-    /// Prepares the connections. With `is_exclusive`, the hosts are going to be changed.
-    pub(super) fn new(file: &'a ClusterFile, is_exclusive: bool) -> Result<Fleet<'a>, DeployError> {
+    /// Prepares the connections.
+    pub(super) fn new(
+        file: &'a ClusterFile,
+        lock_timeout: Option<Duration>,
+    ) -> Result<Fleet<'a>, DeployError> {
         let control = ControlDir::create().map_err(|error| {
             DeployError::new(
                 Exit::Failed,
@@ -115,7 +120,7 @@ impl<'a> Fleet<'a> {
         let remote = |(number, entry): (usize, &'a HostEntry)| Remote {
             entry,
             ssh: control.ssh(number, &entry.ssh, file.ssh_config.as_deref()),
-            is_exclusive,
+            lock_timeout,
             boot: String::new(),
             package: None,
             needs_install: false,
@@ -131,11 +136,12 @@ impl<'a> Fleet<'a> {
     /// Logs in to all hosts, and chooses their packages.
     pub(super) fn connect(
         file: &'a ClusterFile,
+        lock_timeout: Duration,
         output: &Output,
     ) -> Result<Fleet<'a>, DeployError> {
         let paths = file.packages.iter();
         let packages = DeployError::collect(paths.map(|path| Package::read(path)))?;
-        let mut fleet = Fleet::new(file, true)?;
+        let mut fleet = Fleet::new(file, Some(lock_timeout))?;
         fleet.on_all("connect", output, |host, progress| {
             progress("logging in");
             host.probe(&packages)
@@ -281,7 +287,11 @@ impl Remote<'_> {
         (input, limit): (Input<'_>, Duration),
         on_line: &mut dyn FnMut(&str, bool),
     ) -> Result<Reply, DeployError> {
-        let script = format!("{}{script}", if self.is_exclusive { LOCK } else { "" });
+        let lock = self
+            .lock_timeout
+            .map(|it| format!("lock_seconds={}; {LOCK}", it.as_secs()));
+        let script = format!("{}{script}", lock.unwrap_or_default());
+        let limit = limit + self.lock_timeout.unwrap_or_default();
         let reply = self.ssh.run((&script, arguments), input, limit, on_line);
         reply.map_err(|why| self.error(Exit::Failed, &why))
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::remote::Fleet;
+use super::remote::{Fleet, LOCK_TIMEOUT};
 use crate::commands::CommandError;
 use crate::deploy::{ClusterFile, HostArgument, PresentConfig, Starter};
 use crate::exit_code::Exit;
@@ -49,7 +49,7 @@ pub(crate) fn text(
     let parse = |starter: &Starter| ClusterFile::parse(Path::new("--hosts"), &starter.text());
     let file = parse(&starter)?;
     if arguments.import {
-        let mut fleet = Fleet::connect(&file, output)?;
+        let mut fleet = Fleet::connect(&file, LOCK_TIMEOUT, output)?;
         let members = fleet.on_all("inspect", output, |host, progress| {
             host.stage_package(progress)?;
             let state = host.inspect(progress)?;

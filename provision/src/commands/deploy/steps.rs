@@ -33,6 +33,7 @@ const INSTALL: &str = r#"
     apt-get install --yes --reinstall --allow-downgrades --no-install-recommends --no-remove
         -o DPkg::Lock::Timeout=600 "$1/holdfast.deb" >"$1/log" 2>&1 || { cat "$1/log" >&2; exit 1; }"#;
 const MOVE_ASIDE: &str = r#"if [ -e "$1" ]; then mv -T "$1" "$1.orig-$(date +%s)"; fi"#;
+const KEEP_COPY: &str = r#"cp -p "$1" "$1.orig-$(date +%s)""#;
 const MOVE_DROP_INS_ASIDE: &str = r#"
     for file in "$1"/*.toml; do if [ -e "$file" ]; then mv "$file" "$file.orig-$(date +%s)"; fi; done"#;
 const WRITE_CA: &str = r#"
@@ -66,6 +67,11 @@ impl Executor<'_> {
             (true, false) => ", restart the member",
             (true, true) => ", hand leadership over, restart the member",
         };
+        let apply = if host.has_manual_config {
+            format!("replace provision.toml, keeping a copy{restart}")
+        } else {
+            format!("apply the configuration{restart}")
+        };
         let (phase, text) = match action {
             Action::Check => ("check", "check the host and its network to the others"),
             Action::Install => ("package", &*format!("install version {version}")),
@@ -81,9 +87,7 @@ impl Executor<'_> {
                 let signer = self.hosts[*signer].name();
                 ("pki", &*format!("get certificates from {signer}"))
             }
-            Action::Bootstrap if host.state.member.is_some() => {
-                ("config", &*format!("apply the configuration{restart}"))
-            }
+            Action::Bootstrap if host.state.member.is_some() => ("config", &*apply),
             Action::Bootstrap if host.state.has_data => ("start", "start the member"),
             Action::Bootstrap => ("start", "start as a first member, with its timers"),
             Action::RemoveLost(name) => ("members", &*format!("remove the lost member {name}")),
@@ -94,7 +98,7 @@ impl Executor<'_> {
             ),
             Action::Join | Action::Replace => ("members", "join as a learner, then vote"),
             Action::Upgrade => ("upgrade", &*format!("restart with version {version}")),
-            Action::Apply { .. } => ("config", &*format!("apply the configuration{restart}")),
+            Action::Apply { .. } => ("config", &*apply),
         };
         (phase, text.to_owned())
     }
@@ -170,6 +174,9 @@ impl Executor<'_> {
         let state = &self.hosts[index].state;
         let checked = (!state.has_data || state.member.is_some()).then_some("--checked");
         let configure = |line: &[&str]| {
+            if self.hosts[index].has_manual_config && overwrite.is_none() {
+                remote.script((KEEP_COPY, &[paths::CONFIG_FILE]), Input::None, progress)?;
+            }
             staged(&[line, overwrite.as_slice()].concat())?;
             move_drop_ins_aside()
         };

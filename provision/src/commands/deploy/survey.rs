@@ -68,6 +68,7 @@ fn observe_host<'a>(
         entry,
         present: present.spec(),
         changes: present.changes(&entry.settings),
+        has_manual_config: present.is_manual,
         has_package: host.package.is_some(),
         needs_install: host.needs_install,
         needs_apply: plan.exit == Exit::ChangesPending || present.has_drop_ins,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::remote::{Fleet, Progress, Remote, read_file};
+use super::remote::{Fleet, LOCK_TIMEOUT, Progress, Remote, read_file};
 use super::steps::show;
 use crate::clock::{self, Deadline};
 use crate::commands::CommandError;
@@ -31,7 +31,7 @@ pub(crate) fn run(
         packages: Vec::new(),
         ..read_file(global, path)?
     };
-    let mut fleet = Fleet::connect(&file, output)?;
+    let mut fleet = Fleet::connect(&file, LOCK_TIMEOUT, output)?;
     let states = fleet.on_all("inspect", output, |host, progress| host.inspect(progress))?;
     let mut hosts: Vec<(&mut Remote<'_>, HostState)> = fleet.hosts.iter_mut().zip(states).collect();
     let health = hosts.iter().map(|(host, state)| match unhealthy(state) {
