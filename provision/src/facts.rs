@@ -1,6 +1,7 @@
 //! The present state of the host or directory tree being provisioned, as far as the plan depends on it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use crate::host::{Entry, Host, HostError, ServiceIds, Target, UnitFacts};
 use crate::paths;
@@ -20,6 +21,8 @@ pub(crate) struct Facts {
     /// The old data directory, if it still holds the member's data and the server is about to start in a different,
     /// empty directory.
     pub(crate) abandoned_data_dir: Option<String>,
+    /// Likewise for the log: its old directory, and the new one that has no log.
+    pub(crate) abandoned_wal_dir: Option<(String, String)>,
 }
 
 /// Why the facts could not be gathered.
@@ -59,11 +62,10 @@ impl Facts {
         // A host that joins as a new member is meant to start without its old data, so that data does not count as
         // abandoned.
         let record = state.cluster.as_ref();
-        let abandoned_data_dir = if record.is_some_and(|record| record.stage == Stage::Joining) {
-            None
-        } else {
-            find_abandoned_data(host, desired, &entries)
-        };
+        let is_joining = record.is_some_and(|record| record.stage == Stage::Joining);
+        let abandoned_data_dir =
+            find_abandoned_data(host, desired, &entries).filter(|_| !is_joining);
+        let abandoned_wal_dir = find_abandoned_log(host, desired, &entries).filter(|_| !is_joining);
         Ok(Facts {
             target: host.target().clone(),
             can_set_owners: host.can_set_owners(),
@@ -72,6 +74,7 @@ impl Facts {
             units,
             state,
             abandoned_data_dir,
+            abandoned_wal_dir,
         })
     }
 
@@ -105,7 +108,8 @@ fn find_abandoned_data(
     let Entry::File { content, .. } = entries.get(paths::ENVIRONMENT_FILE)? else {
         return None;
     };
-    let old = data_dir(&String::from_utf8_lossy(content)).filter(|old| old != new)?;
+    let old =
+        variable(&String::from_utf8_lossy(content), "ETCD_DATA_DIR").filter(|old| old != new)?;
     // Data on a dead disk, which cannot be read, does not count.
     let has_member = |dir: &str| {
         let member = host.entry(&format!("{dir}/member"));
@@ -114,10 +118,50 @@ fn find_abandoned_data(
     (has_member(&old) && !has_member(new)).then_some(old)
 }
 
-/// The data directory in the server's environment file.
-fn data_dir(environment: &str) -> Option<String> {
+/// Finds a log that the server would leave behind, although it keeps its database. The server would not start.
+fn find_abandoned_log(
+    host: &dyn Host,
+    desired: &DesiredState,
+    entries: &BTreeMap<String, Entry>,
+) -> Option<(String, String)> {
+    let Entry::File { content, .. } = entries.get(paths::ENVIRONMENT_FILE)? else {
+        return None;
+    };
+    let mut files = desired.files.iter();
+    let wanted = files.find(|file| file.path == paths::ENVIRONMENT_FILE)?;
+    let wal_dir = |environment: &str| {
+        let inside = || {
+            Some(format!(
+                "{}/member/wal",
+                variable(environment, "ETCD_DATA_DIR")?
+            ))
+        };
+        variable(environment, "ETCD_WAL_DIR").or_else(inside)
+    };
+    let (old, new) = (
+        wal_dir(&String::from_utf8_lossy(content))?,
+        wal_dir(&wanted.content)?,
+    );
+    let root = match host.target() {
+        Target::Live => Path::new("/"),
+        Target::Tree(root) => root,
+    };
+    let has_log = |dir: &str| {
+        let names = std::fs::read_dir(root.join(dir.trim_start_matches('/')));
+        let mut names = names.into_iter().flatten().flatten();
+        names.any(|entry| entry.path().extension() == Some("wal".as_ref()))
+    };
+    let has_database = root
+        .join(desired.data_dir.trim_start_matches('/'))
+        .join("member")
+        .exists();
+    (old != new && has_database && has_log(&old) && !has_log(&new)).then_some((old, new))
+}
+
+/// The value of a variable in the server's environment file.
+fn variable(environment: &str, name: &str) -> Option<String> {
     let mut lines = environment.lines();
-    let value = lines.find_map(|line| line.strip_prefix("ETCD_DATA_DIR="))?;
+    let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='))?;
     Some(value.trim_matches('"').to_owned())
 }
 

@@ -188,3 +188,38 @@ fn full_disk_rolls_back_and_rerun_succeeds() {
     }
     assert!(failures > 3, "{failures}");
 }
+
+#[test]
+fn new_wal_dir_is_refused_until_the_log_is_moved() {
+    require!("systemd-sysusers", "systemctl");
+    let tree = tree();
+    let path = |relative: &str| tree.path().join(relative);
+    let run = |command: &str| {
+        let mut provision = Command::new(env!("CARGO_BIN_EXE_provision"));
+        let output = provision
+            .arg("--root")
+            .arg(tree.path())
+            .arg(command)
+            .output();
+        let output = output.expect("it can be run");
+        (
+            output.status.code(),
+            String::from_utf8_lossy(&output.stdout).into_owned(),
+        )
+    };
+    assert_eq!(run("apply").0, Some(0));
+    let log = path("var/lib/holdfast/member/wal/0-0.wal");
+    std::fs::create_dir_all(log.parent().expect("a directory")).expect("directory");
+    std::fs::write(&log, "").expect("log");
+    let config = "[node]\nwal_dir = \"/srv/wal\"\n";
+    std::fs::write(path("etc/holdfast/provision.toml"), config).expect("configuration");
+    std::fs::create_dir_all(path("srv/wal")).expect("directory");
+    let (code, text) = run("apply");
+    assert_eq!(code, Some(4), "{text}");
+    assert!(
+        text.contains("mv /var/lib/holdfast/member/wal/*.wal /srv/wal/"),
+        "{text}"
+    );
+    std::fs::rename(&log, path("srv/wal/0-0.wal")).expect("moved");
+    assert_eq!(run("apply").0, Some(0));
+}

@@ -74,6 +74,7 @@ pub(crate) enum Action {
     Join,
     /// Like `Join`, but moves old data aside.
     Replace,
+    /// Try the server of the package, and install the package if the member is healthy with it.
     Upgrade,
     /// With `now`, without the cluster's lock.
     Apply {
@@ -331,8 +332,10 @@ impl<'a> Planner<'a> {
         let needed = quorum(size.unwrap_or(1).min(all.len()));
         let stopped = self.select(|it| self.keeps_data(it) && it.state.running_version.is_none());
         if with_data.is_empty() {
-            self.problems.push("the hosts were members, but none has its data; mount their disks, or restore a backup with provision restore".to_owned());
-        } else if with_data.len() < needed || stopped.is_empty() {
+            self.problems.push("the hosts were members, but none has its data; mount their disks, or restore a backup with provision restore. To start empty, reinstall the hosts and add --recreate".to_owned());
+        } else if with_data.len() >= needed && stopped.is_empty() {
+            self.problems.push("the servers run, but none responds with a leader; see provision status --cluster, and journalctl -u holdfast on the hosts".to_owned());
+        } else if with_data.len() < needed {
             let names = with_data.iter().map(|host| self.hosts[*host].name());
             self.problems.push(format!(
                 "the cluster has no quorum; hosts with data: {}. See provision status --cluster. If most members are lost for good, run provision recover-quorum on one of these hosts, then deploy again",
@@ -430,6 +433,12 @@ impl<'a> Planner<'a> {
                 ));
             }
         }
+        let is_unknown = |name: &&String| !members.iter().any(|member| member.label() == *name);
+        for name in self.intent.remove.iter().filter(is_unknown) {
+            self.plan.notes.push(format!(
+                "{name} is not a member, so there is nothing to remove"
+            ));
+        }
         surplus
     }
 
@@ -450,6 +459,13 @@ impl<'a> Planner<'a> {
         };
         let (healthy_surplus, dead_surplus): (Vec<_>, Vec<_>) = (self.surplus(members).into_iter())
             .partition(|member| member.is_serving && !member.is_learner);
+        for host in serving.iter().map(|host| &hosts[*host]) {
+            if self.is_replaced(host) {
+                self.plan
+                    .notes
+                    .push(format!("{} is healthy, so it is not replaced", host.name()));
+            }
+        }
         let is_full = members.iter().any(|member| member.is_out_of_space);
 
         // The disk probes would slow down a quorum if they ran on all members at once.
@@ -503,7 +519,6 @@ impl<'a> Planner<'a> {
         for &index in members {
             let host = &self.hosts[index];
             if needs_upgrade(host) && !is_full {
-                self.install(&[index]);
                 self.together(Action::Upgrade, &[index]);
             }
             if host.state.stage() != Some(Stage::Member) && !is_full {

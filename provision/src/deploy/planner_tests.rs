@@ -161,7 +161,7 @@ fn upgrade_and_settings_roll_with_leader_last() {
     }
     check(
         &hosts,
-        "Install(a) Upgrade(a) Apply(a) Install(c) Upgrade(c) Apply(c) Install(b) Upgrade(b) Apply(b)",
+        "Upgrade(a) Apply(a) Upgrade(c) Apply(c) Upgrade(b) Apply(b)",
     );
 }
 

@@ -164,6 +164,9 @@ impl PlanBuilder<'_> {
         if let Some(old) = &self.facts.abandoned_data_dir {
             self.conflict(&desired.data_dir, ConflictKind::WithoutData(old.clone()));
         }
+        if let Some((old, new)) = &self.facts.abandoned_wal_dir {
+            self.conflict(new, ConflictKind::WithoutLog(old.clone()));
+        }
     }
 
     fn not_a_dir(&mut self, path: &str, kind: &str) {

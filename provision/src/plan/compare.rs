@@ -39,6 +39,8 @@ pub(crate) enum ConflictKind {
     /// The configured data directory is empty, and the member's data is in the directory that this variant names, so
     /// the server would start without its data. This conflict cannot be overridden.
     WithoutData(String),
+    /// Like `WithoutData`, for the directory of the log.
+    WithoutLog(String),
 }
 
 impl Conflict {
@@ -62,6 +64,11 @@ impl fmt::Display for Conflict {
             ConflictKind::WithoutData(old) => write!(
                 formatter,
                 "{0} is empty, and this member's data is in {old}. To move it: systemctl stop holdfast.service; mkdir -p {0}; mv {old}/member {0}/ (or correct node.data_dir)",
+                self.path
+            ),
+            ConflictKind::WithoutLog(old) => write!(
+                formatter,
+                "{0} has no log, and this member's log is in {old}. To move it: systemctl stop holdfast.service; mkdir -p {0}; mv {old}/*.wal {0}/ (or correct node.wal_dir)",
                 self.path
             ),
             ConflictKind::NotAFile(kind) => {

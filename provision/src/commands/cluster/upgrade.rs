@@ -80,6 +80,12 @@ pub(crate) fn run(
         return end_trial(global, arguments.plan, &spec, &new, output);
     }
     if new.hash == old.hash {
+        // The unit may run a stored copy of the binary that is installed by now.
+        let is_pinned = std::path::Path::new(paths::PROGRAM_DROP_IN).exists();
+        if is_pinned && new.path == installed && !arguments.plan {
+            let _host = lock_host(global)?;
+            new.select()?;
+        }
         // An interrupted run may have stopped before it reloaded systemd, so reload now if necessary.
         let mut host = RealHost::open(None)?;
         if host.unit(SERVER_UNIT)?.needs_reload && !arguments.plan {

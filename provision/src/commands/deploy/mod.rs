@@ -59,6 +59,9 @@ pub(crate) struct DeployArguments {
     /// Try a version again that was rolled back before
     #[arg(long)]
     again: bool,
+    /// How long a new version may take to become healthy on a host before it is rolled back
+    #[arg(long, value_name = "TIME", default_value = "10m")]
+    trial: TimeSpan,
     /// How long each step waits for the cluster's lock and for healthy members
     #[arg(long, value_name = "TIME", default_value = "5m")]
     wait: TimeSpan,
@@ -83,7 +86,8 @@ pub(crate) fn run(
     } else {
         error.exit = Exit::PartlyDone;
         let path = file.path.display();
-        let next = format!("To resume from here, run it again: provision deploy {path}");
+        let next =
+            format!("Once the cause is fixed, this resumes from here: provision deploy {path}");
         error.problems.push(next);
     }
     Err(error.into())
@@ -155,8 +159,11 @@ fn converge(
         }
         summary::show_settings(&hosts, output);
         for step in &plan.steps {
-            *changes += usize::from(step.action != Action::Check);
-            executor.execute(step)?;
+            let result = executor.execute(step);
+            let is_refused = |error: &DeployError| error.exit == Exit::RefusedForSafety;
+            let is_unchanged = step.hosts.len() == 1 && result.as_ref().is_err_and(is_refused);
+            *changes += usize::from(step.action != Action::Check && !is_unchanged);
+            result?;
         }
         previous = plan.steps;
     }

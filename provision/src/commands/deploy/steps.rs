@@ -62,7 +62,10 @@ impl Executor<'_> {
         let host = &self.hosts[index];
         let package = self.fleet.hosts[index].package.as_ref();
         let version = package.map_or("", |package| &package.version);
-        let restart = match (host.needs_restart, host.state.is_leader()) {
+        let restart = match (
+            host.needs_restart,
+            host.state.is_leader() && self.hosts.len() > 1,
+        ) {
             (false, _) => "",
             (true, false) => ", restart the member",
             (true, true) => ", hand leadership over, restart the member",
@@ -97,7 +100,13 @@ impl Executor<'_> {
                 "move the data aside, join as a learner, then vote",
             ),
             Action::Join | Action::Replace => ("members", "join as a learner, then vote"),
-            Action::Upgrade => ("upgrade", &*format!("restart with version {version}")),
+            Action::Upgrade => (
+                "upgrade",
+                &*format!(
+                    "restart with version {version}; roll back unless healthy within {}",
+                    self.arguments.trial
+                ),
+            ),
             Action::Apply { .. } => ("config", &*apply),
         };
         (phase, text.to_owned())
@@ -224,10 +233,19 @@ impl Executor<'_> {
                 move_drop_ins_aside()?;
             }
             Action::Upgrade => {
-                as_configured(
-                    &["upgrade", "--rolling", &wait],
-                    arguments.again.then_some("--again"),
-                )?;
+                // The package is installed last, so that a restart never starts a server that has not been tried.
+                let staged = remote.staged_package();
+                let root = staged.as_ref().map(|dir| format!("{dir}/root"));
+                let server = format!("{}{}", root.unwrap_or_default(), paths::SERVER_BINARY);
+                let trial = format!("--trial={}", arguments.trial);
+                let line = ["upgrade", &server, "--rolling", &wait, &trial];
+                as_configured(&line, arguments.again.then_some("--again"))
+                    .map_err(suggest_old_package)?;
+                if let Some(dir) = staged {
+                    remote.script((INSTALL, &[&dir]), Input::None, progress)?;
+                    // Points the unit to the installed binary, without a restart.
+                    as_configured(&["upgrade"], None)?;
+                }
             }
         }
         Ok(Vec::new())
@@ -442,4 +460,15 @@ fn finding_text(event: &Value) -> Option<String> {
         text("threshold")?,
         text("fix")?
     ))
+}
+
+fn suggest_old_package(mut error: DeployError) -> DeployError {
+    if matches!(
+        error.exit,
+        Exit::VerificationFailed | Exit::RefusedForSafety
+    ) {
+        let text = "To keep the previous version, name its package in deploy.packages.";
+        error.problems.push(text.to_owned());
+    }
+    error
 }

@@ -78,6 +78,12 @@ pub(super) fn finish(
     } = *executor;
     let cluster_id = hosts[0].state.member.as_ref().map(|it| &*it.cluster_id);
     let cluster_id = cluster_id.unwrap_or_default();
+    if let Some(old) = secrets.cluster_id()?.filter(|old| old != cluster_id) {
+        let text = format!(
+            "the cluster's id was {old} and is {cluster_id} now: it was restored or created again"
+        );
+        output.log(StepStatus::Warning, "cluster", &text, json!({}));
+    }
     secrets.save_cluster_id(cluster_id)?;
     let tls = &hosts[0].entry.spec.tls;
     if let Some(signer) = plan.signer {
