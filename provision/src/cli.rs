@@ -8,7 +8,7 @@ use crate::commands::shared::arguments::{
     ApplyArguments, BootstrapArguments, GlobalArguments, JoinArguments, MembersArguments,
     PlanArguments, RenderArguments, ReplaceArguments,
 };
-use crate::commands::{adopt, backup, cluster, defrag, deploy, host, pki};
+use crate::commands::{adopt, backup, cluster, defrag, deploy, host, pki, remote};
 use crate::exit_code::Exit;
 use crate::output::{Output, print_clap_error};
 
@@ -34,7 +34,7 @@ struct CommandLine {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Print a commented configuration with the defaults of a profile, or the file of a whole cluster
-    InitConfig(deploy::starter::StarterArguments),
+    InitConfig(remote::starter::StarterArguments),
     /// Set up or change a whole cluster over ssh, from one file
     Deploy(deploy::DeployArguments),
     /// Print this host's state for provision deploy

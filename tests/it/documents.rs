@@ -90,6 +90,7 @@ const OFFLINE_COMMANDS: &[&str] = &[
 
 /// System programs that commands may call; their arguments are not checked.
 const SYSTEM_PROGRAMS: &[&str] = &[
+    ".",
     "apt",
     "cat",
     "curl",
@@ -435,6 +436,24 @@ fn documented_configurations_are_accepted() {
     for page in pages() {
         for block in page.blocks.iter().filter(|block| block.language == "toml") {
             let root = tempfile::tempdir().expect("a temporary directory");
+            if block.text.contains("[[hosts]]") {
+                // The name is checked after the file, and before any host is contacted.
+                let file = root.path().join("cluster.toml");
+                fs::write(&file, &block.text).expect("written");
+                let mut deploy = Command::new(tools::provision());
+                let output = deploy
+                    .args(["deploy", "--replace=absent"])
+                    .arg(file)
+                    .output();
+                let errors = String::from_utf8(output.expect("it can be run").stderr);
+                let errors = errors.expect("text");
+                assert!(
+                    errors.contains("has no such host"),
+                    "{}: {errors}",
+                    page.path.display()
+                );
+                continue;
+            }
             let of_host = root.path().join("etc/holdfast/provision.d");
             fs::create_dir_all(&of_host).expect("made");
             fs::write(of_host.join("50-page.toml"), &block.text).expect("written");

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::common::remote_of;
 use super::point_in_time::{BackupSelection, Recovery};
 use crate::commands::CommandError;
-use crate::commands::deploy::all_hosts::{self, ClusterArgument};
+use crate::commands::remote::all_hosts::{self, ClusterArgument};
 use crate::commands::shared::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
 use crate::commands::shared::report::pluralize;
 use crate::exit_code::Exit;

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::clock::{self, Deadline};
 use crate::commands::CommandError;
-use crate::commands::deploy::{self, all_hosts::ClusterArgument};
+use crate::commands::remote::{self, all_hosts::ClusterArgument};
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::confirm::reject_root_flag;
 use crate::commands::shared::maintenance_lock::wait_for_maintenance_lock;
@@ -61,7 +61,7 @@ pub(crate) fn run(
         let wait = arguments.wait.to_string();
         let mut line = vec![PHASE, "--wait", &wait, "--reboot", reboot.get_name()];
         line.extend(arguments.plan.then_some("--plan"));
-        return deploy::update_os::run(global, file, (&line, arguments.plan), output);
+        return remote::update_os::run(global, file, (&line, arguments.plan), output);
     }
     if !apt::is_installed() {
         return Err(OsUpdateError::NoApt.into());

@@ -1,13 +1,9 @@
 //! `provision deploy`: makes the hosts of a cluster's file match it, by running their own commands over ssh.
 
-pub(crate) mod all_hosts;
 pub(crate) mod inspect;
-mod remote;
-pub(crate) mod starter;
 mod steps;
 mod summary;
 mod survey;
-pub(crate) mod update_os;
 
 use std::path::PathBuf;
 
@@ -15,12 +11,12 @@ use clap::Args;
 
 use crate::clock;
 use crate::commands::CommandError;
+use crate::commands::remote::fleet::{Fleet, read_file};
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::deploy::{self, Action, ClusterFile, DeployError, Intent, SecretsDir};
 use crate::exit_code::Exit;
 use crate::output::Output;
 use crate::spec::TimeSpan;
-use remote::Fleet;
 use steps::Executor;
 
 /// How often the hosts are inspected and changed in one run. The longest run starts or adopts members, changes
@@ -72,7 +68,7 @@ pub(crate) fn run(
     arguments: &DeployArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let file = remote::read_file(global, &arguments.file)?;
+    let file = read_file(global, &arguments.file)?;
     check_names(&file, arguments)?;
     let mut changes = 0;
     let result = Fleet::connect(&file, arguments.wait.as_duration(), output)

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::DeployArguments;
-use super::remote::{Fleet, Outcome, Progress, Remote};
 use crate::clock::{self, Deadline};
+use crate::commands::remote::fleet::{Fleet, Outcome, Progress, Remote, show};
 use crate::deploy::{Action, DeployError, Input, Observed, SecretsDir, Step};
 use crate::exit_code::Exit;
 use crate::member::parallel_map;
-use crate::output::{Output, StepLine, StepStatus};
+use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::pki::{CertDir, CertificateAuthority};
 use crate::spec::{CheckId, Profile};
@@ -431,23 +431,6 @@ impl Executor<'_> {
         );
         Ok(())
     }
-}
-
-/// Prints a line about the host `name`.
-pub(super) fn show(
-    output: &Output,
-    status: StepStatus,
-    name: &str,
-    (phase, text): (&str, &str),
-    elapsed: Option<Duration>,
-) {
-    output.step(&StepLine {
-        status,
-        phase,
-        detail: &format!("{name}: {text}"),
-        elapsed,
-        facts: json!({ "host": name }),
-    });
 }
 
 /// A finding of `provision check`, with its advice.

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::steps::{Executor, show};
+use super::steps::Executor;
 use crate::commands::CommandError;
+use crate::commands::remote::fleet::show;
 use crate::commands::shared::report::pluralize;
 use crate::deploy::{DeployPlan, Observed, SettingChange};
 use crate::exit_code::Exit;

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::remote::{Fleet, Progress, Remote};
+use crate::commands::remote::fleet::{Fleet, Progress, Remote};
 use crate::deploy::{DeployError, Input, Observed, PresentConfig};
 use crate::exit_code::Exit;
 use crate::output::Output;

@@ -1,7 +1,7 @@
 //! `provision init-config`: a commented configuration to start from.
 
 use crate::commands::CommandError;
-use crate::commands::deploy::starter::{self, StarterArguments};
+use crate::commands::remote::starter::{self, StarterArguments};
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::exit_code::Exit;
 use crate::output::Output;

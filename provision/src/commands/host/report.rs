@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::clock;
 use crate::commands::CommandError;
-use crate::commands::deploy::all_hosts::{self, ClusterArgument};
+use crate::commands::remote::all_hosts::{self, ClusterArgument};
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::confirm::reject_root_flag;
 use crate::exit_code::Exit;

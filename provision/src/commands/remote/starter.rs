@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::remote::{Fleet, LOCK_TIMEOUT};
+use super::fleet::{Fleet, LOCK_TIMEOUT};
 use crate::commands::CommandError;
 use crate::deploy::{ClusterFile, HostArgument, PresentConfig, Starter};
 use crate::exit_code::Exit;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::remote::{Fleet, exit_for, read_file};
+use super::fleet::{Fleet, exit_for, read_file};
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::deploy::{DeployError, Reply};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
@@ -13,7 +13,7 @@ use crate::deploy::{
 };
 use crate::exit_code::Exit;
 use crate::member::parallel_map;
-use crate::output::{Output, PROGRESS_VARIABLE};
+use crate::output::{Output, PROGRESS_VARIABLE, StepLine, StepStatus};
 use crate::state::Sha256Hex;
 
 /// The time limit for a script that does little work, or installs the package.
@@ -21,7 +21,7 @@ const SHORT_LIMIT: Duration = Duration::from_secs(20 * 60);
 /// The time limit for a command that has its own timeouts, and may back up or copy a large database.
 const LONG_LIMIT: Duration = Duration::from_secs(6 * 3600);
 /// How long commands other than `deploy` wait for a step of a running `deploy`.
-pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const INSTALLED_PROVISION: &str = "/usr/bin/provision";
 /// Packages are unpacked here, so that their `provision` can check a host before anything is installed.
 const STAGING_DIR: &str = "/var/cache/holdfast-deploy";
@@ -57,40 +57,40 @@ const REMOVE_STAGED: &str = r#"rm -rf "$1""#;
 const RUN: &str = r#"exec env "$@""#;
 
 /// The hosts of a file, in its order.
-pub(super) struct Fleet<'a> {
-    pub(super) file: &'a ClusterFile,
-    pub(super) hosts: Vec<Remote<'a>>,
+pub(crate) struct Fleet<'a> {
+    pub(crate) file: &'a ClusterFile,
+    pub(crate) hosts: Vec<Remote<'a>>,
     /// Dropped after the connections.
     _control: ControlDir,
 }
 
 /// A host on which commands run as root.
-pub(super) struct Remote<'a> {
-    pub(super) entry: &'a HostEntry,
+pub(crate) struct Remote<'a> {
+    pub(crate) entry: &'a HostEntry,
     ssh: Ssh,
     /// How long a script waits for those of other runs; `None` if it only reads, and does not wait.
     lock_timeout: Option<Duration>,
     /// Identifies the machine until its next boot.
-    pub(super) boot: String,
+    pub(crate) boot: String,
     /// The package for this host, if the file has any.
-    pub(super) package: Option<Package>,
-    pub(super) needs_install: bool,
+    pub(crate) package: Option<Package>,
+    pub(crate) needs_install: bool,
     /// The staged configuration.
     config: Option<String>,
 }
 
 /// The output of a `provision --json` command.
 #[derive(Clone, Debug)]
-pub(super) struct Outcome {
-    pub(super) exit: Exit,
-    pub(super) events: Vec<Value>,
-    pub(super) result: Value,
+pub(crate) struct Outcome {
+    pub(crate) exit: Exit,
+    pub(crate) events: Vec<Value>,
+    pub(crate) result: Value,
     /// Why the command failed.
-    pub(super) error: String,
+    pub(crate) error: String,
 }
 
 /// Receives the progress of a command.
-pub(super) type Progress<'a> = &'a dyn Fn(&str);
+pub(crate) type Progress<'a> = &'a dyn Fn(&str);
 
 /// Reads a cluster's file.
 pub(crate) fn read_file(
@@ -107,7 +107,7 @@ pub(crate) fn read_file(
 
 impl<'a> Fleet<'a> {
     /// Prepares the connections.
-    pub(super) fn new(
+    pub(crate) fn new(
         file: &'a ClusterFile,
         lock_timeout: Option<Duration>,
     ) -> Result<Fleet<'a>, DeployError> {
@@ -134,7 +134,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// Logs in to all hosts, and chooses their packages.
-    pub(super) fn connect(
+    pub(crate) fn connect(
         file: &'a ClusterFile,
         lock_timeout: Duration,
         output: &Output,
@@ -162,7 +162,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// Runs `work` for all hosts in parallel, and reports every host on which it fails.
-    pub(super) fn on_all<T: Send>(
+    pub(crate) fn on_all<T: Send>(
         &mut self,
         phase: &str,
         output: &Output,
@@ -176,7 +176,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// Removes the unpacked packages. A failed run leaves them for the next one.
-    pub(super) fn remove_staged_files(&self) {
+    pub(crate) fn remove_staged_files(&self) {
         parallel_map(&self.hosts, |host| {
             // The files are only a cache.
             let _ = host.script((REMOVE_STAGED, &[STAGING_DIR]), Input::None, &|_| {});
@@ -185,12 +185,12 @@ impl<'a> Fleet<'a> {
 }
 
 impl Remote<'_> {
-    pub(super) fn error(&self, exit: Exit, problem: &str) -> DeployError {
+    pub(crate) fn error(&self, exit: Exit, problem: &str) -> DeployError {
         DeployError::on(&self.entry.name, exit, problem)
     }
 
     /// Logs in, and verifies that `provision` can run as root.
-    pub(super) fn probe(&mut self, packages: &[Package]) -> Result<(), DeployError> {
+    pub(crate) fn probe(&mut self, packages: &[Package]) -> Result<(), DeployError> {
         self.ssh.use_sudo = false;
         let reply = self
             .ssh
@@ -235,23 +235,23 @@ impl Remote<'_> {
     }
 
     /// Probes the host again, which may have rebooted or got its package.
-    pub(super) fn refresh(&mut self) -> Result<(), DeployError> {
+    pub(crate) fn refresh(&mut self) -> Result<(), DeployError> {
         let packages = Vec::from_iter(self.package.clone());
         self.probe(&packages)
     }
 
-    pub(super) fn disconnect(&self) {
+    pub(crate) fn disconnect(&self) {
         self.ssh.disconnect();
     }
 
     /// The directory of the unpacked package, while that is not installed.
-    pub(super) fn staged_package(&self) -> Option<String> {
+    pub(crate) fn staged_package(&self) -> Option<String> {
         let package = self.package.as_ref().filter(|_| self.needs_install)?;
         Some(format!("{STAGING_DIR}/{}", &package.sha256.as_str()[..16]))
     }
 
     /// Copies the package to the host and unpacks it, unless it is installed or was copied before.
-    pub(super) fn stage_package(&self, progress: Progress<'_>) -> Result<(), DeployError> {
+    pub(crate) fn stage_package(&self, progress: Progress<'_>) -> Result<(), DeployError> {
         let (Some(package), Some(dir)) = (&self.package, self.staged_package()) else {
             return Ok(());
         };
@@ -267,7 +267,7 @@ impl Remote<'_> {
     }
 
     /// Copies a configuration to the host's `/run`, for [`Remote::provision`].
-    pub(super) fn stage_config(&mut self, text: &str) -> Result<(), DeployError> {
+    pub(crate) fn stage_config(&mut self, text: &str) -> Result<(), DeployError> {
         let hash = Sha256Hex::of(text.as_bytes());
         let path = format!("/run/provision/deploy-{}.toml", &hash.as_str()[..16]);
         if self.config.as_ref() != Some(&path) {
@@ -297,7 +297,7 @@ impl Remote<'_> {
     }
 
     /// Runs a script that must succeed, and returns its standard output, which is never shown.
-    pub(super) fn script(
+    pub(crate) fn script(
         &self,
         script: (&str, &[&str]),
         input: Input<'_>,
@@ -315,19 +315,19 @@ impl Remote<'_> {
     }
 
     /// The `provision` of the package that the host is going to have.
-    pub(super) fn program(&self) -> String {
+    pub(crate) fn program(&self) -> String {
         let root = self.staged_package().map(|dir| format!("{dir}/root"));
         format!("{}{INSTALLED_PROVISION}", root.unwrap_or_default())
     }
 
     /// Runs `provision` with its usual output.
-    pub(super) fn provision_text(&self, arguments: &[&str]) -> Result<Reply, DeployError> {
+    pub(crate) fn provision_text(&self, arguments: &[&str]) -> Result<Reply, DeployError> {
         let line = [&[INSTALLED_PROVISION], arguments].concat();
         self.run((RUN, &line), (Input::None, SHORT_LIMIT), &mut |_, _| {})
     }
 
     /// Runs `provision --json` with the staged configuration, if there is one.
-    pub(super) fn provision(
+    pub(crate) fn provision(
         &self,
         arguments: &[&str],
         input: Input<'_>,
@@ -339,7 +339,7 @@ impl Remote<'_> {
     }
 
     /// Runs `provision --json` with the host's present configuration.
-    pub(super) fn provision_as_configured(
+    pub(crate) fn provision_as_configured(
         &self,
         arguments: &[&str],
         input: Input<'_>,
@@ -370,14 +370,14 @@ impl Remote<'_> {
     }
 
     /// The outcome, if the command succeeded.
-    pub(super) fn require(&self, outcome: Outcome) -> Result<Outcome, DeployError> {
+    pub(crate) fn require(&self, outcome: Outcome) -> Result<Outcome, DeployError> {
         match outcome.exit {
             Exit::Done => Ok(outcome),
             exit => Err(self.error(exit, &outcome.error)),
         }
     }
 
-    pub(super) fn inspect(&self, progress: Progress<'_>) -> Result<HostState, DeployError> {
+    pub(crate) fn inspect(&self, progress: Progress<'_>) -> Result<HostState, DeployError> {
         let outcome = self.provision(&["inspect"], Input::None, progress)?;
         let is_unknown = outcome.error.contains("unrecognized subcommand");
         let state = if is_unknown {
@@ -395,7 +395,7 @@ impl Remote<'_> {
     }
 }
 
-pub(super) fn exit_for(code: i32) -> Exit {
+pub(crate) fn exit_for(code: i32) -> Exit {
     let mut known = Exit::ALL.into_iter();
     known
         .find(|exit| i32::from(exit.code()) == code)
@@ -412,4 +412,21 @@ fn failure_text(reply: &Reply) -> String {
         reply.code,
         last.join("\n")
     )
+}
+
+/// Prints a line about the host `name`.
+pub(crate) fn show(
+    output: &Output,
+    status: StepStatus,
+    name: &str,
+    (phase, text): (&str, &str),
+    elapsed: Option<Duration>,
+) {
+    output.step(&StepLine {
+        status,
+        phase,
+        detail: &format!("{name}: {text}"),
+        elapsed,
+        facts: json!({ "host": name }),
+    });
 }

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::remote::{Fleet, LOCK_TIMEOUT, Progress, Remote, read_file};
-use super::steps::show;
+use super::fleet::{Fleet, LOCK_TIMEOUT, Progress, Remote, read_file, show};
 use crate::clock::{self, Deadline};
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
