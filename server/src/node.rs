@@ -3,6 +3,7 @@
 //! | thread          | owns                                        | sends to        |
 //! |-----------------|---------------------------------------------|-----------------|
 //! | `raft_thread`   | consensus, the write-ahead log              | `apply_thread`  |
+//! | `raft-standby`  | consensus, while a write to the log is slow | `apply_thread`  |
 //! | `apply_thread`  | the state machine, the published state      | both others     |
 //! | `commit_thread` | the writing side of the database file       | `apply_thread`  |
 //! | `compaction`    | nothing: reads what a compaction examines   | `apply_thread`  |
@@ -49,8 +50,10 @@ use crate::threads::failure::NodeFailure;
 use crate::threads::group_commit::GroupCommit;
 use crate::threads::inputs::{ApplyInput, RaftInput};
 use crate::threads::lessor::{Lessor, LessorConfig};
+use crate::threads::log_writer::LogWriter;
+use crate::threads::raft_driver::{PendingWork, RaftDriver};
 use crate::threads::raft_queue::{RaftSender, raft_queue};
-use crate::threads::raft_thread::RaftThread;
+use crate::threads::raft_thread::raft_threads;
 use crate::threads::requests::{QUEUE_LENGTH_MAX, RequestTracker, first_request_id};
 use crate::threads::views::{AppliedState, ConsensusState, Views};
 use crate::threads::watch::WatchHub;
@@ -180,6 +183,7 @@ impl Node {
             jobs: jobs_inbox,
             outcomes,
             apply: apply.clone(),
+            consensus: state.clone(),
             metrics: metrics.clone(),
             revision_log: revision_log.clone(),
         };
@@ -236,13 +240,12 @@ impl Node {
             next_context += 1;
             next_context
         };
-        let raft_thread = RaftThread {
+        let (raft_thread, standby_thread) = raft_threads(RaftDriver {
             raft: RaftLoop::new(
                 consensus,
                 ReadBatcher::new(Box::new(contexts)),
                 QUEUE_LENGTH_MAX,
             ),
-            journal: Journal::new(log, kept_files(config, disk)),
             transport: transport.clone(),
             inbox: raft_inbox,
             apply: apply.clone(),
@@ -250,7 +253,10 @@ impl Node {
             state: state.clone(),
             heartbeat_interval: config.heartbeat_interval,
             metrics: metrics.clone(),
-            purge_due: None,
+            views: views.clone(),
+            wal_dir: paths.wal.display().to_string(),
+            pending: PendingWork::default(),
+            is_stopping: false,
             uncommitted: UncommittedBatches::default(),
             effects: Vec::new(),
             group_commit: GroupCommit::default(),
@@ -258,9 +264,14 @@ impl Node {
             revision_log: revision_log.clone(),
             applied: 0,
             started: clock::monotonic(),
-        };
+        });
+        let writer = LogWriter::new(Journal::new(log, kept_files(config, disk)), metrics.clone());
         let threads = vec![
-            spawn("raft", &failure, move || Ok(raft_thread.run()?))?,
+            spawn("raft", &failure, move || Ok(raft_thread.run(writer)?))?,
+            spawn("raft-standby", &failure, move || {
+                standby_thread.run();
+                Ok(())
+            })?,
             spawn("apply", &failure, move || Ok(apply_thread.run()?))?,
             spawn("commit", &failure, move || {
                 commit_thread.run();

@@ -1,4 +1,4 @@
-//! Clusters in which one member's disk is full or slow, or whose clocks jump.
+//! Clusters in which one member's disk is full, or whose clocks jump.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,7 +8,6 @@ use holdfast_tests::client::Client;
 use holdfast_tests::clocks::FakeClocks;
 use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
 use holdfast_tests::file_system::FileSystem;
-use holdfast_tests::lossy_file_system::LossyFileSystem;
 use holdfast_tests::member::{Member, Product};
 use proto::etcdserverpb::{LeaseTimeToLiveRequest, MoveLeaderRequest};
 
@@ -46,7 +45,7 @@ async fn check_full_disk(leader: usize) {
     };
     let data = disk.path().join("data");
     let options = ClusterOptions {
-        data: Some((VICTIM, &data)),
+        data: std::slice::from_ref(&data),
         ..ClusterOptions::default()
     };
     let mut cluster = Cluster::start_in(&THREE, &[], options).await;
@@ -89,41 +88,6 @@ async fn check_full_disk(leader: usize) {
         assert_eq!(lost, None);
         assert_eq!(found.len(), written.len());
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_follower_does_not_block_writes_and_catches_up() {
-    check_slow_disk(1).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_with_a_slow_disk_loses_nothing() {
-    check_slow_disk(VICTIM).await;
-}
-
-async fn check_slow_disk(leader: usize) {
-    /// The duration of a sync on the slow disk. It is much longer than any commit of the other members, but shorter
-    /// than the election timeout.
-    const SYNC: Duration = Duration::from_millis(300);
-    let Some(disk) = LossyFileSystem::new() else {
-        return;
-    };
-    let data = disk.path().join("data");
-    let options = ClusterOptions {
-        data: Some((VICTIM, &data)),
-        ..ClusterOptions::default()
-    };
-    let cluster = Cluster::start_in(&THREE, &[], options).await;
-    make_leader(&cluster, leader).await;
-    disk.slow_down(SYNC);
-    let load = Load::start(&OTHERS.map(|other| cluster.members[other].client()));
-    load.wait_for_more(100).await;
-    disk.slow_down(Duration::ZERO);
-    load.wait_for_more(100).await;
-    let written = load.stop().await;
-    cluster.wait_for_same_hash().await;
-    let found = cluster.members[VICTIM].client().all_keys().await.kvs;
-    assert_eq!(found.len(), written.len());
 }
 
 /// [E8] The members' clocks are a day ahead or behind, and then change. Leases must expire neither early nor late,

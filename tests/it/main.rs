@@ -51,6 +51,7 @@ mod range_stream;
 mod replay;
 mod service;
 mod single_voter;
+mod slow_disks;
 mod space_reclaim;
 mod startup;
 mod status_page;

@@ -11,7 +11,7 @@ use ::member::{
     PendingChange, PendingCommit, ReplacedState, snapshot_db_name,
 };
 use bytes::Bytes;
-use consensus::{Entry, EntryKind, SnapshotReceived};
+use consensus::{Entry, EntryKind, Index, SnapshotReceived};
 use holdfast_tests::rng::Rng;
 use mvcc::{CompactionStep, View};
 use state_machine::{AppliedEntry, LeaseClocks, MemberChange, StateMachineSettings, schema};
@@ -76,7 +76,8 @@ pub(crate) struct Applier {
 type DiskWork = Box<dyn FnOnce(&mut Store) -> Result<Committed, StorageError>>;
 
 enum DiskJob {
-    Deferred(DiskWork),
+    /// Takes effect at its end, but not before the log is durable up to this index.
+    Deferred(DiskWork, Index),
     Done(Committed),
 }
 
@@ -264,12 +265,20 @@ impl Member {
         let applier = &mut self.applier;
         let is_busy = applier.job.is_some();
         let installing = applier.installing.clone().filter(|_| !is_busy);
+        let mut needs_log = Index(0);
         let (work, then): (DiskWork, AfterJob) = if let Some(received) = installing {
             let name = snapshot_db_name(wal::Index(received.mark.index.0));
             let replace = move |store: &mut Store| store.replace(&paths().snap.join(name));
             (Box::new(replace), AfterJob::Replaced(received))
         } else if let Some(commit) = applier.apply_loop.next_commit(world.time(), is_busy) {
-            let PendingCommit { batch, mut after } = commit;
+            let PendingCommit {
+                batch,
+                log_index,
+                mut after,
+            } = commit;
+            if !self.has_bug(Bug::DatabaseAheadOfLog) {
+                needs_log = log_index;
+            }
             let batch = self.corrupt_applied_index(batch);
             if self.has_bug(Bug::LogCutEarly)
                 && let Some(snapshot) = after.snapshot.take()
@@ -289,10 +298,10 @@ impl Member {
             return Ok(());
         };
         let applier = &mut self.applier;
-        let job = if applier.rng.one_in(2) {
+        let job = if applier.rng.one_in(2) && needs_log <= self.durable {
             DiskJob::Done(work(&mut applier.store)?)
         } else {
-            DiskJob::Deferred(work)
+            DiskJob::Deferred(work, needs_log)
         };
         applier.job = Some((job, then));
         world.after_disk_io(self.instance, CrashPoint::JobBegun, Member::job_done);
@@ -313,10 +322,15 @@ impl Member {
     }
 
     fn job_done(&mut self, world: &mut World) -> Result<(), Failure> {
+        if matches!(self.applier.job, Some((DiskJob::Deferred(_, index), _)) if index > self.durable)
+        {
+            world.after_disk_io(self.instance, CrashPoint::JobBegun, Member::job_done);
+            return Ok(());
+        }
         let (job, then) = self.applier.job.take().expect("a job was begun");
         let committed = match job {
             DiskJob::Done(committed) => committed,
-            DiskJob::Deferred(work) => work(&mut self.applier.store)?,
+            DiskJob::Deferred(work, _) => work(&mut self.applier.store)?,
         };
         match then {
             AfterJob::Committed(after) => {

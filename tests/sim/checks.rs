@@ -41,10 +41,10 @@ impl Checks {
                 return Err(format!("both {leader} and {id} lead term {term}"));
             }
         }
-        if status.applied > status.persisted {
+        if status.durable > status.persisted {
             return Err(format!(
-                "member {id} has applied {}, but only {} is synced",
-                status.applied, status.persisted
+                "member {id} lets its database commit {}, but only {} is synced",
+                status.durable, status.persisted
             ));
         }
         let applier = &member.applier;

@@ -62,6 +62,11 @@ impl World {
                     Ok(())
                 });
             }
+            Fault::StalledDisk => {
+                let id = self.maybe_leader().unwrap_or(id);
+                let stall = self.random_delay(1_500 * MILLISECOND);
+                self.host(id).disk_stalled_until = self.now + stall;
+            }
             Fault::SlowApply => {
                 let id = self.maybe_leader().unwrap_or(id);
                 return self.pause_apply(id);
@@ -280,6 +285,7 @@ impl World {
         for host in self.hosts.values_mut() {
             host.sync_time = self.scenario.sync_time;
             host.paused_until = 0;
+            host.disk_stalled_until = 0;
             host.crash_point = None;
             host.is_fault_scheduled = false;
             host.disk.resume();

@@ -22,6 +22,7 @@ pub(crate) struct Host {
     pub(crate) tick: Micros,
     pub(crate) paused_until: Micros,
     pub(crate) sync_time: Micros,
+    pub(crate) disk_stalled_until: Micros,
     /// Whether a disk fault is scheduled: a power loss during a disk call, or a failed sync.
     pub(crate) is_fault_scheduled: bool,
     /// The host loses power soon after its member reaches this point.
@@ -45,6 +46,7 @@ impl Host {
             tick: TICK * 100 / rate,
             paused_until: 0,
             sync_time: scenario.sync_time,
+            disk_stalled_until: 0,
             is_fault_scheduled: false,
             crash_point: None,
             is_removed: false,

@@ -1,15 +1,15 @@
 //! A running member: the server's [`RaftLoop`] and [`Journal`] with a simulated clock and disk.
 //!
-//! [`Member::turn`] is the body of `raft_thread`'s loop. A sync takes simulated time, during which that thread does
-//! nothing else. So the body ends there, and [`Member::synced`] continues it. `applier.rs` has the other threads.
+//! [`Member::turn`] is the body of `raft_thread`'s loop. A sync takes simulated time, during which further turns
+//! run, as on the standby thread; [`Member::synced`] ends it. `applier.rs` has the other threads.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use consensus::{Index, Node, Role, Term, Work};
-use member::{Journal, ProposalContent, ProposalFailure, RaftLoop, ReadBatcher};
+use consensus::{Index, Node, Role, Term};
+use member::{Journal, LogBatch, ProposalContent, ProposalFailure, RaftLoop, ReadBatcher};
 use mvcc::LeaseId;
 use proto::etcdserverpb::LeaseRevokeRequest;
 use state_machine::{LeaseRenewal, MemberId, RequestId};
@@ -54,8 +54,10 @@ pub(crate) struct Member {
     confirmed: Vec<(ReadRequest, Index)>,
     /// A state that has applied this index serves linearizable reads without ReadIndex.
     local_reads_from: Option<Index>,
-    /// Work that is written but not synced yet.
-    persisting: Option<Work>,
+    /// The batch that is written but not synced yet.
+    persisting: Option<LogBatch>,
+    /// How far the log on disk has the committed entries.
+    pub(crate) durable: Index,
     is_tick_due: bool,
     /// Whether a broadcast of the commit index is scheduled.
     is_commit_due: bool,
@@ -101,6 +103,7 @@ impl Member {
             confirmed: Vec::new(),
             local_reads_from: None,
             persisting: None,
+            durable: Index(0),
             is_tick_due: false,
             is_commit_due: false,
             leases_due: 0,
@@ -130,16 +133,16 @@ impl Member {
         }));
     }
 
-    /// Whether the raft thread has a sync in progress or unhandled inputs.
+    /// Whether the raft thread has unhandled inputs.
     pub(crate) fn is_raft_busy(&self) -> bool {
-        self.persisting.is_some() || !self.inbox.is_empty()
+        !self.inbox.is_empty()
     }
 
     pub(crate) fn wants_turn(&self) -> bool {
-        self.persisting.is_none() && (self.is_tick_due || !self.inbox.is_empty())
+        self.is_tick_due || !self.inbox.is_empty()
     }
 
-    /// Handles a clock tick. A tick during a sync is delayed until the sync ends, and two delayed ticks count as one.
+    /// Handles a clock tick.
     pub(crate) fn tick(&mut self, world: &mut World) -> Result<(), Failure> {
         self.is_tick_due = true;
         if world.now >= self.leases_due {
@@ -152,14 +155,10 @@ impl Member {
     /// Handles all inputs and executes the work of consensus, up to the next sync.
     pub(crate) fn turn(&mut self, world: &mut World) -> Result<(), Failure> {
         self.is_turn_due = false;
-        if self.persisting.is_some() {
-            return Ok(());
-        }
         if std::mem::take(&mut self.is_tick_due) {
             let is_waiting = |id| has_waiter(&self.waiting, id);
             let effects = &mut self.raft_effects;
             self.raft.tick(world.time(), &is_waiting, effects);
-            self.journal.write_commit()?;
         }
         while let Some(input) = self.inbox.pop_front() {
             input(self)?;
@@ -167,50 +166,79 @@ impl Member {
         self.work(world)
     }
 
-    /// Continues after the sync.
+    /// Ends the sync.
     fn synced(&mut self, world: &mut World) -> Result<(), Failure> {
-        let work = self.persisting.take().expect("a sync was begun");
-        self.journal.sync()?;
-        self.raft.persisted(work, &mut self.raft_effects);
+        let batch = self.persisting.take().expect("a sync was begun");
+        if batch.must_sync {
+            self.journal.sync()?;
+        }
+        for snapshot in &batch.snapshots {
+            let needed_from = self.journal.save_snapshot(snapshot, |_| {})?;
+            self.raft.compact_log(needed_from);
+            self.journal.purge_snapshots()?;
+        }
+        if !self.finishes_early(&batch) {
+            self.finish_write(world);
+        }
         self.work(world)
     }
 
-    /// Executes the work of consensus until there is none left or a sync is needed.
+    /// Whether a planted bug reports the batch as durable before its sync.
+    fn finishes_early(&self, batch: &LogBatch) -> bool {
+        self.has_bug(if has_entries(batch) {
+            Bug::UnsyncedEntryCounted
+        } else {
+            Bug::VoteBeforeSync
+        })
+    }
+
+    fn finish_write(&mut self, world: &World) {
+        let is_waiting = |id| has_waiter(&self.waiting, id);
+        self.raft
+            .finish_write(world.time(), &is_waiting, &mut self.raft_effects);
+    }
+
+    /// Executes the effects of consensus, and starts the next write if the disk is idle.
     fn work(&mut self, world: &mut World) -> Result<(), Failure> {
-        loop {
-            self.read_without_quorum();
-            let is_waiting = |id| has_waiter(&self.waiting, id);
-            let effects = &mut self.raft_effects;
-            let work = self.raft.next_work(world.time(), &is_waiting, effects);
-            for effect in std::mem::take(&mut self.raft_effects) {
-                self.execute(effect, world)?;
-            }
-            let Some(mut work) = work else {
-                if self.raft.has_unsent_commit()
-                    && !std::mem::replace(&mut self.is_commit_due, true)
-                {
-                    world.send_input_soon(self.instance, |member| {
-                        member.is_commit_due = false;
-                        member.raft.broadcast_commit();
-                    });
-                }
-                return Ok(());
-            };
-            if self.journal.write(&work, |_| {})? {
-                let moment = if work.entries.is_empty() {
-                    CrashPoint::VoteWritten
-                } else {
-                    CrashPoint::EntriesWritten
-                };
-                if self.has_bug(Bug::AnswersBeforeSync) {
-                    world.send(std::mem::take(&mut work.messages_after_sync));
-                }
-                self.persisting = Some(work);
-                world.after_disk_io(self.instance, moment, Member::synced);
-                return Ok(());
-            }
-            self.raft.persisted(work, &mut self.raft_effects);
+        self.read_without_quorum();
+        let is_waiting = |id| has_waiter(&self.waiting, id);
+        self.raft
+            .process(world.time(), &is_waiting, &mut self.raft_effects);
+        for effect in std::mem::take(&mut self.raft_effects) {
+            self.execute(effect, world)?;
         }
+        if self.raft.has_unsent_commit() && !std::mem::replace(&mut self.is_commit_due, true) {
+            world.send_input_soon(self.instance, |member| {
+                member.is_commit_due = false;
+                member.raft.broadcast_commit();
+            });
+        }
+        if self.persisting.is_some() {
+            return Ok(());
+        }
+        let Some(batch) = self.raft.start_write(world.time()) else {
+            return Ok(());
+        };
+        for write in &batch.writes {
+            self.journal.write(write, |_| {})?;
+        }
+        let moment = if has_entries(&batch) {
+            CrashPoint::EntriesWritten
+        } else {
+            CrashPoint::VoteWritten
+        };
+        let needs_disk = batch.must_sync || !batch.snapshots.is_empty();
+        let finishes_early = self.finishes_early(&batch);
+        self.persisting = Some(batch);
+        if finishes_early {
+            self.finish_write(world);
+            self.work(world)?;
+        }
+        if !needs_disk {
+            return self.synced(world);
+        }
+        world.after_disk_io(self.instance, moment, Member::synced);
+        Ok(())
     }
 
     fn execute(&mut self, effect: Effect, world: &mut World) -> Result<(), Failure> {
@@ -229,14 +257,15 @@ impl Member {
                 self.confirmed.extend(reads);
             }
             // The proposal may still be applied, so its client keeps waiting.
-            Effect::Reject(_, ProposalFailure::LeaderFailed) => {}
+            Effect::Reject(_, ProposalFailure::LeaderFailed | ProposalFailure::Abandoned) => {}
             Effect::Reject(RequestId(id), _) => {
                 if self.waiting.remove(&id) {
                     world.abort_request(id);
                 }
             }
             Effect::LocalReads(from) => self.local_reads_from = from,
-            Effect::Proposed(()) | Effect::Status { .. } => {}
+            Effect::Status { now, .. } => self.durable = self.durable.max(now.durable),
+            Effect::Proposed(()) | Effect::DiskHealth(_) | Effect::HandingOver(_) => {}
         }
         Ok(())
     }
@@ -308,11 +337,7 @@ impl Member {
 
     /// Asks the raft thread to save a raft snapshot and truncate the log.
     pub(crate) fn save_snapshot(&mut self, snapshot: RaftSnapshot) {
-        self.inbox.push_back(Box::new(move |member| {
-            let needed_from = member.journal.save_snapshot(&snapshot, |_| {})?;
-            member.raft.compact_log(needed_from);
-            Ok(member.journal.purge_snapshots()?)
-        }));
+        self.enqueue(move |member| member.raft.save_snapshot(snapshot));
     }
 
     /// Serves the reads whose index is applied.
@@ -382,6 +407,10 @@ impl Member {
         }
         Ok(())
     }
+}
+
+fn has_entries(batch: &LogBatch) -> bool {
+    batch.writes.iter().any(|write| !write.entries.is_empty())
 }
 
 fn has_waiter(waiting: &BTreeSet<u64>, RequestId(id): RequestId) -> bool {

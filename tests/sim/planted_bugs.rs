@@ -7,8 +7,12 @@ use crate::scenario::{Fault, LONG_LEASE_TTL, MILLISECOND, SECOND, Scenario};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "verbatim")]
 pub(crate) enum Bug {
-    /// A member sends entries and votes before they are synced.
-    AnswersBeforeSync,
+    /// An entry counts towards the quorum before it is synced.
+    UnsyncedEntryCounted,
+    /// A member sends its vote before it is synced.
+    VoteBeforeSync,
+    /// The database commits entries that are not in the durable log.
+    DatabaseAheadOfLog,
     /// A restarted member forgets its vote.
     VoteForgotten,
     /// A leader serves reads without confirming its leadership.
@@ -43,7 +47,18 @@ impl Bug {
     /// Adjusts a scenario to expose a bug that random scenarios would rarely trigger.
     pub(crate) fn tune_scenario(self, scenario: &mut Scenario) {
         match self {
-            Bug::AnswersBeforeSync => {
+            Bug::DatabaseAheadOfLog => {
+                scenario.faults = vec![Fault::SlowDisk, Fault::PowerLoss];
+            }
+            Bug::VoteBeforeSync => {
+                // Slow elections, in which members lose power.
+                scenario.faults = vec![Fault::PowerLoss];
+                scenario.fault_interval = 100 * MILLISECOND;
+                scenario.sync_time = 400 * MILLISECOND;
+                (scenario.members, scenario.election_ticks) = (3, 3);
+                (scenario.delay, scenario.late_permille) = (50 * MILLISECOND, 100);
+            }
+            Bug::UnsyncedEntryCounted => {
                 scenario.faults = vec![Fault::Blackout];
                 scenario.fault_interval = 200 * MILLISECOND;
                 scenario.sync_time = 20 * MILLISECOND;

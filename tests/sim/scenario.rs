@@ -33,6 +33,8 @@ pub(crate) enum Fault {
     Pause,
     /// A host's disk is slow for a while.
     SlowDisk,
+    /// A host's disk completes nothing for a while, and then resumes.
+    StalledDisk,
     /// A member applies no entries for a while, but keeps taking part in consensus.
     SlowApply,
     /// The hosts are partitioned into two groups for a while.

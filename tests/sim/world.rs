@@ -266,8 +266,9 @@ impl World {
         moment: CrashPoint,
         then: fn(&mut Member, &mut World) -> Result<(), Failure>,
     ) {
-        let mean = self.host(instance.id).sync_time / 2;
-        let wait = self.random_delay(mean);
+        let host = self.host(instance.id);
+        let (mean, resumes) = (host.sync_time / 2, host.disk_stalled_until);
+        let wait = resumes.saturating_sub(self.now) + self.random_delay(mean);
         self.step_after(wait, instance, then);
         self.reach_crash_point(instance, moment);
     }

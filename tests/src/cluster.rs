@@ -1,6 +1,6 @@
 //! Clusters of real server processes, of one product or mixed.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -287,8 +287,8 @@ pub struct ClusterOptions<'n> {
     pub environment: &'n [(&'n str, &'n str)],
     /// The proxy that carries all traffic between members; needs `network`.
     pub proxy: Option<&'n Proxy>,
-    /// The data directory of one member, by its index.
-    pub data: Option<(usize, &'n Path)>,
+    /// The data directories of the first members.
+    pub data: &'n [PathBuf],
     /// A wall clock for each member, instead of the machine's.
     pub clocks: Option<&'n FakeClocks>,
 }
@@ -302,10 +302,8 @@ struct PeerUrls {
 
 impl ClusterOptions<'_> {
     fn dir(&self, number: usize) -> MemberDir {
-        match self.data {
-            Some((of, data)) if of == number => MemberDir::with_data_at(data.to_owned()),
-            _ => MemberDir::new(),
-        }
+        let data = self.data.get(number).cloned();
+        data.map_or_else(MemberDir::new, MemberDir::with_data_at)
     }
 
     fn peer_urls(&self, dir: &MemberDir, host: usize) -> PeerUrls {

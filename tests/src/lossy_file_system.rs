@@ -26,6 +26,8 @@ use crate::lossy_disk::{Dir, Disk, File, Kind, Loss, LossStats, PAGE_BYTES, Powe
 /// How long the kernel may cache entries. The time can be long, because the file system never changes without the
 /// kernel's knowledge.
 const CACHE_TTL: Duration = Duration::from_secs(86_400);
+/// How often a delayed sync checks whether the delay was shortened.
+const DELAY_STEP: Duration = Duration::from_millis(2);
 const BLOCK_BYTES: u64 = 512;
 /// The reported size of the disk; it is not enforced.
 const CAPACITY_BYTES: u64 = 64 << 30;
@@ -65,7 +67,7 @@ impl LossyFileSystem {
         lock(&self.disk).power = Power::FailsAtSync;
     }
 
-    /// Makes each later sync of a file take this much longer; all other requests wait for it.
+    /// Makes each sync of a file take this much longer, also the one in progress. All other requests wait for it.
     pub fn slow_down(&self, sync: Duration) {
         lock(&self.disk).sync_delay = sync;
     }
@@ -139,8 +141,11 @@ impl FuseHandler {
     }
 
     fn sync(&self, number: INodeNo) -> Result<(), Errno> {
-        let sync_delay = lock(&self.0).sync_delay;
-        std::thread::sleep(sync_delay);
+        let mut waited = Duration::ZERO;
+        while waited < lock(&self.0).sync_delay {
+            std::thread::sleep(DELAY_STEP);
+            waited += DELAY_STEP;
+        }
         let is_synced = self.file(number, |file| file.is_synced())?;
         let mut disk = lock(&self.0);
         if disk.power == Power::FailsAtSync && !is_synced {

@@ -176,8 +176,8 @@ impl LocalMember {
             let index = self.requests.read_index().await?;
             let term = Term(self.views.load().applied.term);
             let required = self.consensus.revocations.required_index(id, term, index);
-            let state = self.views.wait_applied(required).await;
-            Ok(state.ok_or(SubmitError::Stopped)?.applied.index >= index.0)
+            let state = self.views.wait_applied(required).await?;
+            Ok(state.applied.index >= index.0)
         };
         let confirmed = tokio::time::timeout(self.requests.timeout(), confirmed).await;
         confirmed.unwrap_or_else(|_| {

@@ -89,9 +89,11 @@ impl LogStream {
             )));
         }
 
+        // Beyond this index, the files may still have entries that a later leader has replaced.
+        let durable = wal::Index(member.consensus.durable.get().0);
         let mut tailer = self.tailer;
         let (tailer, entries) = run_blocking(move || {
-            let entries = tailer.read(applied, MESSAGE_BYTES);
+            let entries = tailer.read(applied.min(durable), MESSAGE_BYTES);
             (tailer, entries)
         })
         .await?;

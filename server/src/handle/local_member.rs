@@ -184,8 +184,7 @@ impl LocalMember {
             let index = self.requests.read_index().await?;
             let confirmed_at = clock::monotonic();
             trace::with_current(|trace| trace.add(Stage::Quorum, confirmed_at - requested));
-            let state = self.views.wait_applied(index).await;
-            let state = state.ok_or(SubmitError::Stopped)?;
+            let state = self.views.wait_applied(index).await?;
             trace::with_current(|trace| trace.add(Stage::Apply, clock::monotonic() - confirmed_at));
             Ok::<_, SubmitError>(state)
         };
@@ -343,14 +342,23 @@ impl LocalMember {
             .members
             .iter()
             .filter(|member| !member.learner && member.id != own);
-        let longest = others
-            .filter_map(|member| Some((self.transport.active_for(NodeId(member.id.0))?, member.id)))
-            .max();
-        let Some((_, to)) = longest else {
+        // A member whose disk is behind could not take over in time.
+        let progress = self.progress().await.unwrap_or_default();
+        let rank = |member: MemberId| {
+            let id = NodeId(member.0);
+            let matched = progress.iter().find(|it| it.id == id).map(|it| it.matched);
+            Some(((matched, self.transport.active_for(id)?), member))
+        };
+        let best = others.filter_map(|member| rank(member.id)).max();
+        let Some((_, to)) = best else {
             return;
         };
         match self.transfer_leadership(to).await {
-            Ok(()) => tracing::info!(%to, "transferred leadership"),
+            Ok(()) => {
+                tracing::info!(%to, "transferred leadership");
+                // Forward the proposals that other members sent before they knew the new leader.
+                tokio::time::sleep(self.limits.election_timeout / 10).await;
+            }
             Err(reason) => tracing::warn!(%to, ?reason, "cannot transfer leadership"),
         }
     }
@@ -506,8 +514,15 @@ impl LocalMember {
             // The sender is dropped if there is nothing to truncate, so a receive error is not a failure.
             let _ = truncated.await;
         }
-        // Wait until the raft snapshot is saved. `raft_thread` saves the snapshot before it responds to this ping.
-        self.ping().await;
+        let (waiting, saved) = oneshot::channel();
+        if self
+            .requests
+            .send_input(RaftInput::AwaitLog(waiting))
+            .is_ok()
+        {
+            // The sender is dropped only if the member stops.
+            let _ = saved.await;
+        }
     }
 
     pub(crate) fn send_to_apply(&self, input: ApplyInput) -> Result<(), Status> {

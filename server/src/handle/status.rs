@@ -238,6 +238,10 @@ impl From<SubmitError> for Status {
                 "etcdserver: request timed out, leader transfer took too long",
             ),
             SubmitError::Stopped => (Unavailable, "etcdserver: server stopped"),
+            SubmitError::DiskBehind => (
+                Unavailable,
+                "etcdserver: this member's disk cannot keep up; use another member",
+            ),
             SubmitError::NotAppliedInTime => (
                 Unavailable,
                 "etcdserver: request timed out, waiting for the applied index took too long",

@@ -535,11 +535,15 @@ impl ApplyThread {
     }
 
     fn start_commit(&mut self, commit: PendingCommit<CommitWaiter>) {
-        let PendingCommit { batch, after } = commit;
+        let PendingCommit {
+            batch,
+            log_index,
+            after,
+        } = commit;
         let job = if after.has_readers() {
-            CommitJob::CommitForCopy(batch)
+            CommitJob::CommitForCopy(batch, log_index)
         } else {
-            CommitJob::Commit(batch)
+            CommitJob::Commit(batch, log_index)
         };
         self.space_return.record_write(clock::monotonic());
         self.start(job, RunningJob::Commit(after));

@@ -9,6 +9,7 @@ use crate::revision_log::RevisionLog;
 use crate::sys::clock;
 use crate::telemetry::metrics::Metrics;
 use crate::threads::inputs::{ApplyInput, CommitJob, JobResult};
+use crate::threads::views::ConsensusState;
 
 pub(crate) struct CommitThread {
     /// The database file.
@@ -18,6 +19,8 @@ pub(crate) struct CommitThread {
     pub outcomes: Sender<Result<JobResult, StorageError>>,
     /// The input channel of `apply_thread`, used to wake that thread when a job has a result.
     pub apply: Sender<ApplyInput>,
+    /// Tells how far the log is durable.
+    pub consensus: Arc<ConsensusState>,
     pub metrics: Arc<Metrics>,
     /// Records the time of each revision.
     pub(crate) revision_log: Arc<RevisionLog>,
@@ -27,13 +30,19 @@ impl CommitThread {
     /// Runs until the channel of jobs is closed.
     pub(crate) fn run(mut self) {
         while let Ok(job) = self.jobs.recv() {
+            if let CommitJob::Commit(_, index) | CommitJob::CommitForCopy(_, index) = &job
+                && !self.consensus.durable.wait_for(*index)
+            {
+                // Writing the log has failed, which stops the member.
+                return;
+            }
             // Flush the revision log before the commit. After a crash, only the entries missing from the database are
             // applied again, so the records of committed entries would not be recreated.
             self.revision_log.flush();
             let started = clock::monotonic();
             let (outcome, vacuum) = match job {
-                CommitJob::Commit(batch) => (self.commit(batch), None),
-                CommitJob::CommitForCopy(batch) => {
+                CommitJob::Commit(batch, _) => (self.commit(batch), None),
+                CommitJob::CommitForCopy(batch, _) => {
                     let committed = self.commit(batch);
                     (committed.inspect(|_| self.store.record_free_pages()), None)
                 }

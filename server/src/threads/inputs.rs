@@ -49,6 +49,8 @@ pub(crate) enum RaftInput {
     },
     /// The database holds everything up to the snapshot's index, so the log before that index may be removed.
     SaveSnapshot(RaftSnapshot),
+    /// Reply once the log and the raft snapshots of all earlier inputs are written.
+    AwaitLog(oneshot::Sender<()>),
     /// Reply through `apply_thread`, to prove that both threads are alive.
     Ping(oneshot::Sender<()>),
     /// Stop, after everything is written.
@@ -89,10 +91,10 @@ pub(crate) enum ApplyInput {
 
 /// A job for `commit_thread`. `apply_thread` sends one job at a time.
 pub(crate) enum CommitJob {
-    /// Make these changes durable.
-    Commit(Batch),
+    /// Make these changes durable, once the log is durable up to this index.
+    Commit(Batch, Index),
     /// Like `Commit`, for a state that is about to be copied.
-    CommitForCopy(Batch),
+    CommitForCopy(Batch, Index),
     /// Continue a vacuum pass with a commit that writes about this many pages.
     Vacuum(Vacuum, u64),
     /// Replace the database by renaming this file, which was received from a leader.

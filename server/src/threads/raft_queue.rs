@@ -2,11 +2,14 @@
 //!
 //! For group commit, the thread can sleep until enough proposals for one log sync are queued. Proposals below that
 //! number do not wake the thread, since a wakeup costs more than proposing them.
+//!
+//! While the thread writes the log, inputs wake nobody until the write is overdue. From then on they wake the standby
+//! thread.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::sys::clock;
 use crate::threads::inputs::RaftInput;
@@ -21,6 +24,10 @@ pub(crate) struct RaftReceiver {
     taken: VecDeque<RaftInput>,
 }
 
+/// Tells the standby thread when to take the inputs.
+#[derive(Clone)]
+pub(crate) struct Standby(Arc<Queue>);
+
 /// Why an input was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EnqueueError {
@@ -33,6 +40,7 @@ pub(crate) enum EnqueueError {
 struct Queue {
     state: Mutex<QueueState>,
     arrived: Condvar,
+    overdue: Condvar,
     length_max: usize,
 }
 
@@ -45,6 +53,9 @@ struct QueueState {
     has_others: bool,
     /// The thread sleeps until this many proposals are queued.
     wake_threshold: Option<usize>,
+    /// Set while the log is written: the time at which the standby thread takes over.
+    overdue_at: Option<Instant>,
+    is_standby_asleep: bool,
     senders: usize,
     is_closed: bool,
 }
@@ -58,6 +69,7 @@ pub(crate) fn raft_queue(length_max: usize) -> (RaftSender, RaftReceiver) {
     let queue = Arc::new(Queue {
         state: Mutex::new(state),
         arrived: Condvar::new(),
+        overdue: Condvar::new(),
         length_max,
     });
     let receiver = RaftReceiver {
@@ -93,11 +105,70 @@ impl Queue {
             state.wake_threshold = None;
             drop(state);
             self.arrived.notify_one();
+        } else if state.is_standby_asleep && state.is_overdue() {
+            self.wake_standby(state);
         }
+    }
+
+    fn wake_standby(&self, mut state: MutexGuard<'_, QueueState>) {
+        state.is_standby_asleep = false;
+        drop(state);
+        self.overdue.notify_one();
+    }
+
+    fn close(&self) {
+        let mut state = self.lock();
+        state.is_closed = true;
+        // Dropping the inputs closes their reply channels, which notifies the callers.
+        let left = std::mem::take(&mut state.inputs);
+        self.wake_standby(state);
+        drop(left);
+    }
+}
+
+impl Standby {
+    /// Reports a write that starts `now`, and is overdue after `timeout`. `has_work` says that the standby thread would
+    /// have something to do even if the queue is empty.
+    pub(crate) fn begin_write(&self, now: Instant, timeout: Duration, has_work: bool) {
+        let mut state = self.0.lock();
+        state.overdue_at = Some(now + timeout);
+        if timeout.is_zero() && state.is_standby_asleep && (has_work || !state.inputs.is_empty()) {
+            self.0.wake_standby(state);
+        }
+    }
+
+    pub(crate) fn end_write(&self) {
+        self.0.lock().overdue_at = None;
+    }
+
+    pub(crate) fn is_writing(&self) -> bool {
+        self.0.lock().overdue_at.is_some()
+    }
+
+    /// Waits at most `timeout` for an input during an overdue write. Returns whether a write is overdue, or `None` once
+    /// the queue is closed.
+    pub(crate) fn wait(&self, timeout: Duration) -> Option<bool> {
+        let mut state = self.0.lock();
+        let has_work = !state.inputs.is_empty() && state.is_overdue();
+        if !(has_work || state.is_closed) {
+            state.is_standby_asleep = true;
+            let waited = self.0.overdue.wait_timeout(state, timeout);
+            (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            state.is_standby_asleep = false;
+        }
+        (!state.is_closed).then(|| state.is_overdue())
+    }
+
+    pub(crate) fn close(&self) {
+        self.0.close();
     }
 }
 
 impl QueueState {
+    fn is_overdue(&self) -> bool {
+        self.overdue_at.is_some_and(|at| at <= clock::monotonic())
+    }
+
     fn should_wake(&self, proposals: usize) -> bool {
         self.has_others || self.proposals >= proposals || self.senders == 0
     }
@@ -154,6 +225,15 @@ impl Drop for RaftSender {
 }
 
 impl RaftReceiver {
+    pub(crate) fn standby(&self) -> Standby {
+        Standby(self.queue.clone())
+    }
+
+    /// Whether inputs have left the shared queue, and were not returned yet.
+    pub(crate) fn has_buffered(&self) -> bool {
+        !self.taken.is_empty()
+    }
+
     /// The next input, if there is one.
     pub(crate) fn try_recv(&mut self) -> Option<RaftInput> {
         self.recv(0, Duration::ZERO).ok()
@@ -198,12 +278,7 @@ impl RaftReceiver {
 
 impl Drop for RaftReceiver {
     fn drop(&mut self) {
-        let mut state = self.queue.lock();
-        state.is_closed = true;
-        // Dropping the inputs closes their reply channels, which notifies the callers.
-        let left = std::mem::take(&mut state.inputs);
-        drop(state);
-        drop(left);
+        self.queue.close();
     }
 }
 

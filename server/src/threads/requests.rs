@@ -47,6 +47,8 @@ pub enum SubmitError {
     TransferTimedOut,
     /// The member is stopping.
     Stopped,
+    /// This member's disk keeps it from following the log. The request had no effect.
+    DiskBehind,
     /// The committed entries were not applied in time.
     NotAppliedInTime,
 }

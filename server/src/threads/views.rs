@@ -3,13 +3,16 @@
 
 use std::mem::replace;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use consensus::Index;
 use mvcc::View;
 use state_machine::{Alarms, Auth, Downgrade, Leases, LogPosition, Members, StateMachine};
 use tokio::sync::watch;
+
+use crate::threads::durable_index::DurableIndex;
+use crate::threads::requests::SubmitError;
 
 /// Everything that readers see at one moment.
 pub(crate) struct AppliedState {
@@ -66,6 +69,8 @@ pub(crate) struct Views {
     latest: ArcSwap<AppliedState>,
     /// Notifies callers that wait for an entry to be applied.
     progress: watch::Sender<ApplyProgress>,
+    /// Set while the disk keeps this member from following the log.
+    is_refusing: AtomicBool,
 }
 
 struct ApplyProgress {
@@ -85,6 +90,7 @@ impl Views {
         Views {
             progress: watch::Sender::new(progress),
             latest: ArcSwap::from_pointee(state),
+            is_refusing: AtomicBool::new(false),
         }
     }
 
@@ -98,20 +104,35 @@ impl Views {
         self.latest.load_full()
     }
 
-    /// Waits for a state in which the entry at `index` is applied. Returns `None` if no such state will be published.
-    pub(crate) async fn wait_applied(&self, index: Index) -> Option<Arc<AppliedState>> {
+    /// Waits for a state in which the entry at `index` is applied. Fails if no such state will be published soon.
+    pub(crate) async fn wait_applied(
+        &self,
+        index: Index,
+    ) -> Result<Arc<AppliedState>, SubmitError> {
+        let is_refusing = || self.is_refusing.load(Ordering::Acquire);
         let state = self.load();
-        if state.applied.index >= index.0 {
-            return Some(Guard::into_inner(state));
+        if state.applied.index >= index.0 && !is_refusing() {
+            return Ok(Guard::into_inner(state));
         }
         drop(state);
-        let mut progress = self.progress.subscribe();
+        let (mut progress, mut failure) = (self.progress.subscribe(), None);
+        let has_ended = |progress: &ApplyProgress| {
+            if is_refusing() {
+                failure = Some(SubmitError::DiskBehind);
+            } else if progress.applied < index.0 && progress.is_closed {
+                failure = Some(SubmitError::Stopped);
+            }
+            failure.is_some() || progress.applied >= index.0
+        };
         // The sender belongs to `self` and cannot have been dropped, so this wait cannot fail.
-        let _ = progress
-            .wait_for(|progress| progress.applied >= index.0 || progress.is_closed)
-            .await;
-        let state = self.load_full();
-        (state.applied.index >= index.0).then_some(state)
+        drop(progress.wait_for(has_ended).await);
+        failure.map_or_else(|| Ok(self.load_full()), Err)
+    }
+
+    /// While set, [`Views::wait_applied`] fails.
+    pub(crate) fn set_refusing(&self, is_refusing: bool) {
+        self.is_refusing.store(is_refusing, Ordering::Release);
+        self.progress.send_modify(|_| {});
     }
 
     /// Notifies waiters that there will be no later state.
@@ -141,6 +162,7 @@ pub(crate) struct ConsensusState {
     /// Index of the last entry that this member has applied, and whose callers have their results.
     applied: AtomicU64,
     leaders: watch::Sender<u64>,
+    pub(crate) durable: DurableIndex,
     pub(crate) revocations: crate::threads::pending_revocations::PendingRevocations,
 }
 
@@ -200,6 +222,7 @@ impl ConsensusState {
     pub(crate) fn store(&self, status: &consensus::Status) {
         self.term.store(status.term.0, Ordering::Release);
         self.commit.store(status.commit.0, Ordering::Release);
+        self.durable.advance(status.durable);
         let vote = status.vote.map_or(0, |id| id.0);
         self.vote.store(vote, Ordering::Release);
         let leader = status.leader.map_or(0, |id| id.0);

@@ -33,6 +33,15 @@ impl Envelope {
         NodeId(self.0.to)
     }
 
+    /// Whether both messages acknowledge entries to the same leader, and this one at least as many as `earlier`.
+    pub fn supersedes(&self, earlier: &Envelope) -> bool {
+        let key = |it: &eraftpb::Message| {
+            (it.msg_type == MessageType::MsgAppendResponse && !it.reject)
+                .then_some((it.to, it.term))
+        };
+        key(&self.0).is_some() && key(&self.0) == key(&earlier.0) && self.0.index >= earlier.0.index
+    }
+
     /// Wraps a received message that is not checked yet.
     pub(crate) fn received(message: eraftpb::Message) -> Envelope {
         Envelope(message)

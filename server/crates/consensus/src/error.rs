@@ -103,6 +103,9 @@ pub enum ProposeError {
     /// The leader is transferring leadership or was removed.
     #[error("the proposal was dropped; try again")]
     Dropped,
+    /// This member leads, and [`UNSYNCED_BYTES_MAX`](crate::UNSYNCED_BYTES_MAX) of entries wait for its disk.
+    #[error("too many entries wait for the disk; try again")]
+    DiskBacklog,
     /// The proposal is empty. Empty entries are reserved for the first entry of a leader's term.
     #[error("a proposal must not be empty")]
     Empty,
@@ -135,7 +138,10 @@ pub enum ProposeError {
 impl ProposeError {
     /// Whether the proposal failed only because there is no leader that accepts it.
     pub fn needs_leader(&self) -> bool {
-        matches!(self, ProposeError::NoLeader | ProposeError::Dropped)
+        matches!(
+            self,
+            ProposeError::NoLeader | ProposeError::Dropped | ProposeError::DiskBacklog
+        )
     }
 }
 

@@ -5,14 +5,14 @@
 //! [`Node::next_work`] and executes it:
 //!
 //! 1. send `work.messages`;
-//! 2. pass `work.committed` to the state machine (these entries are already durable);
+//! 2. pass `work.committed` to the state machine (these entries are durable on a quorum, but maybe not here);
 //! 3. record `work.snapshot` in the log, append `work.entries` and `work.hard_state` to it, and sync it if
 //!    `work.must_sync`;
 //! 4. call [`Node::persisted`] with `work.number`, and only then apply `work.snapshot`;
 //! 5. send `work.messages_after_sync`;
 //! 6. call [`Node::next_work`] again: it returns the entries that step 4 committed.
 //!
-//! Further proposals and work are possible while earlier work is still being written.
+//! Steps 1 and 2 of further work need not wait while earlier work is still being written.
 
 mod envelope;
 mod error;
@@ -34,7 +34,7 @@ pub use members::{
 };
 pub use node::{
     ENTRY_BYTES_MAX, InitialState, Node, Options, SnapshotMark, UNAPPLIED_BYTES_MAX,
-    UNAPPLIED_ENTRIES_MAX,
+    UNAPPLIED_ENTRIES_MAX, UNSYNCED_BYTES_MAX,
 };
 pub use wire::{
     AppendReader, AppendWriter, EnvelopeKind, Frame, MESSAGE_BYTES_MAX, MalformedMessage,

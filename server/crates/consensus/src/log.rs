@@ -94,7 +94,7 @@ impl Entry {
     }
 
     /// Memory used by the entry, in bytes.
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.data.len() + size_of::<Entry>()
     }
 }
@@ -261,8 +261,15 @@ impl Log {
     }
 
     /// Drops the oldest applied entries while they take more than `budget` bytes. Entries above `needed` are dropped
-    /// only while the size exceeds `budget_needed`.
-    pub(crate) fn compact_to_budget(&mut self, budget: usize, needed: Index, budget_needed: usize) {
+    /// only while the size exceeds `budget_needed`. Entries above `persisted` stay, because the raft crate looks them
+    /// up when they become durable.
+    pub(crate) fn compact_to_budget(
+        &mut self,
+        persisted: Index,
+        budget: usize,
+        needed: Index,
+        budget_needed: usize,
+    ) {
         let mut applied_bytes = self.bytes - self.unapplied_bytes;
         let mut upto = self.compacted;
         for entry in &self.entries {
@@ -271,7 +278,7 @@ impl Log {
             } else {
                 budget
             };
-            if applied_bytes <= budget || entry.index > self.applied {
+            if applied_bytes <= budget || entry.index > self.applied.min(persisted) {
                 break;
             }
             applied_bytes -= entry.bytes();

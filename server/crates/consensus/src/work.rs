@@ -30,9 +30,9 @@ pub struct Work {
     /// Whether to sync `entries` and `hard_state` before calling `persisted`. False if only the commit index changed,
     /// which can be determined again after an election.
     pub must_sync: bool,
-    /// Messages to send only after this work is durable.
+    /// Messages to send only after this and all earlier work is durable.
     pub messages_after_sync: Vec<Envelope>,
-    /// Entries to apply, in order. They are already durable on this member and on a quorum.
+    /// Entries to apply, in order. They are durable on a quorum, which need not include this member.
     pub committed: Vec<Entry>,
     /// Confirmed reads, which may be executed once their index is applied.
     pub reads: Vec<ReadReady>,
@@ -90,6 +90,13 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// Highest index known to be committed.
     pub commit: Index,
+    /// Highest commit index that a leader has sent. It is above `commit` while this member lacks entries.
+    pub leader_commit: Index,
+    /// An index up to which the log on this member's disk has the committed entries. The database must not get ahead of
+    /// the highest such index.
+    pub durable: Index,
+    /// Size of the entries that are not durable on this member.
+    pub unsynced_bytes: usize,
     /// Highest index reported by [`crate::Node::applied`].
     pub applied: Index,
     /// Highest index reported durable by [`crate::Node::persisted`].

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{
-    ConfState, ConfigurationChange, Entry, EntryKind, Envelope, NodeId, SnapshotMark,
+    ConfState, ConfigurationChange, Entry, EntryKind, Envelope, Index, NodeId, SnapshotMark,
     SnapshotReceived,
 };
 use mvcc::{
@@ -76,6 +76,8 @@ pub struct ApplyLoop<W> {
     configuration: ConfState,
     /// Index of the last raft snapshot, finished or in progress.
     snapshot_index: u64,
+    /// The last entry that was applied since the start.
+    last_entry: Index,
     /// The cluster version after the last batch of entries.
     version: Option<(u64, u64)>,
     /// Whether the log after the last raft snapshot has entries that another version of etcd cannot read.
@@ -126,6 +128,9 @@ pub struct AppliedChanges {
 pub struct PendingCommit<W> {
     /// The changes.
     pub batch: Batch,
+    /// The commit must wait until the log is durable up to this index. Neither Holdfast nor etcd starts with a database
+    /// that is ahead of its log.
+    pub log_index: Index,
     /// Actions to take once the changes are durable.
     pub after: AfterCommit<W>,
 }
@@ -203,6 +208,7 @@ impl<W> ApplyLoop<W> {
             options,
             configuration,
             snapshot_index,
+            last_entry: Index(0),
             truncation,
             commit_due: None,
             // An interrupted compaction resumes at once instead of waiting for the next input, which may be hours away.
@@ -252,6 +258,7 @@ impl<W> ApplyLoop<W> {
             index: entry.index.0,
             term: entry.term.0,
         };
+        self.last_entry = entry.index;
         let entry_error = |source| StateMachineError::Entry {
             index: position.index,
             source,
@@ -430,6 +437,7 @@ impl<W> ApplyLoop<W> {
                 waiters: std::mem::take(&mut self.flushes),
             },
             batch: self.machine.take_batch(),
+            log_index: self.last_entry,
         }
     }
 
@@ -460,7 +468,7 @@ impl<W> ApplyLoop<W> {
             return waiting;
         }
         let mark = SnapshotMark {
-            index: consensus::Index(position.index),
+            index: Index(position.index),
             term: consensus::Term(position.term),
             conf_state: self.configuration.clone(),
         };

@@ -3,9 +3,11 @@
 //! Every proposal that a leader received and replicated is in the log before the next leader's first entry. A proposal
 //! that is still not applied when that entry is applied was most probably lost, so it fails immediately; etcd lets it
 //! wait for its timeout. The proposal may still succeed if it was in transit to the old leader, which forwards it. The
-//! error therefore reports an unknown outcome.
+//! error therefore reports an unknown outcome. After a leadership transfer that is the usual case, so proposals then get
+//! some time to arrive.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use consensus::{Entry, Index, Term};
 use state_machine::RequestId;
@@ -23,6 +25,8 @@ pub(crate) struct InFlightProposals {
     /// The new leader's term, and the index of its first entry once that is committed.
     term: Term,
     term_start: Option<Index>,
+    /// Until this time, the previous leader may still forward proposals.
+    forwarded_until: Option<Duration>,
 }
 
 impl InFlightProposals {
@@ -45,6 +49,20 @@ impl InFlightProposals {
         self.term_start = None;
     }
 
+    /// Keeps proposals from counting as lost until `time`.
+    pub(crate) fn wait_until(&mut self, time: Duration) {
+        self.forwarded_until = Some(time);
+    }
+
+    pub(crate) fn tick(&mut self, now: Duration) {
+        self.forwarded_until.take_if(|until| *until <= now);
+    }
+
+    /// Returns all proposals.
+    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = RequestId> {
+        self.in_flight.drain(..).chain(self.current.drain(..))
+    }
+
     /// Records committed entries.
     pub(crate) fn committed(&mut self, entries: &[Entry]) {
         if self.term_start.is_none() && !self.in_flight.is_empty() {
@@ -56,7 +74,7 @@ impl InFlightProposals {
     /// Returns the lost proposals, once everything up to `applied` is applied and its responses are sent.
     pub(crate) fn take_lost(&mut self, applied: Index) -> Vec<RequestId> {
         match self.term_start {
-            Some(term_start) if term_start <= applied => {
+            Some(term_start) if term_start <= applied && self.forwarded_until.is_none() => {
                 self.term_start = None;
                 std::mem::take(&mut self.in_flight)
             }

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use consensus::{HardState, Index, SnapshotReceived, Work};
+use consensus::{HardState, Index, SnapshotReceived};
 use storage::disk::Disk;
 use storage::raft_snapshot::{self, RaftSnapshot, SaveStep};
 use storage::{StorageError, wal};
 
 use crate::wal_conversion::{to_wal_conf_state, to_wal_entry, to_wal_state};
+use crate::write_queue::LogWrite;
 
 /// The location and retention of WAL segments and raft snapshots.
 #[derive(Clone)]
@@ -29,19 +30,13 @@ pub struct RetentionOptions {
 pub struct Journal {
     log: wal::Log,
     files: RetentionOptions,
-    /// A commit index that is not in the log yet; it is written with the next entries.
-    unwritten: Option<HardState>,
 }
 
 impl Journal {
     /// Creates a journal that appends to an open log.
     #[must_use]
     pub fn new(log: wal::Log, files: RetentionOptions) -> Journal {
-        Journal {
-            log,
-            files,
-            unwritten: None,
-        }
+        Journal { log, files }
     }
 
     /// The retention options.
@@ -56,29 +51,22 @@ impl Journal {
         self.log.bytes_written()
     }
 
-    /// Writes the parts of `work` that must be durable. Returns whether a sync is needed before
-    /// [`crate::RaftLoop::persisted`]. `on_step` is called for each step of saving its snapshot.
+    /// Writes records, which are durable only after [`Journal::sync`]. `on_step` is called for each step of saving a
+    /// snapshot.
     ///
     /// # Errors
     /// When the disk fails.
     pub fn write(
         &mut self,
-        work: &Work,
+        write: &LogWrite,
         on_step: impl FnMut(SaveStep),
-    ) -> Result<bool, StorageError> {
-        if let Some(state) = work.hard_state {
-            self.unwritten = Some(state);
+    ) -> Result<(), StorageError> {
+        if let Some(received) = &write.snapshot {
+            self.save_received(received, write.hard_state, on_step)?;
         }
-        if let Some(received) = &work.snapshot {
-            self.save_received(received, on_step)?;
-        }
-        if work.entries.is_empty() && !work.must_sync {
-            return Ok(false);
-        }
-        let entries: Vec<wal::Entry> = work.entries.iter().map(to_wal_entry).collect();
-        let state = self.unwritten.take().map(to_wal_state);
-        self.log.append(&entries, state.as_ref())?;
-        Ok(true)
+        let entries: Vec<wal::Entry> = write.entries.iter().map(to_wal_entry).collect();
+        self.log
+            .append(&entries, write.hard_state.map(to_wal_state).as_ref())
     }
 
     /// Makes everything written durable.
@@ -89,23 +77,13 @@ impl Journal {
         self.log.sync()
     }
 
-    /// Writes the commit index that would otherwise wait for the next entries.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub fn write_commit(&mut self) -> Result<(), StorageError> {
-        match self.unwritten.take() {
-            Some(state) => self.log.append(&[], Some(&to_wal_state(state))),
-            None => Ok(()),
-        }
-    }
-
     /// Saves the raft snapshot for a state received from the leader. The received database was already stored before
     /// the snapshot message reached consensus. If the member crashes before the commit index is written, the snapshot
     /// has no effect.
     fn save_received(
         &mut self,
         received: &SnapshotReceived,
+        hard_state: Option<HardState>,
         on_step: impl FnMut(SaveStep),
     ) -> Result<(), StorageError> {
         let mark = &received.mark;
@@ -118,7 +96,7 @@ impl Journal {
         self.save(&snapshot, on_step)?;
         // The WAL's snapshot record takes effect once the commit index has reached it. So write that commit index
         // before any entry after the snapshot, capped at the snapshot's index so that it does not commit those entries.
-        if let Some(state) = self.unwritten {
+        if let Some(state) = hard_state {
             let commit = state.commit.min(mark.index);
             let state = HardState { commit, ..state };
             self.log.append(&[], Some(&to_wal_state(state)))?;
@@ -130,6 +108,9 @@ impl Journal {
     /// Saves the raft snapshot for a state that is committed to the database, and removes the log segments that the
     /// snapshot replaces. Returns the index up to which the entries in memory are no longer needed.
     ///
+    /// The writes of the snapshot's batch must come first. Otherwise the next start would skip this snapshot because it is
+    /// beyond the commit index in the log, although the segments that the snapshot replaces may already be purged.
+    ///
     /// # Errors
     /// When the disk fails.
     pub fn save_snapshot(
@@ -137,9 +118,6 @@ impl Journal {
         snapshot: &RaftSnapshot,
         on_step: impl FnMut(SaveStep),
     ) -> Result<Index, StorageError> {
-        // Write the commit index first. Otherwise the next start would skip this snapshot because it is beyond the
-        // commit index in the log, although the segments that the snapshot replaces may already be purged.
-        self.write_commit()?;
         self.save(snapshot, on_step)?;
         self.log.release_to(snapshot.index);
         self.log.purge(self.files.segments_max)?;

@@ -6,15 +6,18 @@
 //! [`RaftLoop`] decides what to do with proposals, reads and messages, and [`Journal`] writes the log. One round is:
 //!
 //! 1. pass all waiting inputs to the loop;
-//! 2. call [`RaftLoop::next_work`] and execute its effects;
-//! 3. for the work that it returns, call [`Journal::write`], and [`Journal::sync`] if that is needed;
-//! 4. call [`RaftLoop::persisted`], and start again at 2, until there is no more work.
+//! 2. call [`RaftLoop::process`] and execute its effects;
+//! 3. pass the batch of [`RaftLoop::start_write`] to [`Journal::write`], [`Journal::sync`] and [`Journal::save_snapshot`];
+//! 4. call [`RaftLoop::finish_write`], and start again at 2, until there is no more batch.
+//!
+//! Steps 1 and 2 can be repeated while step 3 is in progress, so consensus never has to wait for the disk.
 //!
 //! [`ApplyLoop`] owns the state machine: it applies the entries of [`Effect::Apply`], and decides when they are
 //! committed to the database.
 
 mod apply_loop;
 mod data_dir;
+mod disk_monitor;
 mod in_flight;
 mod journal;
 mod raft_loop;
@@ -22,6 +25,7 @@ mod reads;
 mod snapshot_db;
 mod start;
 mod wal_conversion;
+mod write_queue;
 
 pub use apply_loop::{
     AfterCommit, AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, ApplyStartState,
@@ -31,6 +35,7 @@ pub use data_dir::{
     CreatedDataDir, DataDirError, DataDirPaths, RecoveredDataDir, StartupNotice, create,
     create_dir_durably, reopen,
 };
+pub use disk_monitor::DiskHealth;
 pub use journal::{Journal, RetentionOptions};
 pub use raft_loop::{
     Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop,
@@ -45,3 +50,4 @@ pub use wal_conversion::{
     from_wal_entry, from_wal_state, rebuild_members, to_conf_state, to_snapshot_mark,
     to_wal_conf_state, to_wal_entry, to_wal_state,
 };
+pub use write_queue::{LogBatch, LogWrite};

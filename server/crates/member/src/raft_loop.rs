@@ -6,12 +6,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use consensus::{
     ConfState, ConfigurationChange, ConsensusError, Entry, Envelope, EnvelopeError, EnvelopeKind,
-    Index, Node, NodeId, Progress, ProposeError, Role, SnapshotReceived, Status, Term, Work,
+    Index, Node, NodeId, Progress, ProposeError, Role, SnapshotReceived, Status, Term,
 };
 use state_machine::RequestId;
+use storage::raft_snapshot::RaftSnapshot;
 
+use crate::disk_monitor::{DiskHealth, DiskMonitor};
 use crate::in_flight::InFlightProposals;
 use crate::reads::ReadBatcher;
+use crate::write_queue::{AfterSync, LogBatch, WriteQueue};
+
+/// How long after a leadership transfer the proposals that were sent to the previous leader may take to be applied. A
+/// previous leader that runs etcd has dropped them.
+const FORWARDING_TIME: Duration = Duration::from_secs(1);
 
 /// A proposed log entry. `T` is the request's trace.
 pub struct Proposal<T> {
@@ -50,6 +57,10 @@ pub enum ProposalFailure {
     /// The leader that received the proposal is gone, and the new leader's term began without the proposal in the log.
     /// The proposal may still be applied.
     LeaderFailed,
+    /// This member's disk keeps it from following the log.
+    DiskBehind,
+    /// Like `DiskBehind`, but the proposal was already submitted, and may still be applied.
+    Abandoned,
 }
 
 /// An action that the caller must execute, in order.
@@ -58,7 +69,8 @@ pub enum Effect<R, T> {
     Send(Vec<Envelope>),
     /// Send this message with a snapshot of the apply loop's state.
     SendSnapshot(Envelope),
-    /// Apply these entries, which are durable on this member and on a quorum.
+    /// Apply these entries, which are durable on a quorum. The database must not commit them before
+    /// [`Status::durable`] has reached them.
     Apply(Vec<Entry>),
     /// Install a leader's snapshot.
     Install(SnapshotReceived),
@@ -71,6 +83,10 @@ pub enum Effect<R, T> {
     Proposed(T),
     /// Fail this request.
     Reject(RequestId, ProposalFailure),
+    /// The verdict on this member's disk has changed.
+    DiskHealth(DiskHealth),
+    /// This member has begun to hand its leadership to a member with a faster disk.
+    HandingOver(NodeId),
     /// Publish the status of consensus; `before` is the leader that was known until now.
     Status {
         /// The status.
@@ -92,7 +108,9 @@ pub struct RaftLoop<R, T> {
     reads: ReadBatcher<R>,
     /// Proposals that may be lost in a change of leaders.
     in_flight: InFlightProposals,
-    /// Proposals that wait for a leader, or for the end of a leadership transfer.
+    writes: WriteQueue,
+    disk: DiskMonitor,
+    /// Proposals that wait for a leader, for the end of a leadership transfer, or for the leader's disk.
     held: VecDeque<Proposal<T>>,
     held_max: usize,
     /// The leader in the last published status.
@@ -110,6 +128,8 @@ impl<R, T> RaftLoop<R, T> {
             node,
             reads,
             in_flight: InFlightProposals::default(),
+            writes: WriteQueue::default(),
+            disk: DiskMonitor::default(),
             held: VecDeque::new(),
             held_max,
             leader: None,
@@ -143,6 +163,10 @@ impl<R, T> RaftLoop<R, T> {
             .is_some_and(|term| !self.leads_in(term))
         {
             effects.push(Effect::Reject(proposal.id, ProposalFailure::NotLeader));
+            return;
+        }
+        if self.disk.health().is_refusing {
+            effects.push(Effect::Reject(proposal.id, ProposalFailure::DiskBehind));
             return;
         }
         if self.leader.is_none() {
@@ -231,13 +255,17 @@ impl<R, T> RaftLoop<R, T> {
     /// Reports that everything up to this index was applied and its responses were sent.
     pub fn applied(&mut self, index: Index, effects: &mut Effects<R, T>) {
         self.node.applied(index);
-        let lost = self.in_flight.take_lost(index).into_iter();
-        effects.extend(lost.map(|id| Effect::Reject(id, ProposalFailure::LeaderFailed)));
+        self.reject_lost(index, effects);
         if self.leader.is_none() {
             // At startup, the members are only known once their log entries are applied, so check again whether this
             // member is the only voter.
             self.campaign_if_alone();
         }
+    }
+
+    fn reject_lost(&mut self, applied: Index, effects: &mut Effects<R, T>) {
+        let lost = self.in_flight.take_lost(applied).into_iter();
+        effects.extend(lost.map(|id| Effect::Reject(id, ProposalFailure::LeaderFailed)));
     }
 
     /// Applies a configuration change and returns the resulting configuration. Pass `None` for a change that was
@@ -269,8 +297,44 @@ impl<R, T> RaftLoop<R, T> {
     pub fn tick(&mut self, now: Duration, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
         self.node.tick();
         self.reads.tick(now);
+        self.writes.flush();
+        let status = self.node.status();
+        self.in_flight.tick(now);
+        self.reject_lost(status.applied, effects);
+        self.check_disk(now, &status, effects);
         self.held.retain(|proposal| is_waiting(proposal.id));
         self.propose_held(is_waiting, effects);
+    }
+
+    fn check_disk(&mut self, now: Duration, status: &Status, effects: &mut Effects<R, T>) {
+        let before = self.disk.health();
+        if self.disk.sample(now, status)
+            && status.transferee.is_none()
+            && let Some(to) = self.best_follower(status)
+        {
+            self.disk.transferred(now);
+            self.node.transfer_leader(to);
+            effects.push(Effect::HandingOver(to));
+        }
+        let health = self.disk.health();
+        if health != before {
+            effects.push(Effect::DiskHealth(health));
+        }
+        if health.is_refusing {
+            let submitted = self.in_flight.take_all();
+            effects.extend(submitted.map(|id| Effect::Reject(id, ProposalFailure::Abandoned)));
+            let held = self.held.drain(..);
+            effects.extend(held.map(|it| Effect::Reject(it.id, ProposalFailure::DiskBehind)));
+        }
+    }
+
+    /// The voter whose durable log is longest.
+    fn best_follower(&self, status: &Status) -> Option<NodeId> {
+        let is_candidate = |it: &Progress| it.id != status.id && status.voters.contains(&it.id);
+        let candidates = self.node.progress().into_iter().filter(is_candidate);
+        candidates
+            .max_by_key(|it| (it.matched, it.id))
+            .map(|it| it.id)
     }
 
     /// Drops the waiting readers for which `keep` is false.
@@ -289,14 +353,13 @@ impl<R, T> RaftLoop<R, T> {
         self.node.broadcast_commit();
     }
 
-    /// Returns the next work that must be written, or `None` if there is no work. In both cases the caller must execute
-    /// the effects, and must do so before writing the work.
-    pub fn next_work(
+    /// Handles the output of consensus: adds its effects, and queues its writes for [`RaftLoop::start_write`].
+    pub fn process(
         &mut self,
         now: Duration,
         is_waiting: IsWaiting<'_>,
         effects: &mut Effects<R, T>,
-    ) -> Option<Work> {
+    ) {
         loop {
             let commit = self.node.sole_leader_commit();
             if commit.is_some() != self.has_local_reads {
@@ -313,32 +376,70 @@ impl<R, T> RaftLoop<R, T> {
                     self.in_flight.committed(&committed);
                     effects.push(Effect::Apply(committed));
                 }
-                return Some(work);
+                let confirmed = self.reads.take_confirmed(&work.reads);
+                effects.extend(confirmed.map(|(readers, at)| Effect::ReadIndexReady(readers, at)));
+                if let Some(after) = self.writes.push(work) {
+                    self.persisted(after, effects);
+                }
+            } else if self.publish_status(now, effects) {
+                self.reads.abandon_request();
+                self.propose_held(is_waiting, effects);
+            } else {
+                return;
             }
-            if !self.publish_status(effects) {
-                return None;
-            }
-            self.reads.abandon_request();
-            self.propose_held(is_waiting, effects);
         }
     }
 
-    /// Reports that `work` is durable, and adds the effects that had to wait for the disk.
-    pub fn persisted(&mut self, work: Work, effects: &mut Effects<R, T>) {
-        self.node.persisted(work.number);
-        effects.extend(work.snapshot.map(Effect::Install));
-        send(work.messages_after_sync, effects);
-        let confirmed = self.reads.take_confirmed(&work.reads);
-        effects.extend(confirmed.map(|(readers, index)| Effect::ReadIndexReady(readers, index)));
+    /// Queues a raft snapshot of a state that the database has committed.
+    pub fn save_snapshot(&mut self, snapshot: RaftSnapshot) {
+        self.writes.push_snapshot(snapshot);
+    }
+
+    /// Makes a new commit index due for writing. Otherwise it waits for the next entries or the next tick.
+    pub fn flush(&mut self) {
+        self.writes.flush();
+    }
+
+    /// Returns the next batch for the journal, if one is due and the previous one has finished. The effects of
+    /// [`RaftLoop::process`] must be executed first.
+    pub fn start_write(&mut self, now: Duration) -> Option<LogBatch> {
+        let batch = self.writes.start()?;
+        self.disk.write_started(now);
+        Some(batch)
+    }
+
+    /// Reports that the batch is written and synced, and adds the effects that had to wait for that. Call
+    /// [`RaftLoop::process`] next.
+    pub fn finish_write(
+        &mut self,
+        now: Duration,
+        is_waiting: IsWaiting<'_>,
+        effects: &mut Effects<R, T>,
+    ) {
+        self.disk.write_finished(now);
+        if let Some(after) = self.writes.finish() {
+            self.persisted(after, effects);
+        }
+        self.propose_held(is_waiting, effects);
+    }
+
+    fn persisted(&mut self, after: AfterSync, effects: &mut Effects<R, T>) {
+        self.node.persisted(after.number);
+        effects.extend(after.snapshots.into_iter().map(Effect::Install));
+        send(after.messages, effects);
     }
 
     /// Publishes the status; returns whether the leader has changed.
-    fn publish_status(&mut self, effects: &mut Effects<R, T>) -> bool {
+    fn publish_status(&mut self, now: Duration, effects: &mut Effects<R, T>) -> bool {
         let status = self.node.status();
         let before = std::mem::replace(&mut self.leader, status.leader);
         let has_changed = before != status.leader;
         if has_changed && status.leader.is_some() {
             self.in_flight.leader_changed(status.term);
+            if status.term == self.node.transfer_term() {
+                self.in_flight.wait_until(now + FORWARDING_TIME);
+                self.disk.transferred(now);
+            }
         }
         effects.push(Effect::Status {
             now: Box::new(status),
@@ -351,6 +452,7 @@ impl<R, T> RaftLoop<R, T> {
 fn reject<R, T>(id: RequestId, error: &ProposeError) -> Effect<R, T> {
     let reason = match error {
         ProposeError::NoLeader => ProposalFailure::NoLeader,
+        ProposeError::DiskBacklog => ProposalFailure::DiskBehind,
         ProposeError::TooLarge { .. } => ProposalFailure::TooLarge,
         // A membership change is validated against the current members, so it is rejected instead of being queued
         // behind a pending change.

@@ -422,6 +422,12 @@ pub(crate) struct DiskMetrics {
     pub wal_write_duration: Histogram,
     /// Bytes written to the write-ahead log since the start.
     pub wal_write_bytes: UnsignedGauge,
+    /// Size of the entries that wait for the write-ahead log.
+    pub wal_unsynced_bytes: UnsignedGauge,
+    /// 1 while writes to the write-ahead log are slow.
+    pub is_slow: UnsignedGauge,
+    /// Leadership transfers that this member began because of its disk.
+    pub slow_leader_transfers: Counter,
     /// Committing the database.
     pub backend_commit_duration: Histogram,
     /// Defragmenting the database.
@@ -463,6 +469,18 @@ impl DiskMetrics {
             wal_write_bytes: r.gauge(
                 "etcd_disk_wal_write_bytes_total",
                 "Bytes written to the write-ahead log",
+            ),
+            wal_unsynced_bytes: r.gauge(
+                "holdfast_wal_unsynced_bytes",
+                "Size of the entries that wait for the write-ahead log",
+            ),
+            is_slow: r.gauge(
+                "holdfast_disk_slow",
+                "1 while writes to the write-ahead log keep taking more than 100 ms",
+            ),
+            slow_leader_transfers: r.counter(
+                "holdfast_disk_leader_transfers",
+                "Leadership transfers that this member began because a follower's disk was faster",
             ),
             backend_commit_duration: r.add(
                 "etcd_disk_backend_commit_duration_seconds",
@@ -660,6 +678,9 @@ mod tests {
     /// `provision/src/render/alert_tests.rs` parses these rows as text.
     const EXPECTED: &[(&str, &str)] = &[
         ("holdfast_peer_messages_refused_total", "counter"),
+        ("holdfast_disk_leader_transfers_total", "counter"),
+        ("holdfast_disk_slow", "gauge"),
+        ("holdfast_wal_unsynced_bytes", "gauge"),
         ("holdfast_nospace_alarms_cleared_total", "counter"),
         ("holdfast_space_return_bytes_to_go", "gauge"),
         ("holdfast_space_return_cut_bytes_total", "counter"),

@@ -83,7 +83,11 @@ impl Fixture {
             &data_paths(&config).data,
             RecoveredPosition::default(),
         ));
+        let consensus = Arc::<ConsensusState>::default();
+        // These tests have no log, so no commit waits for it.
+        consensus.durable.advance(::consensus::Index(u64::MAX));
         let commit_thread = CommitThread {
+            consensus: consensus.clone(),
             store,
             jobs: jobs_inbox,
             outcomes,
@@ -98,7 +102,6 @@ impl Fixture {
         };
         let tokens = TokenSetting::Simple(Duration::from_secs(300));
         let tokens = Arc::new(TokenProvider::new(&tokens).unwrap());
-        let consensus = Arc::<ConsensusState>::default();
         let channels = ApplyChannels {
             transport,
             failure,

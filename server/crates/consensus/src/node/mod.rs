@@ -1,8 +1,10 @@
 //! A raft node.
 //!
 //! This module wraps the raft crate. It validates the initial state, derives election timeouts from a seed, delivers
-//! entries only after they are durable on this member, and refuses or delays calls on which the crate would panic.
+//! committed entries before they are durable on this member, and refuses or delays calls on which the crate would panic.
 
+mod deferred;
+mod unsynced;
 mod validate;
 
 use std::collections::VecDeque;
@@ -12,6 +14,9 @@ use raft::eraftpb::{self, EntryType, Message, MessageType};
 use raft::{INVALID_ID, ProgressState, RawNode, SnapshotStatus, StateRole};
 use slog::Logger;
 
+use self::deferred::DeferredRequests;
+pub use self::unsynced::UNSYNCED_BYTES_MAX;
+use self::unsynced::{SyncedParts, UnsyncedWork};
 use self::validate::{check_initial, check_members, check_options, check_skipped};
 use crate::envelope::{APPEND_BYTES_MAX, Envelope, EnvelopeError, ReceiverState};
 use crate::error::{ConsensusError, ProposeError, ReadError};
@@ -115,6 +120,16 @@ pub struct Node {
     members: ConfState,
     /// See [`Node::set_suffix`].
     suffix: Bytes,
+    unsynced: UnsyncedWork,
+    deferred: DeferredRequests,
+    /// The term and vote of the last work.
+    vote: (u64, u64),
+    /// The highest commit index that a leader has sent, even if this member lacks the entries.
+    leader_commit: Index,
+    /// The last term whose election was started by a leadership transfer.
+    transfer_term: Term,
+    /// The last term in which [`Node::early_acknowledgement`] was sent.
+    acknowledged_term: u64,
 }
 
 impl Node {
@@ -189,6 +204,12 @@ impl Node {
             waiting_changes: VecDeque::new(),
             members: members.clone(),
             suffix: Bytes::new(),
+            unsynced: UnsyncedWork::default(),
+            deferred: DeferredRequests::default(),
+            vote: (hard_state.term.0, hard_state.vote),
+            leader_commit: Index(0),
+            transfer_term: Term(0),
+            acknowledged_term: 0,
         };
         node.randomize_election_timeout();
         Ok(node)
@@ -196,6 +217,7 @@ impl Node {
 
     /// Advances the clock by one tick.
     pub fn tick(&mut self) {
+        self.deferred.tick();
         if self.raw.raft.state != StateRole::Leader && self.must_not_campaign() {
             return;
         }
@@ -301,7 +323,6 @@ impl Node {
     /// If the message is not for this member, or if no correct member could have sent it. A proposal that cannot be
     /// accepted now is dropped without an error, as if it had been lost in transit.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), EnvelopeError> {
-        let from = envelope.from();
         let raft = &self.raw.raft;
         let committed = raft.raft_log.committed;
         let committed_term = raft.raft_log.term(committed).unwrap_or(0);
@@ -311,11 +332,15 @@ impl Node {
             last_index: Index(raft.raft_log.last_index()),
             committed: (Index(committed), Term(committed_term)),
         })?;
+        self.observe(&message);
         let is_dropped = match message.msg_type {
+            _ if self.unsynced.has_too_many() => true,
             MessageType::MsgPropose => self.unapplied_bytes() > UNAPPLIED_BYTES_MAX,
             // Heartbeats are still accepted, so this member keeps following the leader, which sends the dropped entries
             // again.
-            MessageType::MsgAppend if !message.entries.is_empty() => self.is_apply_backlogged(),
+            MessageType::MsgAppend if !message.entries.is_empty() => {
+                self.is_apply_backlogged() || self.is_disk_backlogged()
+            }
             MessageType::MsgTimeoutNow => self.must_not_campaign(),
             // Only a leader should receive a transfer request. Other members drop it, because the raft crate would
             // panic when forwarding it.
@@ -325,6 +350,57 @@ impl Node {
         if is_dropped {
             return Ok(());
         }
+        if self.must_defer(&message) {
+            self.deferred.push(message, 2 * self.election_ticks);
+            return Ok(());
+        }
+        skip_committed_entries(&mut message, (committed, committed_term));
+        self.step_valid(message)
+    }
+
+    /// Records what a message tells about the cluster, even if the message is then dropped.
+    fn observe(&mut self, message: &Message) {
+        let term = Term(message.term);
+        match message.msg_type {
+            MessageType::MsgAppend => {
+                self.leader_commit = self.leader_commit.max(Index(message.commit));
+            }
+            MessageType::MsgTimeoutNow => {
+                self.transfer_term = self.transfer_term.max(Term(term.0 + 1));
+            }
+            MessageType::MsgRequestVote if message.context == raft::CAMPAIGN_TRANSFER => {
+                self.transfer_term = self.transfer_term.max(term);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the raft crate would drop a request that this member can soon accept or forward.
+    fn must_defer(&self, message: &Message) -> bool {
+        let raft = &self.raw.raft;
+        let is_leader = self.leader_term().is_some();
+        match message.msg_type {
+            MessageType::MsgPropose if is_leader => {
+                raft.lead_transferee.is_some() || self.is_disk_backlogged()
+            }
+            MessageType::MsgPropose => {
+                raft.leader_id == INVALID_ID && raft.term == self.transfer_term.0
+            }
+            MessageType::MsgReadIndex => is_leader && !raft.commit_to_current_term(),
+            _ => false,
+        }
+    }
+
+    fn step_deferred(&mut self) {
+        while self.deferred.front().is_some_and(|it| !self.must_defer(it)) {
+            let message = self.deferred.pop().expect("not empty");
+            // A refused request counts as lost in transit.
+            let _ = self.step_valid(message);
+        }
+    }
+
+    fn step_valid(&mut self, mut message: Message) -> Result<(), EnvelopeError> {
+        let from = NodeId(message.from);
         self.reads.set_leader_term(self.leader_term());
         if message.msg_type == MessageType::MsgReadIndex
             && self.leader_term().is_some()
@@ -376,8 +452,8 @@ impl Node {
         Ok(())
     }
 
-    /// Transfers leadership as soon as `to` has the whole log. Until then proposals are dropped, for at most an
-    /// election timeout. Has no effect unless this member is the leader and `to` is another voter.
+    /// Transfers leadership as soon as `to` has the whole log. Until then, for at most an election timeout,
+    /// local proposals are refused, and those of other members wait. Has no effect unless this member is the leader and `to` is another voter.
     pub fn transfer_leader(&mut self, to: NodeId) {
         if to.is_valid() {
             self.raw.transfer_leader(to.0);
@@ -470,28 +546,54 @@ impl Node {
 
     /// Returns the next [`Work`] (raft's `Ready`), or `None` if there is nothing to do.
     pub fn next_work(&mut self) -> Option<Work> {
+        self.step_deferred();
         if self.last_forwarded_index > self.broadcast_commit_index {
             self.broadcast_commit();
         }
-        if !self.raw.has_ready() && !self.reads.has_ready() {
-            return None;
-        }
-        let mut ready = self.raw.ready();
+        let has_reads = self.reads.has_ready();
+        let next = |raw: &mut RawNode<Log>| (raw.has_ready() || has_reads).then(|| raw.ready());
+        // Entries that follow a leader's snapshot wait until the snapshot is durable, because it is applied only then.
+        let mut ready = if self.raw.snap().is_some() || self.unsynced.has_snapshot() {
+            next(&mut self.raw)
+        } else {
+            self.with_committed_as_persisted(next)
+        }?;
         let snapshot = (!ready.snapshot().is_empty()).then(|| snapshot_received(ready.snapshot()));
         let number = WorkNumber(ready.number());
         let convert = |entries: Vec<_>| entries.into_iter().map(Entry::from_raft).collect();
-        let entries = convert(ready.take_entries());
-        let work = Work {
+        let entries: Vec<Entry> = convert(ready.take_entries());
+        let vote = (self.raw.raft.term, self.raw.raft.vote);
+        let parts = SyncedParts {
+            entry_bytes: entries.iter().map(Entry::bytes).sum(),
+            has_vote: std::mem::replace(&mut self.vote, vote) != vote,
+            has_snapshot: snapshot.is_some(),
+        };
+        let was_syncing = !self.unsynced.is_empty();
+        self.unsynced
+            .add(number, ready.must_sync().then_some(parts));
+        let mut work = Work {
             number,
-            messages: self.make_envelopes(ready.take_messages()),
+            messages: Vec::new(),
             hard_state: ready.hs().map(HardState::from_raft),
             must_sync: ready.must_sync(),
-            messages_after_sync: self.make_envelopes(ready.take_persisted_messages()),
+            messages_after_sync: Vec::new(),
             committed: convert(ready.take_committed_entries()),
             reads: self.reads.take_ready(),
             snapshot,
             entries,
         };
+        // The raft crate makes every message of a follower wait for the disk, and none of a leader.
+        let messages = ready.take_messages().into_iter();
+        for message in messages.chain(ready.take_persisted_messages()) {
+            if was_syncing && let Some(early) = self.early_acknowledgement(&message) {
+                self.add_envelopes(early, &mut work.messages);
+            }
+            if self.unsynced.must_wait(&message) {
+                self.add_envelopes(message, &mut work.messages_after_sync);
+            } else {
+                self.add_envelopes(message, &mut work.messages);
+            }
+        }
         if let Some(snapshot) = &work.snapshot {
             self.raw.mut_store().restore(&snapshot.mark);
         }
@@ -500,10 +602,57 @@ impl Node {
         Some(work)
     }
 
+    /// Calls the raft crate as if all committed entries were durable here. Version 0.7 otherwise neither delivers the
+    /// others nor accepts that they are applied. The two calls that are made this way do not count the leader's own
+    /// log towards a quorum.
+    fn with_committed_as_persisted<T>(&mut self, call: impl FnOnce(&mut RawNode<Log>) -> T) -> T {
+        let log = &mut self.raw.raft.raft_log;
+        let persisted = log.persisted;
+        log.persisted = persisted.max(log.committed);
+        let result = call(&mut self.raw);
+        self.raw.raft.raft_log.persisted = persisted;
+        result
+    }
+
+    /// An acknowledgement of the entries that are committed and durable here, once in each term.
+    ///
+    /// A new leader sends a follower only one message at a time until the first acknowledgement. If `message` is that
+    /// acknowledgement and waits for a stalled disk, this one lets the entries flow meanwhile. It needs no sync, because
+    /// no leader of any term can replace committed entries.
+    fn early_acknowledgement(&mut self, message: &Message) -> Option<Message> {
+        let is_acknowledgement =
+            message.msg_type == MessageType::MsgAppendResponse && !message.reject;
+        let index = message.index.min(self.durable().0);
+        if !is_acknowledgement || message.term <= self.acknowledged_term || index == 0 {
+            return None;
+        }
+        self.acknowledged_term = message.term;
+        Some(Message {
+            index,
+            ..message.clone()
+        })
+    }
+
+    /// The last entry that is both committed and durable on this member.
+    fn durable(&self) -> Index {
+        // While a leader's snapshot is not durable, the commit index refers to the leader's log and not to this one.
+        let log = &self.raw.raft.raft_log;
+        if self.raw.snap().is_some() || self.unsynced.has_snapshot() {
+            return Index(0);
+        }
+        Index(log.committed.min(log.persisted))
+    }
+
     /// Reports that this work and all earlier work is durable. The next [`Node::next_work`] returns the entries
     /// committed as a result.
     pub fn persisted(&mut self, number: WorkNumber) {
+        self.unsynced.persisted(number);
         self.raw.on_persist_ready(number.0);
+    }
+
+    /// The last term whose election was started by a leadership transfer.
+    pub fn transfer_term(&self) -> Term {
+        self.transfer_term
     }
 
     /// Reports that all entries up to `index` are applied. Old entries may be dropped from memory.
@@ -513,8 +662,9 @@ impl Node {
     pub fn applied(&mut self, index: Index) {
         let alone = self.is_sole_leader();
         let needed = self.min_follower_index();
+        let persisted = Index(self.raw.raft.raft_log.persisted);
         let had_pending_snapshot = self.has_pending_snapshot();
-        self.raw.advance_apply_to(index.0);
+        self.with_committed_as_persisted(|raw| raw.advance_apply_to(index.0));
         self.propose_waiting_change();
         if had_pending_snapshot && !self.has_pending_snapshot() {
             self.members = self.conf_state();
@@ -522,9 +672,10 @@ impl Node {
         let log = self.raw.mut_store();
         log.advance_applied(index);
         if alone {
-            log.compact_to_budget(0, INDEX_NEVER, 0);
+            log.compact_to_budget(persisted, 0, INDEX_NEVER, 0);
         } else {
-            log.compact_to_budget(LOG_BYTES_KEPT, needed, LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS);
+            let budget_needed = LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS;
+            log.compact_to_budget(persisted, LOG_BYTES_KEPT, needed, budget_needed);
         }
     }
 
@@ -558,6 +709,7 @@ impl Node {
     /// another snapshot. The entries kept for followers are limited by [`LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS`].
     pub fn compact_log(&mut self, upto: Index) -> Index {
         let needed = self.min_follower_index();
+        let upto = upto.min(Index(self.raw.raft.raft_log.persisted));
         let log = self.raw.mut_store();
         let upto = if log.bytes() <= LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS {
             upto.min(needed)
@@ -583,7 +735,10 @@ impl Node {
             vote: NodeId::from_raft(raft.vote),
             leader: NodeId::from_raft(raft.leader_id),
             commit: Index(raft.raft_log.committed),
+            leader_commit: self.leader_commit,
             applied: Index(raft.raft_log.applied),
+            durable: self.durable(),
+            unsynced_bytes: self.unsynced.bytes(),
             persisted: Index(raft.raft_log.persisted),
             last_index: Index(raft.raft_log.last_index()),
             first_index: self.raw.store().first_retained_index(),
@@ -635,6 +790,9 @@ impl Node {
         if waiting > UNAPPLIED_ENTRIES_MAX {
             return Err(ProposeError::TooManyUnapplied { entries: waiting });
         }
+        if self.leader_term().is_some() && self.is_disk_backlogged() {
+            return Err(ProposeError::DiskBacklog);
+        }
         let bytes = self.unapplied_bytes();
         if bytes > UNAPPLIED_BYTES_MAX {
             return Err(ProposeError::TooManyUnappliedBytes { bytes });
@@ -653,6 +811,10 @@ impl Node {
         let log = self.raw.store();
         log.unapplied_bytes() > UNAPPLIED_BYTES_MAX
             && log.unapplied_bytes_up_to(self.committed()) > UNAPPLIED_BYTES_MAX
+    }
+
+    fn is_disk_backlogged(&self) -> bool {
+        self.unsynced.bytes() + self.raw.raft.raft_log.unstable.entries_size >= UNSYNCED_BYTES_MAX
     }
 
     /// Whether this member is the only voter and has entries that are not durable yet. It would win an election at
@@ -721,20 +883,21 @@ impl Node {
         self.reads.confirm(confirmed);
     }
 
-    fn make_envelopes(&mut self, messages: Vec<Message>) -> Vec<Envelope> {
-        let mut envelopes = Vec::with_capacity(messages.len());
-        for mut message in messages {
-            let is_sent = match message.msg_type {
-                MessageType::MsgReadIndexResp => self.reads.restore_context(&mut message),
-                MessageType::MsgAppend => self.fix_previous_index(&mut message),
-                _ => true,
-            };
-            if is_sent {
-                let chunks = Envelope::split(message).into_iter();
-                envelopes.extend(chunks.map(Envelope::outgoing));
+    fn add_envelopes(&mut self, mut message: Message, envelopes: &mut Vec<Envelope>) {
+        let is_sent = match message.msg_type {
+            MessageType::MsgReadIndexResp => self.reads.restore_context(&mut message),
+            MessageType::MsgAppend => self.fix_previous_index(&mut message),
+            MessageType::MsgPropose => {
+                // A proposal that is forwarded again may return to its first sender, who leads by now.
+                message.from = self.raw.raft.id;
+                true
             }
+            _ => true,
+        };
+        if is_sent {
+            let chunks = Envelope::split(message).into_iter();
+            envelopes.extend(chunks.map(Envelope::outgoing));
         }
-        envelopes
     }
 
     /// Makes the index and log term of an append message refer to the entry that precedes the message's first entry.
@@ -770,6 +933,22 @@ impl Node {
             });
         let extra = (random % self.election_ticks as u64) as usize;
         raft.set_randomized_election_timeout(self.election_ticks + extra);
+    }
+}
+
+/// Removes the entries up to `committed`, an index and its term, from an append message that also has later ones.
+///
+/// The raft crate ignores a message that starts below the commit index. A leader repeats such messages until it gets an
+/// acknowledgement, so a follower would not advance while its acknowledgements wait for the disk.
+fn skip_committed_entries(message: &mut Message, (index, term): (u64, u64)) {
+    if message.msg_type != MessageType::MsgAppend || message.index >= index {
+        return;
+    }
+    let known = usize::try_from(index - message.index).unwrap_or(usize::MAX);
+    if known < message.entries.len() && message.entries[known - 1].term == term {
+        let mut entries = message.take_entries().into_vec();
+        entries.drain(..known);
+        (message.index, message.log_term, message.entries) = (index, term, entries.into());
     }
 }
 

@@ -107,11 +107,27 @@ fn proposals_are_rejected_while_too_many_entries_are_unapplied() {
 fn unapplied_bytes_are_bounded() {
     let mut member = Member::single_leader();
     let data = Bytes::from(vec![0u8; ENTRY_BYTES_MAX]);
-    let refused = (0..100).find_map(|_| member.node.propose(data.clone()).err());
+    let refused = (0..100).find_map(|_| {
+        let refused = member.node.propose(data.clone()).err();
+        while let Some(work) = member.node.next_work() {
+            member.node.persisted(work.number);
+        }
+        refused
+    });
     assert!(
         matches!(refused, Some(ProposeError::TooManyUnappliedBytes { .. })),
         "{refused:?}"
     );
+    member.node.applied(member.node.status().commit);
+    assert_eq!(member.node.propose(text("x")), Ok(()));
+}
+
+#[test]
+fn unsynced_bytes_are_bounded() {
+    let mut member = Member::single_leader();
+    let data = Bytes::from(vec![0u8; ENTRY_BYTES_MAX]);
+    let refused = (0..100).find_map(|_| member.node.propose(data.clone()).err());
+    assert_eq!(refused, Some(ProposeError::DiskBacklog));
     member.run_until_idle();
     assert_eq!(member.node.propose(text("x")), Ok(()));
 }

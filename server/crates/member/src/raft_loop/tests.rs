@@ -50,10 +50,13 @@ fn member(voters: &[u64]) -> Loop {
 /// Does all work; returns the effects.
 fn drain_work(raft: &mut Loop) -> Effects<u32, &'static str> {
     let mut effects = Vec::new();
-    while let Some(work) = raft.next_work(Duration::ZERO, &|_| true, &mut effects) {
-        raft.persisted(work, &mut effects);
+    loop {
+        raft.process(Duration::ZERO, &|_| true, &mut effects);
+        if raft.start_write(Duration::ZERO).is_none() {
+            return effects;
+        }
+        raft.finish_write(Duration::ZERO, &|_| true, &mut effects);
     }
-    effects
 }
 
 fn proposal(id: u64) -> Proposal<&'static str> {
@@ -111,25 +114,25 @@ fn sole_voter_leads_and_proposes_held_requests() {
     assert_eq!(proposed.count(), 1);
 }
 
-/// The second read arrived while the first read's ReadIndex request was in flight, so it needs its own request. That
-/// request must be sent at once, without waiting for the next input.
 #[test]
-fn read_arriving_during_a_read_index_gets_its_own_without_further_input() {
+fn reads_are_confirmed_during_a_write() {
     let mut raft = member(&[1]);
-    drain_work(&mut raft);
-    raft.read(1);
-    let mut effects = Vec::new();
-    let work_of_first = raft
-        .next_work(Duration::ZERO, &|_| true, &mut effects)
-        .expect("the answer to the read");
-    raft.read(2);
-    raft.persisted(work_of_first, &mut effects);
-    effects.extend(drain_work(&mut raft));
+    let mut effects = drain_work(&mut raft);
+    raft.propose(proposal(1), &|_| true, &mut effects);
+    raft.process(Duration::ZERO, &|_| true, &mut effects);
+    assert!(raft.start_write(Duration::ZERO).is_some());
+    effects.clear();
+    for reader in [1, 2] {
+        raft.read(reader);
+        raft.process(Duration::ZERO, &|_| true, &mut effects);
+    }
     let readers = effects.iter().filter_map(|effect| match effect {
-        Effect::ReadIndexReady(readers, _) => Some(readers.clone()),
+        Effect::ReadIndexReady(readers, index) => Some((readers.clone(), *index)),
+        Effect::Apply(_) => panic!("the only voter's entry is not durable yet"),
         _ => None,
     });
-    assert_eq!(readers.collect::<Vec<_>>(), [vec![1], vec![2]]);
+    let expected = [(vec![1], Index(2)), (vec![2], Index(2))];
+    assert_eq!(readers.collect::<Vec<_>>(), expected);
 }
 
 fn local_reads(effects: &Effects<u32, &'static str>) -> Vec<Option<Index>> {
@@ -166,9 +169,8 @@ fn sole_member_stops_skipping_read_index_once_a_conf_change_is_proposed() {
             ..proposal(index)
         };
         raft.propose(proposal, &|_| true, &mut effects);
-        let first = raft.next_work(Duration::ZERO, &|_| true, &mut effects);
+        raft.process(Duration::ZERO, &|_| true, &mut effects);
         assert_eq!(local_reads(&effects), on_proposal, "before it is written");
-        raft.persisted(first.expect("the entry"), &mut effects);
         assert_eq!(local_reads(&drain_work(&mut raft)), []);
         index += 1;
         let applied = raft.apply_configuration(Some(&change(kind)));

@@ -1,0 +1,499 @@
+//! Owns consensus: takes queued inputs, decides, and passes on messages, committed entries and the work for the disk.
+//!
+//! [`member::RaftLoop`] makes the decisions, which the simulation also runs. This file adds the channels, the clock and
+//! the metrics. It never blocks on I/O; the threads of `raft_thread.rs` call it.
+
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender};
+use std::time::{Duration, Instant};
+
+use consensus::{Envelope, Index, NodeId, Status};
+use member::{DiskHealth, ProposalContent, ProposalFailure, RaftLoop};
+use state_machine::RequestId;
+use tokio::sync::oneshot;
+
+use crate::peer::Transport;
+use crate::revision_log::RevisionLog;
+use crate::revision_log::stamp::Stamper;
+use crate::sys::clock;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::trace::{CommittedEntries, LoggedBatch, Trace, UncommittedBatches};
+use crate::threads::encoded_request::EncodedRequest;
+use crate::threads::group_commit::GroupCommit;
+use crate::threads::inputs::{ApplyInput, Proposal, RaftInput, ReadIndexSender};
+use crate::threads::log_writer::{DiskWork, Written};
+use crate::threads::raft_queue::RaftReceiver;
+use crate::threads::requests::{RequestTracker, SubmitError};
+use crate::threads::views::{ConsensusState, Views};
+
+/// Maximum number of inputs taken at once, so that a flood of proposals cannot delay the sync of the log forever.
+const INPUT_BATCH_MAX: usize = 4096;
+/// Maximum bytes of proposals taken at once. A disk writes about this much in a few milliseconds.
+const INPUT_BATCH_BYTES_MAX: usize = 8 << 20;
+/// Maximum delay before followers are sent a new commit index, if no request on a follower is waiting for it. The next
+/// appended entry usually carries the commit index sooner.
+const COMMIT_BROADCAST_DELAY: Duration = Duration::from_millis(1);
+
+type Effect = member::Effect<ReadIndexSender, Arc<Trace>>;
+
+pub(crate) struct RaftDriver {
+    /// Consensus, with its pending proposals and reads.
+    pub raft: RaftLoop<ReadIndexSender, Arc<Trace>>,
+    /// Requests from other threads.
+    pub inbox: RaftReceiver,
+    /// The channel that passes committed entries to `apply_thread`. The channel is unbounded, but consensus refuses
+    /// proposals while too many entries are not applied.
+    pub apply: Sender<ApplyInput>,
+    /// Sends messages to the other members.
+    pub transport: Transport,
+    /// The requests that wait for responses.
+    pub requests: Arc<RequestTracker>,
+    /// The published status of consensus.
+    pub state: Arc<ConsensusState>,
+    /// Duration of one tick.
+    pub heartbeat_interval: Duration,
+    pub metrics: Arc<Metrics>,
+    /// Fails the reads that wait for entries while the disk keeps this member behind.
+    pub views: Arc<Views>,
+    /// The directory of the log, for messages.
+    pub wal_dir: String,
+    pub pending: PendingWork,
+    /// Set by [`RaftInput::Stop`]; no further input is processed.
+    pub is_stopping: bool,
+    /// When the uncommitted entries were appended to the log.
+    pub uncommitted: UncommittedBatches,
+    /// Effects from `raft` that have not been executed yet.
+    pub effects: Vec<Effect>,
+    /// Decides how long to wait for more proposals before a sync.
+    pub(crate) group_commit: GroupCommit,
+    /// Adds timestamps to entries while this member is the leader.
+    pub(crate) stamper: Stamper,
+    /// Provides the cluster's incarnation.
+    pub(crate) revision_log: Arc<RevisionLog>,
+    /// The last applied index reported to `raft`.
+    pub applied: u64,
+    /// When the thread started.
+    pub started: Instant,
+}
+
+/// What the driver has to do later.
+#[derive(Default)]
+pub(crate) struct PendingWork {
+    /// The time of the next tick, and of the next broadcast of the commit index.
+    tick_due: Option<Instant>,
+    commit_due: Option<Instant>,
+    /// See [`DiskWork::installed`].
+    installed: Option<Index>,
+    /// Callers that wait for the next disk work, and for the one in progress.
+    awaiting_next: Vec<oneshot::Sender<()>>,
+    awaiting_current: Vec<oneshot::Sender<()>>,
+    /// The last reported verdict on the disk.
+    disk_health: DiskHealth,
+}
+
+impl RaftDriver {
+    pub(super) fn start(&mut self) {
+        self.pending.tick_due = Some(clock::monotonic() + self.heartbeat_interval);
+        self.update_stamp();
+        self.process_ready(clock::monotonic());
+    }
+
+    /// Waits for inputs or the next deadline, and handles them.
+    pub(super) fn wait_and_process(&mut self) {
+        match self.inbox.recv(1, self.time_to_deadline()) {
+            Ok(input) => self.process_inputs(input, true),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => self.is_stopping = true,
+        }
+        self.process_deadlines();
+    }
+
+    /// Handles inputs and deadlines without waiting. Returns the time until it must be called again.
+    pub(super) fn process_queued(&mut self) -> Duration {
+        if self.is_stopping {
+            // Further inputs would only keep the standby thread busy.
+            while self.inbox.try_recv().is_some() {}
+            return self.heartbeat_interval;
+        }
+        if let Some(input) = self.inbox.try_recv() {
+            self.process_inputs(input, false);
+        }
+        self.process_deadlines();
+        if self.inbox.has_buffered() {
+            Duration::ZERO
+        } else {
+            self.time_to_deadline()
+        }
+    }
+
+    /// Whether something is due soon that no further input announces.
+    pub(super) fn has_more_to_do(&self) -> bool {
+        self.inbox.has_buffered() || self.pending.commit_due.is_some()
+    }
+
+    fn time_to_deadline(&self) -> Duration {
+        let deadlines = [self.pending.tick_due, self.pending.commit_due];
+        let next = deadlines.into_iter().flatten().min();
+        next.map_or(Duration::ZERO, |at| {
+            at.saturating_duration_since(clock::monotonic())
+        })
+    }
+
+    /// Under load there is always an input and no wait times out, so this follows each batch of inputs.
+    fn process_deadlines(&mut self) {
+        let now = clock::monotonic();
+        if self.pending.tick_due.is_some_and(|due| now >= due) {
+            self.tick(now);
+        }
+        if self.pending.commit_due.is_some_and(|due| now >= due) {
+            self.raft.broadcast_commit();
+        }
+        self.process_ready(now);
+    }
+
+    /// The work that is due for the disk. If it is not empty, [`RaftDriver::finish_disk_work`] must follow.
+    pub(super) fn take_disk_work(&mut self, now: Instant) -> DiskWork {
+        if self.is_stopping {
+            self.raft.flush();
+        }
+        let work = DiskWork {
+            batch: self.raft.start_write(now - self.started),
+            installed: self.pending.installed.take(),
+            purge_snapshots: false,
+        };
+        self.pending.awaiting_current = std::mem::take(&mut self.pending.awaiting_next);
+        if work.is_empty() {
+            self.notify_log_waiters();
+        }
+        work
+    }
+
+    pub(super) fn finish_disk_work(&mut self, work: &DiskWork, written: &Written) {
+        self.notify_log_waiters();
+        let Some(batch) = &work.batch else { return };
+        if let Some(times) = written.sync {
+            self.group_commit.record_sync(times.synced - times.written);
+            for write in &batch.writes {
+                if let (Some(first), Some(last)) = (write.entries.first(), write.entries.last()) {
+                    let logged = LoggedBatch {
+                        last: last.index,
+                        started: times.started,
+                        synced: times.synced,
+                    };
+                    self.uncommitted.push(first.index, logged);
+                }
+            }
+        }
+        if let Some(index) = written.needed_from {
+            self.raft.compact_log(index);
+        }
+        let (now, is_waiting) = (clock::monotonic(), |id| self.requests.is_waiting(id));
+        self.raft
+            .finish_write(now - self.started, &is_waiting, &mut self.effects);
+        self.process_ready(now);
+    }
+
+    fn notify_log_waiters(&mut self) {
+        for reply in self.pending.awaiting_current.drain(..) {
+            // The caller may have stopped waiting, so a send error is ignored.
+            let _ = reply.send(());
+        }
+    }
+
+    /// Processes the queued inputs. With `may_wait`, it may wait a moment for more proposals.
+    fn process_inputs(&mut self, first: RaftInput, may_wait: bool) {
+        self.refresh_applied();
+        let mut bytes = 0;
+        let mut next = Some(first);
+        let (mut taken, mut proposed) = (0, 0);
+        while let Some(input) = next {
+            match input {
+                RaftInput::Propose(proposal) => {
+                    self.update_stamp();
+                    proposed += 1;
+                    bytes += self.propose(proposal);
+                }
+                RaftInput::ProposeAll(proposals) => {
+                    self.update_stamp();
+                    proposed += proposals.len();
+                    for proposal in proposals {
+                        bytes += self.propose(proposal);
+                    }
+                }
+                RaftInput::Read(reader) => self.raft.read(reader),
+                RaftInput::Step(envelope) => {
+                    if envelope.entry_bytes() > 0 && !envelope.is_append() {
+                        self.update_stamp();
+                    }
+                    bytes += envelope.entry_bytes();
+                    self.step(envelope);
+                }
+                RaftInput::Unreachable(id) => self.raft.report_unreachable(id),
+                RaftInput::PeerDown(id) => self.raft.report_dead(id),
+                RaftInput::SnapshotSent(id, success) => self.raft.snapshot_sent(id, success),
+                RaftInput::TransferLeadership(to) => self.raft.transfer_leader(to),
+                RaftInput::Progress(reply) => {
+                    // The caller may have stopped waiting, so a send error is ignored.
+                    let _ = reply.send(self.raft.progress());
+                }
+                RaftInput::Applied => self.refresh_applied(),
+                RaftInput::Installed(index) => {
+                    // Entries after the snapshot may have been applied by now, so read the current applied index
+                    // instead of using `index`.
+                    self.refresh_applied();
+                    self.pending.installed = Some(index);
+                }
+                RaftInput::Configuration { change, reply } => {
+                    let configuration = self
+                        .raft
+                        .apply_configuration(change.as_ref())
+                        .expect("apply_thread rejects changes that leave no voter");
+                    // `apply_thread` is blocked until this reply arrives, so the result of the send is ignored.
+                    let _ = reply.send(configuration);
+                }
+                RaftInput::SaveSnapshot(snapshot) => self.raft.save_snapshot(snapshot),
+                RaftInput::AwaitLog(reply) => self.pending.awaiting_next.push(reply),
+                RaftInput::Ping(reply) => {
+                    // If `apply_thread` has stopped, it has already reported the cause, so a send error is ignored.
+                    let _ = self.apply.send(ApplyInput::Ping(reply));
+                }
+                RaftInput::Stop => {
+                    self.is_stopping = true;
+                    return;
+                }
+            }
+            taken += 1;
+            let more = taken + proposed < INPUT_BATCH_MAX && bytes < INPUT_BATCH_BYTES_MAX;
+            next = if more {
+                let queued = self.inbox.try_recv();
+                queued.or_else(|| may_wait.then(|| self.await_more(proposed))?)
+            } else {
+                None
+            };
+        }
+        self.group_commit.start_batch(proposed);
+    }
+
+    /// Group commit: waits for clients that are expected to send their next request. Only a single-member cluster
+    /// waits, since in a larger cluster the wait would also delay the other members.
+    fn await_more(&mut self, proposed: usize) -> Option<RaftInput> {
+        if !self.state.is_sole_leader() {
+            return None;
+        }
+        while let Some(wait) = self
+            .group_commit
+            .remaining_wait(proposed, clock::monotonic())
+        {
+            let missing = self.group_commit.missing(proposed);
+            if let Ok(input) = self.inbox.recv(missing, wait) {
+                return Some(input);
+            }
+        }
+        None
+    }
+
+    /// Passes the applied index of `apply_thread` to consensus.
+    fn refresh_applied(&mut self) {
+        let applied = self.state.applied();
+        if applied > self.applied {
+            self.applied = applied;
+            self.raft.applied(Index(applied), &mut self.effects);
+        }
+    }
+
+    /// Updates the timestamp for new entries from the clock. This method is called after a proposal has arrived, so
+    /// that a timestamp is never earlier than its request, however long the thread was paused.
+    fn update_stamp(&mut self) {
+        let clocks = clock::with_monotonic(|| self.transport.cluster_time());
+        let incarnation = self.revision_log.incarnation.get();
+        let Some(stamp) = self.stamper.update(clocks, incarnation) else {
+            return;
+        };
+        // Propose one no-op with the old timestamp and one with the new. The pair records the time range that the clock
+        // step affects, even in an idle cluster.
+        if stamp.is_after_step {
+            tracing::warn!(
+                "the clock was stepped; undo and restore refuse times in the skipped or repeated range"
+            );
+            self.propose_no_op();
+        }
+        self.raft.set_stamp(stamp.field);
+        if stamp.is_after_step {
+            self.propose_no_op();
+        }
+    }
+
+    /// Proposes a no-op request, if this member is the leader.
+    fn propose_no_op(&mut self) {
+        self.propose(Proposal {
+            id: RequestId(0),
+            content: ProposalContent::Request(EncodedRequest::no_op().into()),
+            required_leader_term: Some(self.raft.status().term),
+            trace: None,
+        });
+    }
+
+    /// Submits a proposal, and returns its size.
+    fn propose(&mut self, proposal: Proposal) -> usize {
+        let size = match &proposal.content {
+            ProposalContent::Request(data) => data.len(),
+            ProposalContent::Configuration(_) => {
+                // Consensus rejects a membership change while the previous change is unapplied. Refresh the applied
+                // index, since the client may already have received the response to the previous change.
+                self.refresh_applied();
+                0
+            }
+        };
+        let is_waiting = |id| self.requests.is_waiting(id);
+        self.raft.propose(proposal, &is_waiting, &mut self.effects);
+        size
+    }
+
+    fn step(&mut self, envelope: Envelope) {
+        let from = envelope.from();
+        if let Err(refusal) = self.raft.step(envelope) {
+            self.metrics.server.messages_refused.inc();
+            tracing::warn!(%from, %refusal, "rejected a message from another member");
+        }
+    }
+
+    /// Takes the output of consensus, and executes all effects.
+    fn process_ready(&mut self, now: Instant) {
+        let is_waiting = |id| self.requests.is_waiting(id);
+        self.raft
+            .process(now - self.started, &is_waiting, &mut self.effects);
+        // The vector is drained and then put back, so that its allocation is reused.
+        let mut effects = std::mem::take(&mut self.effects);
+        for effect in effects.drain(..) {
+            self.execute(effect);
+        }
+        self.effects = effects;
+        let due = self
+            .pending
+            .commit_due
+            .unwrap_or(now + COMMIT_BROADCAST_DELAY);
+        self.pending.commit_due = self.raft.has_unsent_commit().then_some(due);
+    }
+
+    fn execute(&mut self, effect: Effect) {
+        // Send errors are ignored: if `apply_thread` has stopped, it has reported the cause, and this thread is stopped
+        // next.
+        match effect {
+            Effect::Send(envelopes) => self.transport.send(envelopes),
+            Effect::SendSnapshot(envelope) => {
+                let _ = self.apply.send(ApplyInput::SendSnapshot(envelope));
+            }
+            Effect::Apply(entries) => self.send_to_apply(entries),
+            Effect::Install(received) => {
+                let _ = self.apply.send(ApplyInput::Install(received));
+            }
+            Effect::ReadIndexReady(readers, index) => {
+                for reader in readers {
+                    // The caller may have stopped waiting, so a send error is ignored.
+                    let _ = reader.send(index);
+                }
+            }
+            Effect::LocalReads(from) => self.state.set_local_reads(from),
+            Effect::Proposed(trace) => trace.record_proposed(clock::monotonic()),
+            Effect::Reject(id, refusal) => self.reject(id, refusal),
+            Effect::DiskHealth(health) => self.report_disk(health),
+            Effect::HandingOver(to) => {
+                self.metrics.disk.slow_leader_transfers.inc();
+                tracing::warn!(%to, "transferring leadership to a member with a faster disk");
+            }
+            Effect::Status { now, before } => self.publish(&now, before),
+        }
+    }
+
+    fn reject(&self, id: RequestId, refusal: ProposalFailure) {
+        let (reason, has_failed) = match refusal {
+            ProposalFailure::NotLeader => (SubmitError::NoLeader, false),
+            ProposalFailure::LeaderFailed => (SubmitError::LeaderFailed, false),
+            ProposalFailure::Abandoned => (SubmitError::TimedOut, false),
+            ProposalFailure::DiskBehind => (SubmitError::DiskBehind, true),
+            ProposalFailure::NoLeader => (SubmitError::NoLeader, true),
+            ProposalFailure::TooLarge => (SubmitError::TooLarge, true),
+            ProposalFailure::ConfChangePending => (SubmitError::MembersChanging, true),
+            ProposalFailure::TooManyUnapplied => (SubmitError::TooManyRequests, true),
+        };
+        if has_failed {
+            self.metrics.server.proposals_failed.inc();
+        }
+        self.requests.reject(id, reason);
+    }
+
+    fn send_to_apply(&mut self, entries: Vec<consensus::Entry>) {
+        let Some(last) = entries.last() else {
+            return;
+        };
+        self.state.revocations.record(&entries, self.applied);
+        let committed = CommittedEntries {
+            logged: self.uncommitted.take_committed(last.index),
+            at: clock::monotonic(),
+            entries,
+        };
+        let _ = self.apply.send(ApplyInput::Entries(committed));
+    }
+
+    /// Publishes the status of consensus, and logs a change of the leader.
+    fn publish(&self, status: &Status, before: Option<NodeId>) {
+        let (id, term) = (status.id, status.term.0);
+        match (before, status.leader) {
+            (Some(before), Some(leader)) if before != leader => {
+                tracing::info!(
+                    "raft.node: {id} changed leader from {before} to {leader} at term {term}"
+                );
+            }
+            (None, Some(leader)) => {
+                tracing::info!("raft.node: {id} elected leader {leader} at term {term}");
+            }
+            (Some(before), None) => {
+                tracing::warn!("raft.node: {id} lost leader {before} at term {term}");
+            }
+            _ => {}
+        }
+        if status.leader.is_some() && before != status.leader {
+            self.metrics.server.leader_changes_seen.inc();
+        }
+        self.metrics
+            .disk
+            .wal_unsynced_bytes
+            .set(status.unsynced_bytes as u64);
+        self.state.store(status);
+    }
+
+    fn report_disk(&mut self, health: DiskHealth) {
+        let before = std::mem::replace(&mut self.pending.disk_health, health);
+        let dir = &self.wal_dir;
+        match (before.is_slow, health.is_slow) {
+            (false, true) => tracing::warn!(
+                "wal-dir" = dir,
+                "this member's disk is slow: writes to its log take more than 100 ms"
+            ),
+            (true, false) => tracing::info!("wal-dir" = dir, "this member's disk is fast again"),
+            _ => {}
+        }
+        match (before.is_refusing, health.is_refusing) {
+            (false, true) => tracing::warn!(
+                "wal-dir" = dir,
+                "refusing writes and linearizable reads until this member's disk has caught up"
+            ),
+            (true, false) => tracing::info!("accepting requests again"),
+            _ => {}
+        }
+        self.metrics.disk.is_slow.set(health.is_slow.into());
+        self.views.set_refusing(health.is_refusing);
+    }
+
+    fn tick(&mut self, now: Instant) {
+        self.update_stamp();
+        self.refresh_applied();
+        let is_waiting = |id| self.requests.is_waiting(id);
+        self.raft.retain_readers(|reader| !reader.is_closed());
+        self.raft
+            .tick(now - self.started, &is_waiting, &mut self.effects);
+        // Ticks that were missed during a pause of the thread are skipped, because catching up would only cause
+        // elections.
+        self.pending.tick_due = Some(now + self.heartbeat_interval);
+    }
+}

@@ -1,0 +1,195 @@
+//! Clusters with slow or stalled disks. A stall lasts until the test ends it, so a request that succeeds meanwhile has
+//! not waited for that disk.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use consensus::UNSYNCED_BYTES_MAX;
+use holdfast_tests::acknowledged::{WriteLedger, Writers};
+use holdfast_tests::client::Client;
+use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
+use holdfast_tests::http;
+use holdfast_tests::lossy_disk::Loss;
+use holdfast_tests::lossy_file_system::LossyFileSystem;
+use holdfast_tests::member::{Member, Product, subject_and};
+use holdfast_tests::tools::EtcdVersion;
+use proto::etcdserverpb::RangeRequest;
+use tonic::{Code, Status};
+
+use crate::lease_failover::renew;
+
+/// The member with the fault.
+const VICTIM: usize = 0;
+/// Longer than any test waits, but a failed test still ends.
+const STALL: Duration = Duration::from_secs(120);
+/// The election timeout is longer than the pauses of a loaded machine, so that such a pause causes no election.
+const TIMEOUTS: [&str; 4] = ["--heartbeat-interval", "100", "--election-timeout", "3000"];
+const LEASE: i64 = 1;
+const VALUE_BYTES_MAX: u64 = 200;
+
+/// Three members, and the disks of the first ones. The members are dropped first.
+struct Fixture {
+    cluster: Cluster,
+    disks: Vec<LossyFileSystem>,
+}
+
+impl Fixture {
+    async fn start(leader: usize, disks: usize) -> Option<Fixture> {
+        let disks: Option<Vec<_>> = (0..disks).map(|_| LossyFileSystem::new()).collect();
+        let disks = disks?;
+        let data: Vec<PathBuf> = disks.iter().map(|it| it.path().join("data")).collect();
+        let options = ClusterOptions {
+            data: &data,
+            ..ClusterOptions::default()
+        };
+        let cluster = Cluster::start_in(&[Product::Holdfast; 3], &TIMEOUTS, options).await;
+        cluster.make_leader(leader).await;
+        for client in cluster.clients() {
+            retry(async || client.put("first", "").await).await;
+            retry(async || client.delete("first", "").await).await;
+        }
+        Some(Fixture { cluster, disks })
+    }
+
+    fn victim(&self) -> &Member {
+        &self.cluster.members[VICTIM]
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_member_serves_while_the_disk_of_a_follower_stalls() {
+    check_stalled_disk(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_member_serves_while_the_disk_of_the_leader_stalls() {
+    check_stalled_disk(VICTIM).await;
+}
+
+async fn check_stalled_disk(leader: usize) {
+    let Some(fixture) = Fixture::start(leader, 1).await else {
+        return;
+    };
+    let (cluster, victim) = (&fixture.cluster, fixture.victim());
+    let clients = cluster.clients();
+    clients[1].grant_lease(LEASE, 60).await.expect("a lease");
+    fixture.disks[VICTIM].slow_down(STALL);
+    for (index, writer) in clients.iter().enumerate() {
+        writer.put("key", index.to_string()).await.expect("a put");
+        for reader in &clients {
+            assert_eq!(reader.value_of("key").await, Some(index.to_string().into()));
+        }
+        assert_eq!(renew(writer, &[LEASE]).await.expect("a renewal"), [60]);
+    }
+
+    // The operator learns which disk it is, and leadership moves away without a failed request.
+    wait_for_metric(victim, "holdfast_disk_slow 1").await;
+    victim.wait_for_log_line("disk is slow", 0).await;
+    let victim_id = victim.id().await;
+    retry(async || {
+        clients[2].put("key", "moving").await.expect("a put");
+        let has_moved = clients[2].status().await.leader != victim_id;
+        has_moved.then_some(()).ok_or(Status::unknown("it leads"))
+    })
+    .await;
+    clients[1].put("key", "moved").await.expect("a put");
+    assert_eq!(renew(&clients[1], &[LEASE]).await.expect("a renewal"), [60]);
+
+    fixture.disks[VICTIM].slow_down(Duration::ZERO);
+    wait_for_metric(victim, "holdfast_disk_slow 0").await;
+    cluster.wait_for_same_hash().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_continue_and_writes_wait_while_all_disks_stall() {
+    let Some(fixture) = Fixture::start(VICTIM, 3).await else {
+        return;
+    };
+    let clients = fixture.cluster.clients();
+    clients[1].put("key", "before").await.expect("a put");
+    let term = clients[1].status().await.raft_term;
+    fixture.disks.iter().for_each(|it| it.slow_down(STALL));
+    let impatient = Client::with_timeout(&fixture.victim().url(), Duration::from_secs(4));
+    impatient.put("key", "during").await.expect_err("no quorum");
+    for client in &clients {
+        assert_eq!(client.value_of("key").await, Some("before".into()));
+        assert_eq!(client.status().await.raft_term, term);
+    }
+    for disk in &fixture.disks {
+        disk.slow_down(Duration::ZERO);
+    }
+    retry(async || clients[2].put("key", "after").await).await;
+    fixture.cluster.wait_for_same_hash().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_cannot_keep_up_is_not_ready_and_refuses() {
+    let Some(fixture) = Fixture::start(1, 1).await else {
+        return;
+    };
+    let (victim, clients) = (fixture.victim(), fixture.cluster.clients());
+    fixture.disks[VICTIM].slow_down(STALL);
+    for _ in 0..=UNSYNCED_BYTES_MAX >> 20 {
+        retry(async || clients[1].put("key", vec![b'v'; 1 << 20]).await).await;
+    }
+    victim.wait_for_log_line("refusing writes", 0).await;
+    let read = RangeRequest {
+        key: "key".into(),
+        ..RangeRequest::default()
+    };
+    let refused = clients[VICTIM].range(read).await.expect_err("it lags");
+    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    let refused = clients[VICTIM].put("key", "").await.expect_err("it lags");
+    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    let ready = http::request("GET", &victim.endpoint(), "/readyz");
+    assert_eq!(ready.status, 503, "{}", ready.body);
+    clients[2].put("key", "other").await.expect("a put");
+
+    fixture.disks[VICTIM].slow_down(Duration::ZERO);
+    retry(async || clients[VICTIM].put("key", "again").await).await;
+    fixture.cluster.wait_for_same_hash().await;
+}
+
+/// The leader has applied writes that never reach its disk. Each server then opens all three directories.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn power_loss_of_all_members_with_one_disk_behind_loses_no_acknowledged_write() {
+    for product in subject_and(EtcdVersion::V3_7) {
+        let Some(mut fixture) = Fixture::start(VICTIM, 3).await else {
+            return;
+        };
+        let mut ledger = WriteLedger::default();
+        let header = fixture.victim().client().all_keys().await.header;
+        ledger.add_others(header.expect("a header").revision - 1);
+        let writers = Writers::start(&fixture.cluster.members[1], "0", VALUE_BYTES_MAX);
+        writers.wait_for(50).await;
+        fixture.disks[VICTIM].slow_down(STALL);
+        writers.wait_for(400).await;
+        for disk in &fixture.disks {
+            disk.lose_power_at_next_sync();
+        }
+        // A process that waits for a sync cannot be killed.
+        fixture.disks[VICTIM].slow_down(Duration::ZERO);
+        let members = &mut fixture.cluster.members;
+        members.iter_mut().for_each(Member::kill_process);
+        ledger.add(writers.join().await);
+        for (member, disk) in members.iter_mut().zip(&mut fixture.disks) {
+            disk.crash_and_remount(Loss::Everything);
+            member.set_product(product);
+            member.launch();
+        }
+        fixture.cluster.wait_until_ready().await;
+        for client in fixture.cluster.clients() {
+            ledger.check(&client.all_keys().await, &format!("{product:?}"));
+        }
+        fixture.cluster.wait_for_same_hash().await;
+    }
+}
+
+async fn wait_for_metric(member: &Member, line: &str) {
+    retry(async || {
+        let page = http::request("GET", &member.endpoint(), "/metrics").body;
+        let is_there = page.lines().any(|it| it == line);
+        is_there.then_some(()).ok_or(Status::unknown(line))
+    })
+    .await;
+}
