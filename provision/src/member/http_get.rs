@@ -28,6 +28,16 @@ pub(super) fn http_get(
     path: &str,
     timeout: Duration,
 ) -> Result<HttpResponse, HttpGetError> {
+    http_get_limited(address, path, timeout, BODY_BYTES_MAX)
+}
+
+/// Like [`http_get`], for a response body of up to `bytes_max` bytes.
+pub(super) fn http_get_limited(
+    address: &MemberAddress,
+    path: &str,
+    timeout: Duration,
+    bytes_max: usize,
+) -> Result<HttpResponse, HttpGetError> {
     let tls = match address.client_config()? {
         Some(config) => Some((config, address.server_name()?)),
         None => None,
@@ -38,7 +48,7 @@ pub(super) fn http_get(
         header: None,
         body: "",
         timeout,
-        bytes_max: BODY_BYTES_MAX,
+        bytes_max,
     };
     Ok(HttpEndpoint::from_url(&address.url, tls).execute(&request)?)
 }

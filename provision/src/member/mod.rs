@@ -8,6 +8,7 @@ mod http_get;
 mod membership;
 mod parallel;
 mod peers;
+mod slow_disk;
 
 #[cfg(test)]
 mod hostile_tests;
@@ -24,3 +25,4 @@ pub(crate) use parallel::parallel_map;
 pub(crate) use peers::{
     BootstrapReady, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date,
 };
+pub(crate) use slow_disk::{SlowDisk, slow_disk};

@@ -1,7 +1,7 @@
 //! The safety gate, which decides whether the cluster is healthy enough to take one member offline for a while. Does no
 //! I/O.
 
-use super::ClusterView;
+use super::{ClusterView, MemberView};
 use crate::member::Alarm;
 use crate::spec::quorum;
 
@@ -38,6 +38,7 @@ pub(crate) fn find_blockers(view: &ClusterView, step: GateStep) -> Vec<String> {
     }
     if let GateStep::TakeOffline { member } = step {
         check_quorum(view, member, &mut blockers);
+        check_disks(view, member, &mut blockers);
     }
     blockers
 }
@@ -109,6 +110,23 @@ fn check_quorum(view: &ClusterView, offline: u64, blockers: &mut Vec<String>) {
     if voters > 1 && left < majority {
         blockers.push(format!(
             "without it, {left} of {voters} members would be left, but {majority} are needed"
+        ));
+    }
+}
+
+/// Adds a blocker if, without the member `offline`, every write would wait for a disk that is behind. A member whose own
+/// disk is slow may go offline, for example for its repair.
+fn check_disks(view: &ClusterView, offline: u64, blockers: &mut Vec<String>) {
+    if view.member(offline).is_none_or(|it| it.slow_disk.is_some()) {
+        return;
+    }
+    let is_behind = |it: &&MemberView| it.slow_disk.is_some_and(|disk| disk.unsynced_bytes > 0);
+    let voters = view.members.iter().filter(|it| !it.listed.is_learner);
+    let behind: Vec<String> = voters.filter(is_behind).map(MemberView::name).collect();
+    if !behind.is_empty() && view.voters() < quorum(view.voters()) + behind.len() + 1 {
+        blockers.push(format!(
+            "without it, writes would wait for the slow disk of {}",
+            behind.join(" and ")
         ));
     }
 }

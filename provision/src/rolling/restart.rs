@@ -123,5 +123,6 @@ fn successor(view: &ClusterView) -> Option<u64> {
         .iter()
         .filter(|it| it.listed.id != view.local_id && !it.listed.is_learner);
     let applied = |it: &&MemberView| it.status.as_ref().map_or(0, |s| s.applied_index);
-    others.max_by_key(applied).map(|it| it.listed.id)
+    let best = others.max_by_key(|it| (it.slow_disk.is_none(), applied(it)));
+    best.map(|it| it.listed.id)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::*;
 use crate::exit_code::Exit;
 use crate::maintenance::DefragDecision;
-use crate::member::{Alarm, MemberStatus, PeerMember};
+use crate::member::{Alarm, MemberStatus, PeerMember, SlowDisk};
 use crate::spec::ByteSize;
 
 fn member(id: u64, size_mib: u64) -> MemberView {
@@ -18,6 +18,7 @@ fn member(id: u64, size_mib: u64) -> MemberView {
             ..PeerMember::default()
         },
         address: None,
+        slow_disk: None,
         status: Ok(MemberStatus {
             version: "3.5.30".to_owned(),
             cluster_id: 9,
@@ -67,6 +68,19 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     );
     check(&["n2 is unavailable"], |view| {
         view.members[1].status = Err("gone".to_owned());
+    });
+    let slow = |unsynced_bytes| Some(SlowDisk { unsynced_bytes });
+    check(&["the slow disk of n3"], |view| {
+        view.members[2].slow_disk = slow(100);
+    });
+    check(&[], |view| view.members[2].slow_disk = slow(0));
+    check(&[], |view| {
+        view.members[1].slow_disk = slow(100);
+        view.members[2].slow_disk = slow(100);
+    });
+    check(&[], |view| {
+        view.members.extend([member(4, 100), member(5, 100)]);
+        view.members[2].slow_disk = slow(100);
     });
     check(&["n3 has no leader"], |view| {
         status(view, 2).leader_id = None;

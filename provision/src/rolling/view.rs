@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::member::{
-    Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, parallel_map,
+    Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, SlowDisk,
+    parallel_map, slow_disk,
 };
 use crate::spec::Spec;
 
@@ -23,6 +24,7 @@ pub(crate) struct MemberView {
     pub(crate) address: Option<MemberAddress>,
     /// The status, or why it could not be read.
     pub(crate) status: Result<MemberStatus, String>,
+    pub(crate) slow_disk: Option<SlowDisk>,
 }
 
 impl MemberView {
@@ -138,7 +140,9 @@ pub(crate) fn inspect_cluster(
             listed.client_address(spec)
         };
         let status = status(address.as_ref(), &listed);
+        let responding = address.as_ref().filter(|_| status.is_ok());
         MemberView {
+            slow_disk: responding.and_then(slow_disk),
             listed,
             address,
             status,

@@ -89,6 +89,7 @@ fn show_services(
 ) -> Exit {
     let healthy = show_member(spec, output);
     let cluster_healthy = show_cluster(spec, &other_peer_urls(spec, record), output);
+    let slow_disks = show_slow_disks(spec, output);
     show_backups(spec, output);
     let restorable = show_archive(spec, output);
     show_defrag(output);
@@ -98,6 +99,7 @@ fn show_services(
         "healthy": healthy,
         "cluster_healthy": cluster_healthy,
         "archive_healthy": restorable,
+        "slow_disks": slow_disks,
     }));
     if !(healthy && cluster_healthy && restorable) || units == Some(false) {
         Exit::Unhealthy
@@ -334,6 +336,27 @@ fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) -> bool {
     let healthy = unreachable.is_empty() && leader.is_some();
     show(output, healthy, "cluster", &text, facts);
     healthy
+}
+
+/// Prints a warning for each member of the cluster whose disk is slow, and returns their names.
+fn show_slow_disks(spec: &Spec, output: &Output) -> Vec<String> {
+    let local = MemberClient::connect_for_probe(&MemberAddress::local(spec), QUERY_TIMEOUT);
+    let members = local.and_then(|mut it| it.members()).unwrap_or_default();
+    let found = member::parallel_map(members, |listed| {
+        let disk = member::slow_disk(&listed.client_address(spec)?)?;
+        Some((listed.name, disk))
+    });
+    let mut names = Vec::new();
+    for (name, disk) in found.into_iter().flatten() {
+        let text = format!(
+            "the disk of {name} is slow, and {} wait for it; on its host, run: provision check",
+            ByteSize::from_bytes(disk.unsynced_bytes).rounded()
+        );
+        let facts = json!({ "member": name, "unsynced_bytes": disk.unsynced_bytes });
+        show(output, false, "disk", &text, facts);
+        names.push(name);
+    }
+    names
 }
 
 pub(super) fn role(status: &MemberStatus) -> &'static str {

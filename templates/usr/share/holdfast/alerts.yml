@@ -102,7 +102,7 @@ groups:
         labels: { severity: warning<$ env|safe $> }
         annotations:
           summary: '{{ $labels.instance }}: the p99 fsync of the log takes {{ $value | humanizeDuration }}'
-          description: 'The disk delays every write and every heartbeat.'
+          description: 'Writes are slow whenever a quorum needs this disk.'
           runbook: 'provision check measures the disk; move node.wal_dir to a dedicated disk, or move other load off this one.'
       - alert: etcdHighFsyncDurations
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~"<$ job $>"}[5m])) > 1
@@ -110,7 +110,7 @@ groups:
         labels: { severity: critical<$ env|safe $> }
         annotations:
           summary: '{{ $labels.instance }}: the p99 fsync of the log takes {{ $value | humanizeDuration }}'
-          description: 'The disk delays every write and every heartbeat.'
+          description: 'Writes are slow whenever a quorum needs this disk.'
           runbook: 'provision check measures the disk; move node.wal_dir to a dedicated disk, or move other load off this one.'
       - alert: etcdHighCommitDurations
         expr: histogram_quantile(0.99, rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~"<$ job $>"}[5m])) > 0.25
@@ -232,6 +232,14 @@ groups:
           description: 'Keys were written, but there was no compaction for twice the retention; the database only grows.'
           runbook: 'journalctl -u holdfast on the leader; storage.compaction in provision.toml must be on, unless clients compact.'
 <%- endif %>
+      - alert: EtcdDiskSlow
+        expr: holdfast_disk_slow{job=~"<$ job $>"} == 1
+        for: 2m
+        labels: { severity: warning<$ env|safe $> }
+        annotations:
+          summary: '{{ $labels.instance }}: the disk of the log is slow or stalled'
+          description: 'Clients may not notice, but if another member fails, every write waits for this disk.'
+          runbook: 'provision check and dmesg on this host; repair the disk or move other load off it. Restart no other member meanwhile.'
       - alert: EtcdDiskFsyncTarget
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~"<$ job $>"}[5m])) > <$ fsync_p99 $>
         for: 10m
@@ -270,7 +278,7 @@ groups:
         labels: { severity: warning<$ env|safe $> }
         annotations:
           summary: '{{ $labels.instance }}: {{ $value | humanize }} heartbeats were late in 10 minutes'
-          description: 'The leader''s disk or CPU is too slow; followers will soon elect another leader.'
+          description: 'The leader is overloaded; followers will soon elect another leader.'
           runbook: 'provision check on this host: disk.fsync_p99 and cpu.count.'
       - alert: EtcdSlowApply
         expr: rate(etcd_server_slow_apply_total{job=~"<$ job $>"}[5m]) > 1

@@ -102,7 +102,7 @@ groups:
         labels: { severity: warning, env: "prod-eu" }
         annotations:
           summary: '{{ $labels.instance }}: the p99 fsync of the log takes {{ $value | humanizeDuration }}'
-          description: 'The disk delays every write and every heartbeat.'
+          description: 'Writes are slow whenever a quorum needs this disk.'
           runbook: 'provision check measures the disk; move node.wal_dir to a dedicated disk, or move other load off this one.'
       - alert: etcdHighFsyncDurations
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~"kv-.+"}[5m])) > 1
@@ -110,7 +110,7 @@ groups:
         labels: { severity: critical, env: "prod-eu" }
         annotations:
           summary: '{{ $labels.instance }}: the p99 fsync of the log takes {{ $value | humanizeDuration }}'
-          description: 'The disk delays every write and every heartbeat.'
+          description: 'Writes are slow whenever a quorum needs this disk.'
           runbook: 'provision check measures the disk; move node.wal_dir to a dedicated disk, or move other load off this one.'
       - alert: etcdHighCommitDurations
         expr: histogram_quantile(0.99, rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~"kv-.+"}[5m])) > 0.25
@@ -217,6 +217,14 @@ groups:
           summary: '{{ $labels.instance }}: {{ $value | humanizePercentage }} of the database file is free'
           description: 'Space that compaction freed has not been reclaimed.'
           runbook: 'provision defrag --plan shows what defragmentation waits for; at a quiet time: provision defrag --now.'
+      - alert: EtcdDiskSlow
+        expr: holdfast_disk_slow{job=~"kv-.+"} == 1
+        for: 2m
+        labels: { severity: warning, env: "prod-eu" }
+        annotations:
+          summary: '{{ $labels.instance }}: the disk of the log is slow or stalled'
+          description: 'Clients may not notice, but if another member fails, every write waits for this disk.'
+          runbook: 'provision check and dmesg on this host; repair the disk or move other load off it. Restart no other member meanwhile.'
       - alert: EtcdDiskFsyncTarget
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~"kv-.+"}[5m])) > 0.02
         for: 10m
@@ -255,7 +263,7 @@ groups:
         labels: { severity: warning, env: "prod-eu" }
         annotations:
           summary: '{{ $labels.instance }}: {{ $value | humanize }} heartbeats were late in 10 minutes'
-          description: 'The leader''s disk or CPU is too slow; followers will soon elect another leader.'
+          description: 'The leader is overloaded; followers will soon elect another leader.'
           runbook: 'provision check on this host: disk.fsync_p99 and cpu.count.'
       - alert: EtcdSlowApply
         expr: rate(etcd_server_slow_apply_total{job=~"kv-.+"}[5m]) > 1
