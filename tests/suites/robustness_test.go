@@ -10,6 +10,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -72,6 +73,9 @@ var faults = []fault{
 	{name: "KillInDefragment", sizes: anySize, inject: repeat(3, (*run).killInDefragment)},
 	{name: "PauseUntilSnapshot", sizes: three, inject: func(r *run) error { return pause(r.anyMember(), 8*time.Second) }},
 	{name: "KillInSnapshot", sizes: three, inject: repeat(2, (*run).killInSnapshot)},
+	{name: "SlowDisk", sizes: three, inject: func(r *run) error { return slowDisk(r.anyMember(), "200ms") }},
+	{name: "StalledLeaderDisk", sizes: three, inject: func(r *run) error { return slowDisk(r.leader(), "60s") }},
+	{name: "KillAllWithStalledDisk", sizes: three, inject: (*run).killAllWithStalledDisk},
 }
 
 // TestFaults injects each selected fault into one of the suite's scenarios.
@@ -334,6 +338,18 @@ func (r *run) crash(members ...e2e.EtcdProcess) (err error) {
 	return err
 }
 
+func (r *run) killAllWithStalledDisk() error {
+	resume, err := delaySyncs(r.leader(), "60s")
+	if err != nil {
+		return err
+	}
+	time.Sleep(time.Second)
+	for _, member := range r.cluster.Procs {
+		member.Kill()
+	}
+	return errors.Join(resume(), r.crash(r.cluster.Procs...))
+}
+
 func (r *run) anyMember() e2e.EtcdProcess { return r.cluster.Procs[rand.Intn(len(r.cluster.Procs))] }
 
 // leader waits for a leader. After the fault's timeout it returns any member, and the next step fails.
@@ -412,6 +428,36 @@ func pause(member e2e.EtcdProcess, duration time.Duration) error {
 	}
 	time.Sleep(duration)
 	return member.Resume()
+}
+
+// slowDisk lasts long enough for a leader to transfer its leadership.
+func slowDisk(member e2e.EtcdProcess, delay string) error {
+	resume, err := delaySyncs(member, delay)
+	if err != nil {
+		return err
+	}
+	time.Sleep(4 * time.Second)
+	return resume()
+}
+
+// delaySyncs makes strace delay each sync of a member, until resume is called. Resume fails if no sync was delayed.
+func delaySyncs(member e2e.EtcdProcess, delay string) (resume func() error, err error) {
+	pid, err := exec.Command("pgrep", "-f", "--", "--name="+regexp.QuoteMeta(member.Config().Name)+" ").Output()
+	if err != nil {
+		return nil, fmt.Errorf("pgrep: %w", err)
+	}
+	strace := exec.Command("strace", "-f", "-p", strings.TrimSpace(string(pid)),
+		"-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:delay_enter="+delay)
+	var output strings.Builder
+	strace.Stderr = &output
+	return func() error {
+		strace.Process.Kill()
+		strace.Wait()
+		if !strings.Contains(output.String(), "sync(") {
+			return fmt.Errorf("strace delayed no sync: %s", output.String())
+		}
+		return nil
+	}, strace.Start()
 }
 
 func sleepUpTo(limit time.Duration) { time.Sleep(time.Duration(rand.Int63n(int64(limit)))) }

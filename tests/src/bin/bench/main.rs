@@ -15,6 +15,7 @@ mod housekeeping;
 mod measurement;
 mod noisy_neighbour;
 mod prefixes;
+mod slow_disks;
 mod tls;
 mod verify_writes;
 
@@ -165,6 +166,7 @@ async fn main() {
     drop(members);
     cluster::run(&options).await;
     noisy_neighbour::run(&options).await;
+    slow_disks::run(&options).await;
     if options.cluster > 0 {
         cluster::run_failover_and_join(options.cluster).await;
     }

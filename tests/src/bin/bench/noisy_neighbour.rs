@@ -154,7 +154,7 @@ async fn wait_for_all(cluster: &Cluster, number: u64, exists: bool) {
 }
 
 /// Renews a lease, and returns whether the lease still exists.
-async fn renew(client: &Client, id: i64) -> Result<bool, Status> {
+pub(crate) async fn renew(client: &Client, id: i64) -> Result<bool, Status> {
     let request = tokio_stream::once(LeaseKeepAliveRequest { id });
     let responses = client.lease.clone().lease_keep_alive(request).await?;
     let mut responses = responses.into_inner();
