@@ -98,7 +98,7 @@ impl Bug {
                     (14 * SECOND, 1_500 * MILLISECOND);
                 (scenario.members, scenario.election_ticks) = (3, 5);
                 (scenario.clients, scenario.client_gap) = (6, 10 * MILLISECOND);
-                scenario.lease_ttl = 2;
+                (scenario.lease_ttl, scenario.watch_step) = (2, 1000);
             }
             _ => {}
         }
