@@ -305,7 +305,7 @@ fn hosts_that_do_not_fit_their_entry_are_refused() {
         check_refused(&hosts, &Intent::default(), words);
     };
     refused("data of member x", &|it| {
-        it.state.name = Some("x".to_owned())
+        it.state.name = Some("x".to_owned());
     });
     refused("another cluster", &|it| {
         it.state.member.as_mut().expect("a member").cluster_id = "c2".to_owned();
@@ -316,7 +316,7 @@ fn hosts_that_do_not_fit_their_entry_are_refused() {
     });
     refused("a healthy member of this name", &|it| *it = fresh(it.entry));
     refused("tls.mode", &|it| {
-        it.present.as_mut().expect("a spec").tls.mode = crate::spec::TlsMode::Off
+        it.present.as_mut().expect("a spec").tls.mode = crate::spec::TlsMode::Off;
     });
     refused("--adopt", &|it| it.state.etcd_config = Some(String::new()));
 }
