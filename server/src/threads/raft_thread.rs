@@ -51,7 +51,7 @@ pub(crate) fn raft_threads(driver: RaftDriver) -> (RaftThread, StandbyThread) {
 }
 
 impl RaftThread {
-    /// Runs until the driver is told to stop and everything is written.
+    /// Runs until the driver has received a stop request and all pending writes are complete.
     pub(crate) fn run(self, mut writer: LogWriter) -> Result<(), StorageError> {
         let mut driver = lock(&self.driver);
         let mut last_sync = Duration::ZERO;

@@ -17,7 +17,7 @@ const SAMPLES_MAX: u32 = 30;
 const IDLE_SAMPLES: u32 = 10;
 /// A leader hands over after its disk was behind a quorum of its followers in this many more samples than not.
 const BEHIND_SAMPLES: u32 = 20;
-/// The least time between two transfers, whoever made them, so that leadership cannot flap.
+/// Minimum interval between leadership transfers by any member, to prevent flapping.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(60);
 /// The same, if the leader's backlog is about to stop the cluster's writes.
 const URGENT_TRANSFER_PAUSE: Duration = Duration::from_secs(5);
