@@ -360,6 +360,7 @@ async fn log_outputs_flag_is_honoured() {
     let flag = format!("--log-outputs={path},stdout");
     let member = Member::start_on(Product::subject(), dir, &[&flag]).await;
     line(&member, "ready to serve client requests").await;
+    let _dir = member.stop();
     let log = std::fs::read_to_string(&file).expect("the file was made");
     assert_contains(&log, "ready to serve client requests");
 

@@ -37,6 +37,8 @@ pub const EXIT_STORAGE: u8 = 3;
 const START_EXTENSION: Duration = Duration::from_secs(30);
 /// How long a member keeps running after its removal; etcd's value.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The interval of the warning that a shutdown waits for the disk.
+const SLOW_STOP: Duration = Duration::from_secs(10);
 
 /// Why the server stopped.
 #[derive(Debug, thiserror::Error)]
@@ -82,11 +84,14 @@ impl ServeError {
 /// Runs a member until SIGTERM or SIGINT, or until it fails.
 pub fn run(mut config: Config) -> ExitCode {
     let unknown_keys = Notice::unknown_keys(&config.notes);
-    if let Err(error) = logging::start(config.log_level, config.log_format, &config.log_outputs) {
-        let hint = unknown_keys.map_or_else(String::new, |keys| format!("; {keys}"));
-        crate::sys::console::print_error(&format!("holdfast: {error}{hint}"));
-        return ExitCode::from(crate::config::ConfigError::EXIT_CODE);
-    }
+    let _log = match logging::start(config.log_level, config.log_format, &config.log_outputs) {
+        Ok(guard) => guard,
+        Err(error) => {
+            let hint = unknown_keys.map_or_else(String::new, |keys| format!("; {keys}"));
+            crate::sys::console::print_error(&format!("holdfast: {error}{hint}"));
+            return ExitCode::from(crate::config::ConfigError::EXIT_CODE);
+        }
+    };
     for note in &config.notes {
         note.log();
     }
@@ -220,9 +225,13 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
     member.transport().stop();
     peer_listeners.shutdown().await;
     drop(member);
-    let stopped = tokio::task::spawn_blocking(|| node.stop())
-        .await
-        .expect("stopping does not panic");
+    let mut stopping = tokio::task::spawn_blocking(|| node.stop());
+    let stopped = loop {
+        match tokio::time::timeout(SLOW_STOP, &mut stopping).await {
+            Ok(stopped) => break stopped.expect("stopping does not panic"),
+            Err(_) => tracing::warn!("still stopping: waiting for the disk to complete its writes"),
+        }
+    };
     result?;
     stopped?;
     tracing::info!("stopped");

@@ -1,6 +1,6 @@
 //! The log: one line per event, as JSON with etcd's keys or as text, to standard error by default.
 //!
-//! Each line is written in one call. Line breaks inside values are escaped, so that a log line is one journal entry. If
+//! Each line is written in one call, by the thread of `log_queue.rs`. Line breaks inside values are escaped, so that a log line is one journal entry. If
 //! standard error is connected to the journal, lines start with their priority (`<6>`), which the journal removes, and
 //! the text format omits the timestamp.
 
@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use time::OffsetDateTime;
@@ -24,9 +24,13 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::config::{LogFormat, LogLevel, LogOutput};
 use crate::sys::clock;
+use crate::telemetry::log_queue::LogQueue;
 
 /// The crates whose debug lines are logged. Debug lines of libraries would flood the log.
 const OWN_CRATES: [&str; 5] = ["holdfast", "consensus", "state_machine", "mvcc", "storage"];
+
+/// How long an exiting process waits for each output to take the last lines.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why the log could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +40,18 @@ pub(crate) enum LogError {
     /// An output cannot be opened.
     #[error("--log-outputs: cannot write the log to {}: {source}", path.display())]
     Output { path: PathBuf, source: io::Error },
+    #[error("cannot start the thread that writes the log: {0}")]
+    Thread(io::Error),
+}
+
+/// Writes the last lines when it is dropped.
+#[must_use]
+pub(crate) struct LogGuard(Vec<Arc<LogQueue>>);
+
+impl Drop for LogGuard {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|queue| queue.flush(FLUSH_TIMEOUT));
+    }
 }
 
 /// Starts the log of this process: every line goes to each of `outputs`.
@@ -46,20 +62,24 @@ pub(crate) fn start(
     level: LogLevel,
     format: LogFormat,
     outputs: &[LogOutput],
-) -> Result<(), LogError> {
+) -> Result<LogGuard, LogError> {
+    let mut guard = LogGuard(Vec::new());
     let outputs = outputs.iter().map(|output| {
         let (target, to_journal) = open(output)?;
+        let queue = LogQueue::start(target).map_err(LogError::Thread)?;
+        guard.0.push(queue.clone());
         let lines = LineLayer {
             format,
             to_journal,
-            target: Mutex::new(target),
+            queue,
         };
         Ok(lines.with_filter(targets(level)))
     });
     tracing_subscriber::registry()
         .with(outputs.collect::<Result<Vec<_>, _>>()?)
         .try_init()
-        .map_err(|_| LogError::AlreadyStarted)
+        .map_err(|_| LogError::AlreadyStarted)?;
+    Ok(guard)
 }
 
 type LogWriter = Box<dyn Write + Send>;
@@ -114,23 +134,20 @@ fn targets(level: LogLevel) -> Targets {
     targets.with_targets(OWN_CRATES.map(|name| (name, own)))
 }
 
-/// Writes each event as a line to `target`.
-struct LineLayer<W> {
+/// Queues each event as a line.
+struct LineLayer {
     format: LogFormat,
     to_journal: bool,
-    target: Mutex<W>,
+    queue: Arc<LogQueue>,
 }
 
-impl<W: Write + 'static, S: Subscriber> Layer<S> for LineLayer<W> {
+impl<S: Subscriber> Layer<S> for LineLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let line = self.line(event, clock::since_unix_epoch());
-        let mut target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
-        // If the log cannot be written, there is nowhere to report it.
-        let _ = target.write_all(line.as_bytes());
+        self.queue.push(self.line(event, clock::since_unix_epoch()));
     }
 }
 
-impl<W> LineLayer<W> {
+impl LineLayer {
     fn line(&self, event: &Event<'_>, now: Duration) -> String {
         let mut line = String::with_capacity(256);
         let level = *event.metadata().level();
@@ -375,7 +392,7 @@ fn write_time(line: &mut String, since_unix_epoch: Duration) -> fmt::Result {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::sync::Mutex;
 
     use super::*;
 
@@ -396,13 +413,15 @@ mod tests {
     /// The log output of `events` with this level, format and kind of target.
     fn logged(level: LogLevel, format: LogFormat, to_journal: bool, events: fn()) -> String {
         let memory = SharedBuffer::default();
+        let queue = LogQueue::start(memory.clone()).expect("a thread");
         let lines = LineLayer {
             format,
             to_journal,
-            target: Mutex::new(memory.clone()),
+            queue: queue.clone(),
         };
         let subscriber = tracing_subscriber::registry().with(lines.with_filter(targets(level)));
         tracing::subscriber::with_default(subscriber, events);
+        queue.flush(Duration::from_secs(600));
         let bytes = memory.0.lock().expect("lock").clone();
         String::from_utf8(bytes).expect("UTF-8")
     }

@@ -1,5 +1,6 @@
 //! Logs, metrics and request traces.
 
+mod log_queue;
 pub(crate) mod logging;
 pub(crate) mod metrics;
 pub(crate) mod request_format;
