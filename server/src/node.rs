@@ -255,6 +255,7 @@ impl Node {
             metrics: metrics.clone(),
             views: views.clone(),
             wal_dir: paths.wal.display().to_string(),
+            database_dir: paths.snap.display().to_string(),
             pending: PendingWork::default(),
             is_stopping: false,
             uncommitted: UncommittedBatches::default(),

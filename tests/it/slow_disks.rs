@@ -1,7 +1,10 @@
 //! Clusters with slow or stalled disks. A stall lasts until the test ends it, so a request that succeeds meanwhile has
 //! not waited for that disk.
 
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use consensus::UNSYNCED_BYTES_MAX;
@@ -12,6 +15,7 @@ use holdfast_tests::http;
 use holdfast_tests::lossy_disk::Loss;
 use holdfast_tests::lossy_file_system::LossyFileSystem;
 use holdfast_tests::member::{Member, Product, subject_and};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::RangeRequest;
 use tonic::{Code, Status};
@@ -148,6 +152,74 @@ async fn member_that_cannot_keep_up_is_not_ready_and_refuses() {
     fixture.disks[VICTIM].slow_down(Duration::ZERO);
     retry(async || clients[VICTIM].put("key", "again").await).await;
     fixture.cluster.wait_for_same_hash().await;
+}
+
+/// The logs are on healthy disks, so only the commits of one database stall. Its member leads at first.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_whose_database_stalls_reports_it_and_refuses_once_it_cannot_apply() {
+    let logs = tempfile::tempdir().expect("a directory");
+    let Some(mut fixture) = Fixture::start(1, 1).await else {
+        return;
+    };
+    let (victim, log) = (
+        &mut fixture.cluster.members[VICTIM],
+        logs.path().join("wal"),
+    );
+    assert!(victim.terminate_async().await.success());
+    let old_log = victim.dir().data().join("member/wal");
+    let moved = Command::new("mv").args([&old_log, &log]).status();
+    assert!(moved.expect("mv runs").success());
+    victim.add_flags(&[&format!("--wal-dir={}", log.display())]);
+    victim.launch();
+    victim.wait_until_ready().await;
+    fixture.cluster.make_leader(VICTIM).await;
+    let (victim, clients) = (fixture.victim(), fixture.cluster.clients());
+    fixture.disks[VICTIM].slow_down(STALL);
+    clients[VICTIM].put("key", "").await.expect("a put");
+    victim
+        .wait_for_log_line("a commit of its database", 0)
+        .await;
+    wait_for_metric(victim, "holdfast_disk_slow 1").await;
+    clients[VICTIM].put("key", "").await.expect("a put");
+
+    for _ in 0..=mvcc::RECENT_BYTES_MAX >> 20 {
+        retry(async || clients[1].put("key", vec![b'v'; 1 << 20]).await).await;
+    }
+    victim.wait_for_log_line("refusing writes", 0).await;
+    victim.wait_for_log_line("transferring leadership", 0).await;
+    let refused = clients[VICTIM].put("key", "").await.expect_err("it lags");
+    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    let ready = http::request("GET", &victim.endpoint(), "/readyz");
+    assert_eq!(ready.status, 503, "{}", ready.body);
+    retry(async || clients[2].put("key", "other").await).await;
+
+    fixture.disks[VICTIM].slow_down(Duration::ZERO);
+    retry(async || clients[VICTIM].put("key", "again").await).await;
+    wait_for_metric(victim, "holdfast_disk_slow 0").await;
+}
+
+/// Nobody reads the pipe, and each request is logged.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_serves_while_its_log_output_stalls() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("log");
+    nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
+    let pipe = File::options().read(true).write(true).open(&path);
+    let pipe = BufReader::new(pipe.expect("the pipe opens"));
+    let outputs = format!("--log-outputs={}", path.display());
+    let flags = [&outputs, "--warning-unary-request-duration=1ns"];
+    let mut member = Member::spawn(Product::Holdfast, MemberDir::new(), &flags);
+    assert_eq!(member.wait_until_ready_or_exit().await, None);
+    let client = member.client();
+    // A line has about 400 bytes, and the pipe takes 64 KiB.
+    for number in 0..400 {
+        client
+            .put(format!("key-{number}"), "")
+            .await
+            .expect("a put");
+    }
+    let mut lines = pipe.lines().map(|line| line.expect("a line"));
+    assert!(lines.any(|line| line.contains("key-399")));
 }
 
 /// The leader has applied writes that never reach its disk. Each server then opens all three directories.

@@ -517,6 +517,11 @@ impl Member {
         self.launch();
     }
 
+    /// Adds flags for the next [`Member::launch`].
+    pub fn add_flags(&mut self, more: &[&str]) {
+        self.flags = self.flags_with(more);
+    }
+
     /// Selects the program for the next [`Member::launch`].
     pub fn set_product(&mut self, product: Product) {
         self.product = product;

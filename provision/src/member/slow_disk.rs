@@ -9,7 +9,7 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size limit of a `/metrics` response, which normally has about 100 KiB.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// A disk on which writes to the log keep taking more than 100 ms.
+/// A disk on which writes to the log keep taking more than 100 ms, or a commit of the database has stalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SlowDisk {
     /// The size of the entries that wait for it.

@@ -398,9 +398,8 @@ impl ApplyThread {
         in_progress.set(1);
         // 1. Replace the database, once the running job on the old database has finished.
         while self.job.is_some() {
-            match self.outcomes.recv() {
-                Ok(outcome) => self.finish_job(outcome?)?,
-                Err(_) => return Ok(()),
+            if !self.wait_for_job()? {
+                return Ok(());
             }
         }
         if self.apply_loop.is_compaction_reading() {
@@ -601,13 +600,24 @@ impl ApplyThread {
     /// Waits for the commit in progress if too many uncommitted changes are in memory.
     fn apply_backpressure(&mut self) -> Result<(), StateMachineError> {
         while self.apply_loop.is_full() && self.job.is_some() {
-            match self.outcomes.recv() {
-                Ok(outcome) => self.finish_job(outcome?)?,
-                Err(_) => return Ok(()),
+            if !self.wait_for_job()? {
+                return Ok(());
             }
             self.start_job();
         }
         Ok(())
+    }
+
+    /// Blocks until the running job has finished. Returns false if `commit_thread` has ended.
+    fn wait_for_job(&mut self) -> Result<bool, StateMachineError> {
+        self.consensus.database.set_blocks_apply(true);
+        let outcome = self.outcomes.recv();
+        self.consensus.database.set_blocks_apply(false);
+        let Ok(outcome) = outcome else {
+            return Ok(false);
+        };
+        self.finish_job(outcome?)?;
+        Ok(true)
     }
 
     /// Commits the applied changes before the thread exits. If consensus stopped early, the changes are not committed,
@@ -620,9 +630,8 @@ impl ApplyThread {
                 let commit = self.apply_loop.commit();
                 self.start_commit(commit);
             }
-            match self.outcomes.recv() {
-                Ok(outcome) => self.finish_job(outcome?)?,
-                Err(_) => return Ok(()),
+            if !self.wait_for_job()? {
+                return Ok(());
             }
         }
         self.requests.stop();

@@ -36,6 +36,11 @@ impl CommitThread {
                 // Writing the log has failed, which stops the member.
                 return;
             }
+            // A replacement reads the whole new database, which takes long on a healthy disk too.
+            let is_timed = !matches!(job, CommitJob::Replace(_));
+            self.consensus
+                .database
+                .set_writing_since(is_timed.then(clock::monotonic));
             // Flush the revision log before the commit. After a crash, only the entries missing from the database are
             // applied again, so the records of committed entries would not be recreated.
             self.revision_log.flush();
@@ -51,6 +56,7 @@ impl CommitThread {
                 }
                 CommitJob::Replace(path) => (self.store.replace(&path), None),
             };
+            self.consensus.database.set_writing_since(None);
             let took = clock::monotonic() - started;
             let metric = &self.metrics.disk.backend_commit_duration;
             metric.observe(took.as_secs_f64());

@@ -4,6 +4,7 @@ pub(crate) mod apply_thread;
 pub(crate) mod commit_thread;
 pub(crate) mod compaction_report;
 pub(crate) mod compaction_thread;
+pub(crate) mod database_progress;
 pub(crate) mod durable_index;
 pub(crate) mod encoded_request;
 pub(crate) mod failure;

@@ -55,8 +55,9 @@ pub(crate) struct RaftDriver {
     pub metrics: Arc<Metrics>,
     /// Fails the reads that wait for entries while the disk keeps this member behind.
     pub views: Arc<Views>,
-    /// The directory of the log, for messages.
+    /// The directories of the log and of the database, for messages.
     pub wal_dir: String,
+    pub database_dir: String,
     pub pending: PendingWork,
     /// Set by [`RaftInput::Stop`]; no further input is processed.
     pub is_stopping: bool,
@@ -473,15 +474,24 @@ impl RaftDriver {
             (true, false) => tracing::info!("wal-dir" = dir, "this member's disk is fast again"),
             _ => {}
         }
+        let database = &self.database_dir;
+        match (before.is_database_stalled, health.is_database_stalled) {
+            (false, true) => tracing::warn!(
+                "database-dir" = database,
+                "this member's disk is slow: a commit of its database takes more than 5 s"
+            ),
+            (true, false) => tracing::info!("database-dir" = database, "the commit has ended"),
+            _ => {}
+        }
         match (before.is_refusing, health.is_refusing) {
             (false, true) => tracing::warn!(
-                "wal-dir" = dir,
                 "refusing writes and linearizable reads until this member's disk has caught up"
             ),
             (true, false) => tracing::info!("accepting requests again"),
             _ => {}
         }
-        self.metrics.disk.is_slow.set(health.is_slow.into());
+        let is_slow = health.is_slow || health.is_database_stalled;
+        self.metrics.disk.is_slow.set(is_slow.into());
         self.views.set_refusing(health.is_refusing);
     }
 
@@ -489,6 +499,7 @@ impl RaftDriver {
         self.update_stamp();
         self.refresh_applied();
         let is_waiting = |id| self.requests.is_waiting(id);
+        self.raft.report_database(self.state.database.activity(now));
         self.raft.retain_readers(|reader| !reader.is_closed());
         self.raft
             .tick(now - self.started, &is_waiting, &mut self.effects);

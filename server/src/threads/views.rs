@@ -11,6 +11,7 @@ use mvcc::View;
 use state_machine::{Alarms, Auth, Downgrade, Leases, LogPosition, Members, StateMachine};
 use tokio::sync::watch;
 
+use crate::threads::database_progress::DatabaseProgress;
 use crate::threads::durable_index::DurableIndex;
 use crate::threads::requests::SubmitError;
 
@@ -163,6 +164,7 @@ pub(crate) struct ConsensusState {
     applied: AtomicU64,
     leaders: watch::Sender<u64>,
     pub(crate) durable: DurableIndex,
+    pub(crate) database: DatabaseProgress,
     pub(crate) revocations: crate::threads::pending_revocations::PendingRevocations,
 }
 

@@ -7,6 +7,8 @@ use consensus::{Index, Role, Status, UNSYNCED_BYTES_MAX};
 
 /// A write that takes this long is slow: ten times etcd's advice for the 99th percentile.
 const SLOW_WRITE: Duration = Duration::from_millis(100);
+/// A commit of the database that takes this long has stalled. The largest takes about a second on an SSD.
+const STALLED_COMMIT: Duration = Duration::from_secs(5);
 /// The time between two samples. It is a little less than the default tick, so that no tick is skipped.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(90);
 /// The disk counts as slow after this many more slow than fast samples, and as healthy once they are even again.
@@ -29,8 +31,19 @@ const REFUSE_AFTER: Duration = Duration::from_millis(400);
 pub struct DiskHealth {
     /// Writes to the log have been slow for a while. Clients need not notice, but the member hardly adds redundancy.
     pub is_slow: bool,
+    /// A commit of the database has stalled. The database may be on another disk than the log.
+    pub is_database_stalled: bool,
     /// The disk keeps the member from following the log, so it refuses writes and linearizable reads.
     pub is_refusing: bool,
+}
+
+/// What the database's disk is doing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DatabaseActivity {
+    /// For how long the current commit has been writing.
+    pub writing_for: Duration,
+    /// Whether no further entry is applied until it ends.
+    pub blocks_apply: bool,
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +63,7 @@ pub(crate) struct DiskMonitor {
     leader_commit: Index,
     lagging_since: Option<Duration>,
     transferred_at: Option<Duration>,
+    pub(crate) database: DatabaseActivity,
 }
 
 impl DiskMonitor {
@@ -95,10 +109,15 @@ impl DiskMonitor {
             Some(since) if is_lagging && (is_slow || running.is_some() && !is_fast) => Some(since),
             _ => (is_lagging && is_slow).then_some(now),
         };
-        self.health.is_refusing = self
-            .lagging_since
-            .is_some_and(|at| now >= at + REFUSE_AFTER);
+        let has_lagged = |since| now >= since + REFUSE_AFTER;
+        self.health.is_database_stalled = self.database.writing_for >= STALLED_COMMIT;
+        self.health.is_refusing =
+            self.is_apply_stalled() || self.lagging_since.is_some_and(has_lagged);
         self.should_hand_over(now, status)
+    }
+
+    fn is_apply_stalled(&self) -> bool {
+        self.health.is_database_stalled && self.database.blocks_apply
     }
 
     /// An entry that is committed but not durable here was synced by a quorum of the followers. If that is still so a
@@ -113,10 +132,11 @@ impl DiskMonitor {
         let is_behind = status.persisted < commit;
         count(&mut self.behind_samples, is_behind, had_advanced);
         let has_paused = |pause| self.transferred_at.is_none_or(|at| now >= at + pause);
-        let is_urgent = status.unsynced_bytes >= UNSYNCED_BYTES_MAX / 2;
-        is_behind
-            && (self.behind_samples >= BEHIND_SAMPLES && has_paused(TRANSFER_PAUSE)
-                || is_urgent && has_paused(URGENT_TRANSFER_PAUSE))
+        let is_backlogged = is_behind && status.unsynced_bytes >= UNSYNCED_BYTES_MAX / 2;
+        // A leader that cannot apply soon accepts no proposal, from any member.
+        let is_urgent = is_backlogged || self.is_apply_stalled();
+        is_behind && self.behind_samples >= BEHIND_SAMPLES && has_paused(TRANSFER_PAUSE)
+            || is_urgent && has_paused(URGENT_TRANSFER_PAUSE)
     }
 }
 

@@ -35,7 +35,7 @@ pub use data_dir::{
     CreatedDataDir, DataDirError, DataDirPaths, RecoveredDataDir, StartupNotice, create,
     create_dir_durably, reopen,
 };
-pub use disk_monitor::DiskHealth;
+pub use disk_monitor::{DatabaseActivity, DiskHealth};
 pub use journal::{Journal, RetentionOptions};
 pub use raft_loop::{
     Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop,

@@ -11,7 +11,7 @@ use consensus::{
 use state_machine::RequestId;
 use storage::raft_snapshot::RaftSnapshot;
 
-use crate::disk_monitor::{DiskHealth, DiskMonitor};
+use crate::disk_monitor::{DatabaseActivity, DiskHealth, DiskMonitor};
 use crate::in_flight::InFlightProposals;
 use crate::reads::ReadBatcher;
 use crate::write_queue::{AfterSync, LogBatch, WriteQueue};
@@ -291,6 +291,11 @@ impl<R, T> RaftLoop<R, T> {
         if status.voters == [status.id] {
             self.node.campaign();
         }
+    }
+
+    /// Reports what the database's disk is doing, for the next tick.
+    pub fn report_database(&mut self, activity: DatabaseActivity) {
+        self.disk.database = activity;
     }
 
     /// Advances the clock by one tick. Times are relative to an arbitrary epoch.

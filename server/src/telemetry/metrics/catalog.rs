@@ -424,7 +424,7 @@ pub(crate) struct DiskMetrics {
     pub wal_write_bytes: UnsignedGauge,
     /// Size of the entries that wait for the write-ahead log.
     pub wal_unsynced_bytes: UnsignedGauge,
-    /// 1 while writes to the write-ahead log are slow.
+    /// 1 while writes to the write-ahead log are slow, or a commit of the database has stalled.
     pub is_slow: UnsignedGauge,
     /// Leadership transfers that this member began because of its disk.
     pub slow_leader_transfers: Counter,
@@ -476,7 +476,7 @@ impl DiskMetrics {
             ),
             is_slow: r.gauge(
                 "holdfast_disk_slow",
-                "1 while writes to the write-ahead log keep taking more than 100 ms",
+                "1 while writes to the write-ahead log keep taking more than 100 ms, or a database commit takes more than 5 s",
             ),
             slow_leader_transfers: r.counter(
                 "holdfast_disk_leader_transfers",

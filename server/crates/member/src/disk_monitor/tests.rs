@@ -76,9 +76,32 @@ impl Member {
 fn verdict(tick: u32, is_slow: bool, is_refusing: bool) -> (u32, DiskHealth) {
     let health = DiskHealth {
         is_slow,
+        is_database_stalled: false,
         is_refusing,
     };
     (tick, health)
+}
+
+#[test]
+fn stalled_database_is_reported_and_only_then_stops_requests_if_it_blocks_apply() {
+    let mut member = Member::new(Role::Leader);
+    let mut check = |seconds, blocks_apply| {
+        member.monitor.database = DatabaseActivity {
+            writing_for: Duration::from_secs(seconds),
+            blocks_apply,
+        };
+        member.run(member.ticks + 10, 0..0, |_| {});
+        let health = member.monitor.health();
+        (
+            health.is_database_stalled,
+            health.is_refusing,
+            member.transfers.len(),
+        )
+    };
+    assert_eq!(check(4, true), (false, false, 0));
+    assert_eq!(check(5, false), (true, false, 0));
+    assert_eq!(check(6, true), (true, true, 1));
+    assert_eq!(check(0, false), (false, false, 1));
 }
 
 #[test]
