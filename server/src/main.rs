@@ -1,6 +1,7 @@
 //! The `holdfast` binary: the server and its tools.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
@@ -47,6 +48,12 @@ fn main() -> ExitCode {
     }
 }
 
+/// The container image has links with these names. They must never start a server.
+fn is_called_as_client() -> bool {
+    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    program.ends_with("etcdctl") || program.ends_with("etcdutl")
+}
+
 fn run() -> ExitCode {
     let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     // `help undo` is `undo --help`, and `version` is `--version`.
@@ -64,6 +71,12 @@ fn run() -> ExitCode {
             print_error(&format!("holdfast: {advice}"));
             return ExitCode::from(ConfigError::EXIT_CODE);
         }
+    }
+    if is_called_as_client() && !arguments.iter().any(|word| word == "--version") {
+        print_error(
+            "holdfast: under this name only some of the tools are available; see: holdfast --help",
+        );
+        return ExitCode::from(ConfigError::EXIT_CODE);
     }
     if arguments.first().is_some_and(|word| word == "serve") {
         arguments.remove(0);

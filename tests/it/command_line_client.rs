@@ -717,3 +717,22 @@ async fn every_tool_prints_json() {
     }
     assert_eq!(untested, [""; 0]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_fails_if_any_endpoint_is_down_or_has_an_alarm() {
+    let member = Member::start_with(Product::Holdfast, &["--quota-backend-bytes=1048576"]).await;
+    let url = member.url();
+    let healthy = printed(ours(&url, "endpoint health"));
+    assert_contains(&healthy, &format!("{url} is healthy"));
+    let both = format!("{url},127.0.0.1:{}", free_port());
+    let result = ours(&both, "health --json").output().expect("it runs");
+    let rows: Value = serde_json::from_slice(&result.stdout).expect("JSON");
+    assert_eq!([&rows[0]["health"], &rows[1]["health"]], [true, false]);
+    assert_eq!(result.status.code(), Some(1));
+
+    let writer = member.client();
+    while writer.put("key", vec![b'v'; 500_000]).await.is_ok() {}
+    let result = ours(&url, "health").output().expect("it runs");
+    assert_contains(&String::from_utf8_lossy(&result.stderr), "NOSPACE");
+    assert_eq!(result.status.code(), Some(1));
+}

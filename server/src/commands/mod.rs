@@ -63,6 +63,7 @@ pub fn run(tool: Tool, arguments: &[OsString]) -> ExitCode {
         Tool::Del => kv::del::run(arguments).map(printed),
         Tool::Watch => kv::watch::run(arguments).map(printed),
         Tool::Status => kv::status::run(arguments).map(printed),
+        Tool::Health => kv::health::run(arguments).map(printed),
         Tool::Snapshot => snapshot::run(arguments),
         Tool::History => keys::history::run(arguments),
         Tool::Diff => keys::diff::run(arguments),

@@ -32,6 +32,10 @@ const CATCH_UP_ELECTIONS: u32 = 5;
 const ADDRESS_PAUSE: Duration = Duration::from_secs(1);
 const ADDRESS_PAUSE_MAX: Duration = Duration::from_secs(15);
 
+/// Names a Unix socket that serves what `--listen-metrics-urls` serves. The container image sets it. It is not a flag,
+/// because etcd rejects a flag whose variable is set too, and the image must accept every command line.
+const HEALTH_SOCKET_VARIABLE: &str = "HOLDFAST_HEALTH_SOCKET";
+
 /// A peer that reads nothing for this long is dead or partitioned; etcd's value.
 const PEER_WRITE_STALL_MAX: Duration = Duration::from_secs(5);
 
@@ -140,9 +144,9 @@ pub(super) async fn listen_and_publish(
         workers: None,
         ..options
     };
-    for Socket { listening, urls } in
-        open_sockets(&config.listen_metrics_urls, &options, notify).await?
-    {
+    let mut metrics_sockets = open_sockets(&config.listen_metrics_urls, &options, notify).await?;
+    metrics_sockets.extend(open_health_socket(&options).await);
+    for Socket { listening, urls } in metrics_sockets {
         let shutdown_signal = listeners.shutdown_signal();
         let served = http::serve_metrics(listening, separate_pages.clone(), shutdown_signal);
         listeners.tasks.spawn(served);
@@ -205,6 +209,24 @@ pub(super) async fn listen_and_publish(
     notify.ready(&format!("serving clients on {}", addresses.join(", ")));
     tracing::info!("ready to serve client requests");
     Ok(())
+}
+
+/// Opens the socket for `holdfast health --socket`, if one is wanted. The member also runs without it.
+async fn open_health_socket(options: &SocketOptions) -> Vec<Socket> {
+    let path = std::env::var(HEALTH_SOCKET_VARIABLE).unwrap_or_default();
+    if path.is_empty() {
+        return Vec::new();
+    }
+    let opened = match Address::parse_remote(&format!("unix://{path}")) {
+        Ok(url) => sockets::open(&[&url], options)
+            .await
+            .map_err(|(_, error)| error),
+        Err(error) => Err(io::Error::other(error)),
+    };
+    opened.unwrap_or_else(|error| {
+        tracing::warn!(path, %error, "cannot open {HEALTH_SOCKET_VARIABLE}");
+        Vec::new()
+    })
 }
 
 /// Publishes this member, waiting indefinitely for a quorum.

@@ -20,6 +20,7 @@ pub enum Tool {
     Del,
     Watch,
     Status,
+    Health,
     Snapshot,
     History,
     Diff,
@@ -52,6 +53,15 @@ pub fn split_command(arguments: &[OsString]) -> Option<(&str, Vec<OsString>)> {
         arguments[index].to_str()?,
         &arguments[index + 1..],
     );
+    // etcdctl's names of two tools.
+    let is_endpoint_tool = |next: &&str| word == "endpoint" && ["health", "status"].contains(next);
+    if let Some(tool) = rest
+        .first()
+        .and_then(|next| next.to_str())
+        .filter(is_endpoint_tool)
+    {
+        return Some((tool, [flags, &rest[1..]].concat()));
+    }
     // The flags of `snapshot` belong to its subcommands.
     let has_subcommand =
         word == Tool::Snapshot.name() && rest.first().is_some_and(|next| !is_flag(next));
@@ -67,7 +77,6 @@ pub fn advice_for(word: &str) -> Option<String> {
         "txn" | "lease" | "lock" | "elect" | "member" | "alarm" | "auth" | "user" | "role"
         | "compaction" | "move-leader" | "make-mirror" | "downgrade" => format!("`etcdctl {word}`"),
         "endpoint" => "`holdfast status`, or `etcdctl endpoint`".to_owned(),
-        "health" => "`holdfast status`, or `etcdctl endpoint health`".to_owned(),
         "delete" | "rm" => {
             return Some(format!(
                 "there is no command \"{word}\"; use `holdfast del`"
@@ -98,12 +107,13 @@ fn is_typo(word: &[u8], name: &[u8]) -> bool {
 
 impl Tool {
     /// All tools, in the order of the help.
-    pub const ALL: [Tool; 16] = [
+    pub const ALL: [Tool; 17] = [
         Tool::Get,
         Tool::Put,
         Tool::Del,
         Tool::Watch,
         Tool::Status,
+        Tool::Health,
         Tool::Snapshot,
         Tool::History,
         Tool::Diff,
@@ -142,6 +152,7 @@ impl Tool {
             Tool::Del => ("del", "delete keys"),
             Tool::Watch => ("watch", "print the changes of keys as they happen"),
             Tool::Status => ("status", "show the status of members"),
+            Tool::Health => ("health", "check that members can serve requests"),
             Tool::Snapshot => ("snapshot", "save, inspect and restore backups"),
             Tool::History => ("history", "show the past versions of keys"),
             Tool::Diff => ("diff", "show what has changed in keys since a time"),
@@ -185,6 +196,8 @@ mod tests {
                 "-w json snapshot status f",
                 Some("snapshot status -w json f"),
             ),
+            ("--user a endpoint health -x", Some("health --user a -x")),
+            ("endpoint hashkv", Some("endpoint hashkv")),
             ("--name get", None),
             ("--client-cert-auth --data-dir status", None),
         ] {

@@ -1,7 +1,8 @@
-//! The client: `get`, `put`, `del`, `watch` and `status`, with etcdctl's flags and output for the common cases.
+//! The client: `get`, `put`, `del`, `watch`, `status` and `health`, with etcdctl's flags and output for the common cases.
 
 pub(super) mod del;
 pub(super) mod get;
+pub(super) mod health;
 mod output;
 pub(super) mod put;
 pub(super) mod status;
