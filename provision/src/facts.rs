@@ -1,7 +1,6 @@
 //! The present state of the host or directory tree being provisioned, as far as the plan depends on it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use crate::host::{Entry, Host, HostError, ServiceIds, Target, UnitFacts};
 use crate::paths;
@@ -142,24 +141,21 @@ fn find_abandoned_log(
         wal_dir(&String::from_utf8_lossy(content))?,
         wal_dir(&wanted.content)?,
     );
-    let root = match host.target() {
-        Target::Live => Path::new("/"),
-        Target::Tree(root) => root,
-    };
     let has_log = |dir: &str| {
-        let names = std::fs::read_dir(root.join(dir.trim_start_matches('/')));
+        let names = std::fs::read_dir(host.target().path(dir));
         let mut names = names.into_iter().flatten().flatten();
         names.any(|entry| entry.path().extension() == Some("wal".as_ref()))
     };
-    let has_database = root
-        .join(desired.data_dir.trim_start_matches('/'))
+    let has_database = host
+        .target()
+        .path(&desired.data_dir)
         .join("member")
         .exists();
     (old != new && has_database && has_log(&old) && !has_log(&new)).then_some((old, new))
 }
 
 /// The value of a variable in the server's environment file.
-fn variable(environment: &str, name: &str) -> Option<String> {
+pub(crate) fn variable(environment: &str, name: &str) -> Option<String> {
     let mut lines = environment.lines();
     let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='))?;
     Some(value.trim_matches('"').to_owned())

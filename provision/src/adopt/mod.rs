@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use toml::Value;
 
 use crate::member::{PeerMember, TlsFiles};
+use crate::sandbox::{LOG_OUTPUTS, log_files};
 use crate::spec::{API_SERVER_CLIENT, LeafRole, is_unreserved_flag};
 
 #[cfg(test)]
@@ -273,6 +274,12 @@ impl Settings {
         }
     }
 
+    /// The files that etcd logs to. The server's unit cannot write them, so the setting is not carried over.
+    pub(crate) fn log_files(&self) -> Vec<String> {
+        let outputs = self.get(LOG_OUTPUTS).unwrap_or_default();
+        log_files(outputs).map(str::to_owned).collect()
+    }
+
     /// Passes settings that have no key in provision.toml to the server unchanged.
     fn add_flags(&self, table: &mut TomlBuilder) {
         let flags = self.effective.settings.iter().filter(|(name, _)| {
@@ -280,6 +287,7 @@ impl Settings {
         });
         let flags: Vec<String> = flags
             .filter(|(name, _)| !name.starts_with(DISCOVERY_PREFIX))
+            .filter(|(name, _)| *name != LOG_OUTPUTS || self.log_files().is_empty())
             .map(|(name, value)| format!("{} = {}", text(name), text(value)))
             .collect();
         if !flags.is_empty() {

@@ -224,6 +224,13 @@ fn data_dir_path_is_normalized() {
 }
 
 #[test]
+fn log_file_is_not_carried_over() {
+    let outputs = |flag| spec_of(&[flag], &[]).flags.remove("log-outputs");
+    assert_eq!(outputs("--log-outputs=stderr,/var/log/etcd.log"), None);
+    assert_eq!(outputs("--log-outputs=stdout").as_deref(), Some("stdout"));
+}
+
+#[test]
 fn unmapped_settings_become_server_flags() {
     let spec = spec_of(
         &[

@@ -10,12 +10,18 @@ use crate::paths;
 /// Whether the service can read the file. `None` if that is unknown: without root privileges, or before the service
 /// account exists.
 pub(crate) fn service_can_read(path: &Path) -> Option<bool> {
-    can_read(paths::SERVICE_ACCOUNT, path)
+    can_access(paths::SERVICE_ACCOUNT, "-r", path)
 }
 
-/// Tests read access while running as the user `account`. The file's mode is not enough to decide, because groups,
+/// Whether `test` with this option, such as `-w`, succeeds for the service. Before its account exists, it is judged as
+/// any other user. `None` without root privileges.
+pub(crate) fn service_can_access(option: &str, path: &Path) -> Option<bool> {
+    can_access(paths::SERVICE_ACCOUNT, option, path).or_else(|| can_access("nobody", option, path))
+}
+
+/// Tests access while running as the user `account`. The file's mode is not enough to decide, because groups,
 /// parent directories and ACLs matter as well.
-fn can_read(account: &str, path: &Path) -> Option<bool> {
+fn can_access(account: &str, option: &str, path: &Path) -> Option<bool> {
     if !Uid::effective().is_root() {
         return None;
     }
@@ -23,7 +29,7 @@ fn can_read(account: &str, path: &Path) -> Option<bool> {
     let result = ChildCommand::new("setpriv")
         .arg(format!("--reuid={}", user.uid))
         .arg(format!("--regid={}", user.gid))
-        .args(["--init-groups", "--", "test", "-r"])
+        .args(["--init-groups", "--", "test", option])
         .arg(path)
         .run()
         .ok()?;
@@ -51,12 +57,12 @@ mod tests {
         let if_root = |expected| Uid::effective().is_root().then_some(expected);
         set(dir.path(), 0o755);
         set(&file, 0o644);
-        assert_eq!(can_read("nobody", &file), if_root(true));
+        assert_eq!(can_access("nobody", "-r", &file), if_root(true));
         set(&file, 0o640);
-        assert_eq!(can_read("nobody", &file), if_root(false));
+        assert_eq!(can_access("nobody", "-r", &file), if_root(false));
         set(&file, 0o644);
         set(dir.path(), 0o700);
-        assert_eq!(can_read("nobody", &file), if_root(false));
-        assert_eq!(can_read("no-such-account", &file), None);
+        assert_eq!(can_access("nobody", "-r", &file), if_root(false));
+        assert_eq!(can_access("no-such-account", "-r", &file), None);
     }
 }

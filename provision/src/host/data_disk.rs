@@ -129,7 +129,7 @@ fn format_blank_disk(disk: &DataDisk) -> Result<(), HostError> {
 }
 
 /// Whether the device has no signature that `blkid` knows, and starts with zeros.
-fn is_blank(device: &Path) -> Result<bool, HostError> {
+pub(crate) fn is_blank(device: &Path) -> Result<bool, HostError> {
     // A partition's entry in the partition table says nothing about the partition's contents, so `blkid` is told to
     // ignore the entry.
     let probe = ChildCommand::new("blkid")

@@ -10,6 +10,7 @@ mod builder;
 mod child;
 mod config_management;
 mod data_disk;
+mod drop_ins;
 mod etcd;
 #[cfg(test)]
 pub(crate) mod fake;
@@ -35,12 +36,13 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use account::service_can_read;
+pub(crate) use account::{service_can_access, service_can_read};
 pub(crate) use binaries::{ServerBinary, remove_binaries_except};
 pub(crate) use builder::{exec_builder, exec_package_builder};
 pub(crate) use child::{ChildCommand, ChildError, CommandOutput, catch_termination, ignore_hangup};
 pub(crate) use config_management::{ConfigManager, detect_config_managers};
-pub(crate) use data_disk::{attach_data_disk, grow_data_disk, is_data_disk_unmounted};
+pub(crate) use data_disk::{attach_data_disk, grow_data_disk, is_blank, is_data_disk_unmounted};
+pub(crate) use drop_ins::{DropInSetting, server_drop_ins};
 pub(crate) use etcd::{RunningEtcd, Supervisor};
 pub(crate) use google::read_google_seed;
 pub(crate) use hostname::set_host_name;
@@ -72,6 +74,16 @@ pub(crate) enum Target {
     /// A directory tree, such as an image that is being built. Only files and links are changed, and no unit is
     /// started.
     Tree(PathBuf),
+}
+
+impl Target {
+    /// Where the target's `path` is on this machine.
+    pub(crate) fn path(&self, path: &str) -> PathBuf {
+        match self {
+            Target::Live => PathBuf::from(path),
+            Target::Tree(root) => root.join(path.trim_start_matches('/')),
+        }
+    }
 }
 
 /// The entry at a path.

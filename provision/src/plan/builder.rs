@@ -11,6 +11,7 @@ use crate::host::{Entry, UnitAction};
 use crate::member::MemberAddress;
 use crate::paths::SERVER_UNIT;
 use crate::pki::MissingCertificates;
+use crate::read_only_usr::relocated;
 use crate::render::{DesiredFile, DesiredState, DesiredUnit, FileRole};
 use crate::state::Sha256Hex;
 
@@ -257,7 +258,9 @@ impl PlanBuilder<'_> {
     fn removals(&mut self, desired: &DesiredState) -> Vec<Step> {
         let mut steps = Vec::new();
         for path in self.facts.state.files.keys() {
-            if desired.files.iter().any(|file| file.path == *path) {
+            let is_desired = |path: &str| desired.files.iter().any(|file| file.path == path);
+            // A file that has moved out of a read-only /usr cannot be removed there.
+            if is_desired(path) || relocated(path).is_some_and(|moved| is_desired(&moved)) {
                 continue;
             }
             let Some(Entry::File { content, .. }) = self.facts.entries.get(path) else {

@@ -41,6 +41,8 @@ pub(crate) enum ConflictKind {
     WithoutData(String),
     /// Like `WithoutData`, for the directory of the log.
     WithoutLog(String),
+    /// A server flag names a path that the server's unit cannot use; the text says why.
+    OutsideSandbox(String),
 }
 
 impl Conflict {
@@ -71,6 +73,7 @@ impl fmt::Display for Conflict {
                 "{0} has no log, and this member's log is in {old}. To move it: systemctl stop holdfast.service; mkdir -p {0}; mv {old}/*.wal {0}/ (or correct node.wal_dir)",
                 self.path
             ),
+            ConflictKind::OutsideSandbox(why) => formatter.write_str(why),
             ConflictKind::NotAFile(kind) => {
                 write!(
                     formatter,

@@ -8,8 +8,6 @@ mod step;
 mod tests;
 
 pub(crate) use builder::{Goal, Plan, PlanOptions, plan};
-pub(crate) use compare::Conflict;
-#[cfg(test)]
-pub(crate) use compare::ConflictKind;
+pub(crate) use compare::{Conflict, ConflictKind};
 pub(crate) use diff::{FileDiff, redact};
 pub(crate) use step::{Phase, Step, WriteReason};

@@ -23,6 +23,8 @@ pub(super) struct DiscoveredEtcd {
     pub(super) certificates: Vec<FileToCopy>,
     /// The etcd settings that are not carried over to the configuration.
     pub(super) ignored: Vec<String>,
+    /// The files that etcd logs to.
+    pub(super) log_files: Vec<String>,
 }
 
 pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
@@ -62,6 +64,7 @@ pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
     Ok(DiscoveredEtcd {
         spec,
         ignored,
+        log_files: settings.log_files(),
         certificates: settings.files_to_copy().map_err(refused)?,
         etcd,
         version: status.version,

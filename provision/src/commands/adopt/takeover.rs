@@ -19,6 +19,7 @@ use crate::commands::shared::prepare::{
 use crate::commands::shared::{plan, turn, wait_for_members};
 use crate::commands::{CommandError, backup};
 use crate::exit_code::Exit;
+use crate::host::Target;
 use crate::host::{
     ConfigManager, Host, HostError, Ownership, RunningEtcd, SavedOwnership, Supervisor,
     detect_config_managers, file_error, replace_file,
@@ -29,6 +30,7 @@ use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::plan::Goal;
 use crate::rolling::{self, LiveCluster, LocalOperation, RollingError};
+use crate::sandbox;
 
 const PHASE: &str = "adopt";
 /// How long to wait for a member that an earlier run started to become healthy.
@@ -243,7 +245,12 @@ fn show(discovered: &DiscoveredEtcd, output: &Output) {
             discovered.ignored.join(", ")
         ));
     }
-
+    if !discovered.log_files.is_empty() {
+        let files = discovered.log_files.join(", ");
+        steps.push(format!("log to the journal instead of {files}"));
+    }
+    let conflicts = sandbox::conflicts(spec, &Target::Live).into_iter();
+    steps.extend(conflicts.map(|conflict| format!("stop here: {conflict}")));
     steps.extend([
         "wait for this host's turn, and make a backup".to_owned(),
         format!("stop and disable {}", etcd.supervisor),

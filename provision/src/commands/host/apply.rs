@@ -8,7 +8,7 @@ use crate::check;
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::{ApplyArguments, GlobalArguments};
 use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
-use crate::commands::shared::{plan, wait_for_members};
+use crate::commands::shared::{drop_ins, plan, wait_for_members};
 use crate::exit_code::Exit;
 use crate::host::attach_data_disk;
 use crate::member::{MemberAddress, MemberClient, MemberStatus};
@@ -31,6 +31,7 @@ pub(crate) fn run(
     if arguments.plan {
         let prepared = prepare(global, when_missing)?;
         let plan = plan::make(&prepared, Goal::Configured, arguments.overwrite_drift);
+        drop_ins::show_ineffective(&prepared, output);
         return Ok(plan::show(&plan, output, "provision apply"));
     }
     if global.root.is_none() {
@@ -47,6 +48,7 @@ pub(crate) fn run(
         RestartPolicy::InTurn(arguments.wait.as_duration())
     };
     let mut ready = rolling_apply::prepare_plan(global, when, &make, output)?;
+    drop_ins::show_ineffective(&ready.prepared, output);
     if !ready.plan.conflicts.is_empty() {
         return Ok(plan::show(&ready.plan, output, "provision apply"));
     }

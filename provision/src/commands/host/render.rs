@@ -10,8 +10,8 @@ use crate::commands::shared::prepare::{WhenMissing, configuration};
 use crate::exit_code::Exit;
 use crate::host::{self, file_error};
 use crate::output::{Output, StepLine, StepStatus};
-use crate::render;
 use crate::spec::Origin;
+use crate::{render, sandbox};
 
 pub(crate) fn run(
     global: &GlobalArguments,
@@ -34,6 +34,10 @@ pub(crate) fn run(
         output.result(json!({ "values": configuration.origins.len() }));
         return Ok(Exit::Done);
     };
+    let target = host::Target::Tree(global.root.clone().unwrap_or_else(|| "/".into()));
+    if let Some(conflict) = sandbox::conflicts(&configuration.spec, &target).first() {
+        return Err(CommandError::Usage(conflict.to_string()));
+    }
     let desired = render::desired(&configuration.spec, &configuration.text)?;
     for file in &desired.files {
         let path = out.join(file.path.trim_start_matches('/'));

@@ -12,9 +12,9 @@ use crate::commands::remote::all_hosts::{self, ClusterArgument};
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::confirm::reject_root_flag;
 use crate::commands::shared::contact::other_peer_urls;
-use crate::commands::shared::plan;
 use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
 use crate::commands::shared::report::pluralize;
+use crate::commands::shared::{drop_ins, plan};
 use crate::exit_code::Exit;
 use crate::host::{ChildCommand, Host, HostError, unit_failure};
 use crate::live_status::{self, ClusterQuery, leader_name, responding_summary};
@@ -22,7 +22,7 @@ use crate::maintenance::{self, fragmentation};
 use crate::member::{self, MemberAddress, MemberClient, MemberStatus};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
-use crate::plan::Goal;
+use crate::plan::{Conflict, Goal};
 use crate::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER,
     METRICS_TIMER, OS_UPDATE_TIMER,
@@ -68,6 +68,7 @@ pub(crate) fn run(
     }
     let spec = &prepared.configuration.spec;
     let in_sync = show_sync(&prepared, output);
+    drop_ins::show_ineffective(&prepared, output);
     let units = show_units(&prepared, output)?;
     Ok(show_services(
         spec,
@@ -221,7 +222,10 @@ fn show_sync(prepared: &PreparedTarget, output: &Output) -> bool {
     let detail = match (plan.steps.len(), plan.conflicts.len()) {
         (0, 0) => "in sync with the configuration".to_owned(),
         (steps, 0) => format!("{steps} steps pending; see: provision plan"),
-        (_, conflicts) => format!("{conflicts} files edited by hand; see: provision plan"),
+        (_, conflicts) if plan.conflicts.iter().all(Conflict::can_be_overwritten) => {
+            format!("{conflicts} files edited by hand; see: provision plan")
+        }
+        (_, conflicts) => format!("{conflicts} conflicts; see: provision plan"),
     };
     let facts = json!({ "pending": plan.steps.len(), "conflicts": plan.conflicts.len() });
     show(output, plan.is_empty(), "config", &detail, facts);

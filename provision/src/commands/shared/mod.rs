@@ -5,6 +5,7 @@ pub(crate) mod check;
 pub(crate) mod cluster_lock;
 pub(crate) mod confirm;
 pub(crate) mod contact;
+pub(crate) mod drop_ins;
 pub(crate) mod error;
 pub(crate) mod first_boot;
 pub(crate) mod local_member;

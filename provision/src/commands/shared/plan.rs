@@ -13,6 +13,7 @@ use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir, MissingCertificates};
 use crate::plan::{Conflict, FileDiff, Goal, Plan, PlanOptions, Step, plan};
+use crate::sandbox;
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
 /// file of alert rules.
@@ -33,7 +34,7 @@ pub(crate) fn is_server_running_if_enabled(prepared: &PreparedTarget) -> bool {
 /// The plan for a prepared target.
 pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool) -> Plan {
     let client = MemberAddress::local(&prepared.configuration.spec);
-    plan(
+    let mut plan = plan(
         &prepared.desired,
         &prepared.facts,
         &PlanOptions {
@@ -42,7 +43,10 @@ pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
             client,
             certificates: certificates(prepared),
         },
-    )
+    );
+    let (spec, target) = (&prepared.configuration.spec, &prepared.facts.target);
+    plan.conflicts.extend(sandbox::conflicts(spec, target));
+    plan
 }
 
 /// The certificates that the host lacks. Applies only to a live host, because a directory tree has no certificates.

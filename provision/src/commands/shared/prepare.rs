@@ -7,10 +7,10 @@ use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::facts::{Facts, recorded_state};
 use crate::host::{self, RealHost};
-use crate::paths;
 use crate::render::{self, DesiredState, RenderError};
 use crate::spec::{self, ConfigSource, Layer, Origin, Spec, StartMode};
 use crate::state::ClusterRecord;
+use crate::{paths, read_only_usr};
 
 /// A configuration and its text.
 pub(crate) struct Configuration {
@@ -190,7 +190,7 @@ pub(crate) fn prepare(
     let host = RealHost::open(global.root.as_deref())?;
     let record = recorded_state(&host)?.cluster;
     configuration.spec.start = StartMode::from_record(record.as_ref(), &configuration.spec);
-    let desired = configuration.desired()?;
+    let desired = read_only_usr::relocate(configuration.desired()?, &host)?;
     let facts = Facts::gather(&host, &desired)?;
     Ok(PreparedTarget {
         host,

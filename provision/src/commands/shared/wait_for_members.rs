@@ -348,7 +348,7 @@ impl PreparedTarget {
         let configuration = &mut self.configuration;
         configuration.spec.start =
             StartMode::from_record(state.cluster.as_ref(), &configuration.spec);
-        self.desired = configuration.desired()?;
+        self.desired = crate::read_only_usr::relocate(configuration.desired()?, &self.host)?;
         self.facts = Facts::gather(&self.host, &self.desired)?;
         Ok(())
     }

@@ -1,0 +1,96 @@
+//! Reads the drop-ins of the server's unit. The files are read directly, so that a change shows before
+//! `systemctl daemon-reload`, and in a directory tree too.
+
+use std::collections::BTreeMap;
+
+use super::Target;
+use crate::paths::SERVER_UNIT;
+
+/// The directories of units. A drop-in in a later one hides a drop-in of the same name in an earlier one.
+const UNIT_DIRS: [&str; 5] = [
+    "/usr/lib/systemd/system",
+    "/run/systemd/system",
+    "/etc/systemd/system",
+    "/run/systemd/system.control",
+    "/etc/systemd/system.control",
+];
+
+/// One word of an assignment: `Environment=A=1 B=2` has two.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct DropInSetting {
+    pub(crate) file: String,
+    pub(crate) key: String,
+    pub(crate) value: String,
+}
+
+/// The settings in the order in which systemd applies them, without those that an empty assignment has reset.
+pub(crate) fn server_drop_ins(target: &Target) -> Vec<DropInSetting> {
+    let mut files = BTreeMap::new();
+    for dir in UNIT_DIRS.map(|dir| format!("{dir}/{SERVER_UNIT}.d")) {
+        let entries = std::fs::read_dir(target.path(&dir)).into_iter().flatten();
+        for name in entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()) {
+            if name.ends_with(".conf") {
+                files.insert(name.clone(), format!("{dir}/{name}"));
+            }
+        }
+    }
+    let mut settings = Vec::new();
+    for file in files.values() {
+        let text = std::fs::read_to_string(target.path(file)).unwrap_or_default();
+        parse(file, &text, &mut settings);
+    }
+    settings
+}
+
+/// See systemd.syntax(7).
+fn parse(file: &str, text: &str, settings: &mut Vec<DropInSetting>) {
+    let lines = text.lines().map(str::trim);
+    let lines: Vec<&str> = lines.filter(|line| !line.starts_with(['#', ';'])).collect();
+    for line in lines.join("\n").replace("\\\n", " ").lines() {
+        let Some((key, value)) = line.split_once('=') else {
+            continue;
+        };
+        let (key, words) = (key.trim(), split_words(value));
+        if words.is_empty() {
+            settings.retain(|earlier| earlier.key != key);
+        }
+        settings.extend(words.into_iter().map(|value| DropInSetting {
+            file: file.to_owned(),
+            key: key.to_owned(),
+            value,
+        }));
+    }
+}
+
+/// Splits at blanks outside quotes.
+fn split_words(text: &str) -> Vec<String> {
+    let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        match (character, quote) {
+            ('\\', _) => word.extend(characters.next()),
+            ('"' | '\'', None) => quote = Some(character),
+            _ if quote == Some(character) => quote = None,
+            (' ' | '\t', None) => words.push(std::mem::take(&mut word)),
+            _ => word.push(character),
+        }
+    }
+    words.push(word);
+    words.retain(|word| !word.is_empty());
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quotes_continuations_comments_and_resets_follow_systemd() {
+        let text = "[Service]\r\nEnvironment=OLD=1\nEnvironment=\n# Nice=1\n Environment = A=1 \\\n; note\n\"B=x y\" C='z'\n";
+        let mut settings = Vec::new();
+        parse("f", text, &mut settings);
+        let values: Vec<&str> = settings.iter().map(|it| it.value.as_str()).collect();
+        assert_eq!(values, ["A=1", "B=x y", "C=z"]);
+        assert!(settings.iter().all(|it| it.key == "Environment"));
+    }
+}
