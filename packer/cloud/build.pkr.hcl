@@ -51,6 +51,8 @@ build {
       "install -D -m 0640 ${local.staging}/provision.toml /etc/holdfast/provision.toml",
       "install -m 0644 ${local.staging}/provision-first-boot.service /etc/systemd/system/",
       "install -m 0644 ${local.staging}/holdfast.sh /etc/profile.d/",
+      "mkdir -p /usr/lib/holdfast/provision.d",
+      "printf '[node]\\nuse_local_disk = %s\\n[preflight]\\naccept_network_storage = %s\\n' ${var.use_local_disk} ${var.accept_network_storage} >/usr/lib/holdfast/provision.d/10-cloud.toml",
       "systemctl enable provision-first-boot.service",
       "provision apply --root /",
       "provision image sysprep",

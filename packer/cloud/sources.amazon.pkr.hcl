@@ -2,7 +2,7 @@ source "amazon-ebs" "debian" {
   region          = var.amazon_region
   instance_type   = var.amazon_instance_type
   ami_name        = local.cloud_name
-  ami_description = "holdfast on Debian 12, ${var.architecture}"
+  ami_description = "holdfast on Debian ${var.debian_release}, ${var.architecture}"
   ena_support     = true
   encrypt_boot    = true
   kms_key_id      = var.amazon_kms_key
@@ -10,7 +10,7 @@ source "amazon-ebs" "debian" {
 
   source_ami_filter {
     filters = {
-      name                = "debian-12-${var.architecture}-*"
+      name                = "debian-${var.debian_release}-${var.architecture}-*"
       architecture        = var.architecture == "arm64" ? "arm64" : "x86_64"
       root-device-type    = "ebs"
       virtualization-type = "hvm"

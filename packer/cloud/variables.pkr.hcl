@@ -16,6 +16,28 @@ variable "architecture" {
   }
 }
 
+variable "debian_release" {
+  type        = string
+  description = "The release of Debian's image: 13 for binaries that were built on Debian 13 or Ubuntu 24.04."
+  default     = "12"
+  validation {
+    condition     = var.debian_release == "12" || var.debian_release == "13"
+    error_message = "The debian_release must be 12 or 13."
+  }
+}
+
+variable "use_local_disk" {
+  type        = bool
+  description = "Sets node.use_local_disk: members of clusters keep their data on the instance's local SSD, if it has one."
+  default     = true
+}
+
+variable "accept_network_storage" {
+  type        = bool
+  description = "Sets preflight.accept_network_storage. If false, an instance without a local SSD does not start its server."
+  default     = true
+}
+
 variable "disk_gib" {
   type        = number
   description = "Default disk size of an instance, in GiB."

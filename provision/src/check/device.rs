@@ -211,6 +211,20 @@ fn mark_temporary_disk(dev: &Path, leaves: &mut [LeafDevice]) {
     }
 }
 
+/// The names of the local disks of a cloud instance, in order. `sys` is `/sys`.
+pub(crate) fn instance_disks(sys: &Path) -> Vec<String> {
+    let disks = std::fs::read_dir(sys.join("block")).into_iter().flatten();
+    let mut names = Vec::new();
+    for disk in disks.filter_map(|entry| entry.ok()?.path().canonicalize().ok()) {
+        let name = disk.file_name().unwrap_or_default().display().to_string();
+        if classify(&disk, &name).0 == LeafKind::LocalEphemeral {
+            names.push(name);
+        }
+    }
+    names.sort();
+    names
+}
+
 /// The devices at the bottom of the stack below `device`.
 fn leaves(sys: &Path, device: (u64, u64)) -> Vec<LeafDevice> {
     let mut found = Vec::new();
@@ -359,12 +373,6 @@ fn classify(disk: &Path, name: &str) -> (LeafKind, String) {
             &read("device/model").unwrap_or_default(),
         );
     }
-    if path.contains("/virtio") || name.starts_with("xvd") {
-        return (
-            LeafKind::Unknown,
-            "a virtual disk; a guest cannot see what is behind it".to_owned(),
-        );
-    }
     let model = format!(
         "{} {}",
         read("device/vendor").unwrap_or_default(),
@@ -375,6 +383,13 @@ fn classify(disk: &Path, name: &str) -> (LeafKind, String) {
         if model.contains(mark) {
             return (kind, format!("model {model:?}"));
         }
+    }
+    // Only now: clouds attach the models above through virtio-scsi.
+    if path.contains("/virtio") || name.starts_with("xvd") {
+        return (
+            LeafKind::Unknown,
+            "a virtual disk; a guest cannot see what is behind it".to_owned(),
+        );
     }
     match read("queue/rotational").as_deref() {
         Some("0") => (
@@ -483,6 +498,8 @@ mod tests {
         }
         for (vendor, named, kind) in [
             ("HC", "Volume", Remote),
+            ("DO", "Volume", Remote),
+            ("Google", "PersistentDisk", Remote),
             ("Google", "EphemeralDisk", LocalEphemeral),
             ("Msft", "Virtual Disk", Unknown),
             ("VMware", "Virtual disk", Unknown),
@@ -490,6 +507,7 @@ mod tests {
             let mut files = model(named).to_vec();
             files.push(("device/vendor", vendor));
             check("pci0/host0", "sda", &files, kind);
+            check("pci0/virtio0/host0", "sda", &files, kind);
         }
     }
 

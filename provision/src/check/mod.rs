@@ -24,7 +24,7 @@ mod updates;
 pub(crate) use addresses::own_addresses;
 pub(crate) use clock_sync::{ClockSync, clock_offset, clock_sync};
 pub(crate) use data::{DataState, data_state};
-pub(crate) use device::existing_ancestor;
+pub(crate) use device::{existing_ancestor, instance_disks};
 pub(crate) use evaluate::{evaluate, fitting_quota};
 pub(crate) use finding::{Finding, Verdict};
 pub(crate) use fix::{Fix, apply_fixes, fixes, recorded_fixes, undo_fixes};

@@ -100,8 +100,10 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
     // override the enabled units.
     let machine_id = Path::new("/etc/machine-id");
     fs::write(machine_id, "").map_err(file_error("write", machine_id.display()))?;
-    // Trim the file system, so that freed blocks become holes in the image file.
-    ChildCommand::new("fstrim").arg("/").run_checked()?;
+    // Trim the file system, so that freed blocks become holes in the image file. Amazon's EBS cannot be trimmed.
+    ChildCommand::new("fstrim")
+        .args(["--quiet-unsupported", "/"])
+        .run_checked()?;
     Ok(())
 }
 

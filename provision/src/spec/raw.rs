@@ -112,6 +112,7 @@ pub(crate) struct RawNode {
     pub(crate) wal_dir: Option<Spanned<AbsolutePath>>,
     pub(crate) data_disk: Option<DiskLabel>,
     pub(crate) format_blank: Option<Spanned<AbsolutePath>>,
+    pub(crate) use_local_disk: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -219,6 +220,7 @@ pub(crate) struct RawPreflight {
     pub(crate) fsync_p99_warn: Option<Spanned<TimeSpan>>,
     pub(crate) fsync_p99_fail: Option<Spanned<TimeSpan>>,
     pub(crate) load: Option<LoadClass>,
+    pub(crate) accept_network_storage: Option<bool>,
     pub(crate) enabled: Option<bool>,
     pub(crate) on_calendar: Option<Calendar>,
     #[serde(default)]

@@ -80,6 +80,9 @@ pub(crate) struct Spec {
     pub(crate) wal_dir: Option<AbsolutePath>,
     /// The dedicated disk for the data, if there is one.
     pub(crate) data_disk: Option<DataDisk>,
+    /// Whether the first boot makes a local disk of the cloud instance the data disk.
+    pub(crate) uses_local_disk: bool,
+    pub(crate) accepts_network_storage: bool,
     pub(crate) token: ClusterToken,
     pub(crate) cluster: Cluster,
     /// How the server starts if it has no data yet. This value does not come from the configuration file.
@@ -313,6 +316,8 @@ impl Spec {
             data_dir,
             wal_dir,
             data_disk: check_data_disk(&raw.node, validator),
+            uses_local_disk: raw.node.use_local_disk.unwrap_or(false),
+            accepts_network_storage: raw.preflight.accept_network_storage.unwrap_or(false),
             token: raw.cluster.token.clone().unwrap_or_else(default_token),
             cluster,
             start: StartMode::New,

@@ -47,7 +47,7 @@ pub(super) fn worst_storage(
     }
 }
 
-pub(super) fn device(storage: &StorageResult) -> Finding {
+pub(super) fn device(spec: &Spec, storage: &StorageResult) -> Finding {
     const THRESHOLD: &str = "a local SSD";
     let id = CheckId::DiskDevice;
     let storage = match storage {
@@ -71,9 +71,13 @@ pub(super) fn device(storage: &StorageResult) -> Finding {
             Verdict::Warn,
             "put the data on an SSD: every write waits for the rotating disk",
         ),
+        LeafKind::Remote if spec.accepts_network_storage => (
+            Verdict::Skip,
+            "accepted by preflight.accept_network_storage; disk.fsync_p99 shows how fast it is",
+        ),
         LeafKind::Remote => (
             Verdict::Fail,
-            "put the data on a local disk: every write waits for the network",
+            "put the data on a local disk: every write waits for the network. To accept that, set preflight.accept_network_storage = true",
         ),
         LeafKind::Memory => (
             Verdict::Fail,

@@ -28,7 +28,7 @@ pub(crate) fn evaluate(spec: &Spec, measured: &Measurements) -> Vec<Finding> {
 
 fn evaluate_check(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding {
     let mut finding = match id {
-        CheckId::DiskDevice => disk::worst_storage(measured, disk::device),
+        CheckId::DiskDevice => disk::worst_storage(measured, |storage| disk::device(spec, storage)),
         CheckId::DiskEphemeral => {
             disk::worst_storage(measured, |storage| disk::ephemeral(spec, storage))
         }

@@ -156,6 +156,9 @@ fn worst_device_in_the_stack_determines_the_verdict() {
     check(id, Verdict::Ok, with(LeafKind::LocalEphemeral));
     check(id, Verdict::Fail, with(LeafKind::Remote));
     check(id, Verdict::Fail, with(LeafKind::Memory));
+    let accepted = "[preflight]\naccept_network_storage = true\n";
+    check_with(accepted, id, Verdict::Skip, with(LeafKind::Remote));
+    check_with(accepted, id, Verdict::Fail, with(LeafKind::Memory));
     check(id, Verdict::Unknown, |measured| {
         storage_mut(measured).leaves.clear();
     });
