@@ -101,7 +101,7 @@ enum Command {
     /// Bake bootable images and test them (package holdfast-image)
     #[command(subcommand)]
     Image(host::image::ImageCommand),
-    /// Build the Debian packages
+    /// Build the Debian packages, a tarball or a container image
     Package(host::package::PackageArguments),
     /// Explain a check, a setting or an exit code, and what to do about it
     Explain(host::explain::ExplainArguments),

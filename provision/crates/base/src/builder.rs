@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use serde::{Deserialize, Serialize};
 
 /// The name of the builder's binary.
 pub const PROGRAM: &str = "provision-image";
@@ -115,7 +116,10 @@ pub struct BuildArguments {
     /// Rebuild even if the inputs are unchanged
     #[arg(long)]
     pub force: bool,
-    /// Also write a raw image, for platforms without qcow2 support
+    /// Also write the image in these formats
+    #[arg(long, value_enum, value_name = "FORMAT", value_delimiter = ',')]
+    pub format: Vec<ImageFormat>,
+    /// The same as --format raw
     #[arg(long)]
     pub raw: bool,
     /// Sign the checksums with this OpenSSH key
@@ -233,6 +237,35 @@ pub struct StopClusterArguments {
     /// Directory for the cluster's file, seeds, disks, keys and logs
     #[arg(long, value_name = "DIR", default_value = DEFAULT_CLUSTER_DIR)]
     pub folder: PathBuf,
+}
+
+/// The file format of a disk image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ImageFormat {
+    /// Compressed, for QEMU, libvirt, Proxmox and OpenStack; always written
+    Qcow2,
+    /// A sparse raw disk, to write onto a server's disk
+    Raw,
+    /// Stream-optimised, for import into VMware and VirtualBox
+    Vmdk,
+    /// Dynamic, for Hyper-V
+    Vhdx,
+}
+
+impl ImageFormat {
+    /// All formats. The others are converted from the first.
+    pub const ALL: [ImageFormat; 4] = [Self::Qcow2, Self::Raw, Self::Vmdk, Self::Vhdx];
+
+    /// The file extension, which is also QEMU's name for the format.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Qcow2 => "qcow2",
+            Self::Raw => "raw",
+            Self::Vmdk => "vmdk",
+            Self::Vhdx => "vhdx",
+        }
+    }
 }
 
 /// The QEMU accelerator for guests.

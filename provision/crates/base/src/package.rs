@@ -2,11 +2,29 @@
 
 use std::path::PathBuf;
 
+use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-/// The inputs of the Debian packages.
-#[derive(Debug, Serialize, Deserialize)]
+/// What `provision package` builds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+pub enum PackageFormat {
+    /// Debian packages for hosts and for the image builder
+    #[default]
+    Deb,
+    /// The binaries, units and manual pages for any Linux with glibc 2.34
+    Tar,
+    /// A container image of the server, as an OCI archive
+    Container,
+    /// All of these, with an SBOM and checksums
+    Release,
+}
+
+/// The inputs of the packages.
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct PackageRequest {
+    pub format: PackageFormat,
+    /// The size limit of the container image, if any.
+    pub container_bytes_max: Option<u64>,
     pub holdfast: PathBuf,
     pub provision: PathBuf,
     /// The image builder, which has a package of its own.

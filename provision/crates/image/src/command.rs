@@ -73,7 +73,9 @@ fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
         force: arguments.force,
         options: FinishOptions {
             workspace: workspace.as_deref().map(absolute).transpose()?,
-            raw: arguments.raw,
+            formats: (arguments.format.iter().copied())
+                .chain(arguments.raw.then_some(ImageFormat::Raw))
+                .collect(),
             signing_key: arguments.sign.as_deref().map(absolute).transpose()?,
         },
     })
@@ -85,7 +87,7 @@ fn built_in_store(dirs: &OutputDirs) -> PathBuf {
 }
 
 /// The current directory, if it is the Holdfast workspace.
-fn current_workspace() -> Option<PathBuf> {
+pub(super) fn current_workspace() -> Option<PathBuf> {
     let lock = fs::read_to_string("Cargo.lock").ok()?;
     lock.contains("name = \"holdfast\"")
         .then(|| PathBuf::from("."))

@@ -25,7 +25,7 @@ use super::remove::remove;
 use super::sbom;
 use super::subprocess::Subprocess;
 
-const COMPRESS_TIMEOUT: Duration = Duration::from_secs(300);
+const COMPRESS_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// What the template passes to its post-processor.
 #[derive(Debug, Args)]
@@ -81,7 +81,9 @@ pub(super) fn run(arguments: &FinishArguments) -> Result<(), ImageError> {
         &arguments.disk,
         &artifacts.image(ImageFormat::Qcow2),
     )?;
-    remove(&artifacts.image(ImageFormat::Raw))?;
+    for converted in &ImageFormat::ALL[1..] {
+        remove(&artifacts.image(*converted))?;
+    }
     // This includes the disks of builds that were killed.
     for entry in fs::read_dir(&work)
         .map_err(file_error("list", &work))?
@@ -99,16 +101,17 @@ pub(super) fn work_dir(inputs: &Path, name: &str) -> PathBuf {
     inputs.join("packer").join(name)
 }
 
-/// Adds the missing files to a compressed image: the raw image, the metadata, the signature.
+/// Adds the missing files to a compressed image: the other formats, the metadata, the signature.
 pub(super) fn complete(
     artifacts: &ImageArtifacts,
     options: &FinishOptions,
     work: &Path,
 ) -> Result<(), ImageError> {
-    let raw = artifacts.image(ImageFormat::Raw);
-    if options.raw && !raw.exists() {
-        remove(&artifacts.sums())?;
-        unpack(&artifacts.image(ImageFormat::Qcow2), &raw)?;
+    for format in &options.formats {
+        if !artifacts.image(*format).exists() {
+            remove(&artifacts.sums())?;
+            convert(artifacts, *format)?;
+        }
     }
     if !artifacts.is_complete() {
         write_provenance(artifacts, options.workspace.as_deref(), work)?;
@@ -153,15 +156,28 @@ fn compress(description: &ImageDescription, disk: &Path, image: &Path) -> Result
     fs::rename(&part, image).map_err(file_error("rename", &part))
 }
 
-fn unpack(image: &Path, raw: &Path) -> Result<(), ImageError> {
-    let part = partial(raw);
+fn convert(artifacts: &ImageArtifacts, format: ImageFormat) -> Result<(), ImageError> {
+    let options: &[&str] = match format {
+        ImageFormat::Qcow2 | ImageFormat::Raw => &[],
+        ImageFormat::Vmdk => &["-o", "subformat=streamOptimized,adapter_type=lsilogic"],
+        // Microsoft recommends this block size for Linux, and it keeps the file small.
+        ImageFormat::Vhdx => &["-o", "subformat=dynamic,block_size=1M"],
+    };
+    let target = artifacts.image(format);
+    // A VMDK has its own file name inside, so it is written under that name in another directory.
+    let staging = target.with_extension("parts");
+    fs::create_dir_all(&staging).map_err(file_error("create", &staging))?;
+    let part = staging.join(target.file_name().unwrap_or_default());
+    let step = Step::start("bake", format!("Converting the image to {}", format.name()));
     Subprocess::new("qemu-img")
-        .args(["convert", "-O", "raw"])
-        .arg(image)
+        .args(["convert", "-O", format.name()])
+        .args(options)
+        .arg(artifacts.image(ImageFormat::Qcow2))
         .arg(&part)
         .timeout(COMPRESS_TIMEOUT)
-        .run_step(Step::start("bake", "Converting the image to raw"))?;
-    fs::rename(&part, raw).map_err(file_error("rename", &part))
+        .run_step(step)?;
+    fs::rename(&part, &target).map_err(file_error("rename", &part))?;
+    remove(&staging)
 }
 
 /// Describes the content of the image itself, because the template's variables can replace any input.
@@ -180,7 +196,7 @@ fn write_provenance(
     let [server, provisioner] = crates::of_binaries(&binaries, workspace)?;
     let mut files = Vec::new();
     let mut sums = Vec::new();
-    for format in [ImageFormat::Qcow2, ImageFormat::Raw] {
+    for format in ImageFormat::ALL {
         let path = artifacts.image(format);
         if path.exists() {
             let sha256 = digest::of_file(&path)?;
@@ -212,7 +228,7 @@ fn write_provenance(
         packages: manifest::packages(&content.read_text("/var/lib/dpkg/status")?),
     };
     binaries.iter().try_for_each(|binary| remove(binary))?;
-    let sbom = sbom::describe(&manifest, &server, &provisioner);
+    let sbom = sbom::describe(&(&manifest).into(), &server, &provisioner);
     for (path, text) in [
         (artifacts.manifest(), manifest.json()),
         (artifacts.sbom(), sbom.json()),
@@ -229,7 +245,7 @@ fn write_provenance(
     Ok(())
 }
 
-fn program(path: &Path) -> Result<BinaryInfo, ImageError> {
+pub(super) fn program(path: &Path) -> Result<BinaryInfo, ImageError> {
     let version_output = Subprocess::new(path).arg("--version").run()?.text();
     Ok(BinaryInfo {
         version: version_output.lines().next().unwrap_or_default().to_owned(),

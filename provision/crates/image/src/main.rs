@@ -80,7 +80,7 @@ enum Invocation {
     /// The form in which `provision` forwards its arguments
     #[command(subcommand, hide = true)]
     Image(BuilderCommand),
-    /// Build the Debian packages from the request that `provision package` passes on standard input
+    /// Build packages from the request that `provision package` passes on standard input
     #[command(hide = true)]
     Package,
     /// Turn the disk that Packer has built into an image; the template's post-processor runs this

@@ -1,5 +1,6 @@
 //! The manifest: a JSON file next to an image that describes it and its content.
 
+pub(super) use provision_base::builder::ImageFormat;
 use serde::Serialize;
 
 /// One Debian package in the image.
@@ -29,26 +30,6 @@ pub(super) struct Manifest {
     pub(super) server: BinaryInfo,
     pub(super) provisioner: BinaryInfo,
     pub(super) packages: Vec<Package>,
-}
-
-/// The file format of a disk image.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum ImageFormat {
-    /// Compressed, for QEMU and platforms based on it.
-    Qcow2,
-    /// A sparse raw disk, for all other platforms.
-    Raw,
-}
-
-impl ImageFormat {
-    /// The file extension, which is also QEMU's name for the format.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Qcow2 => "qcow2",
-            Self::Raw => "raw",
-        }
-    }
 }
 
 /// One file that holds the image.

@@ -53,8 +53,8 @@ pub(super) struct PreparedInputs {
 pub(super) struct FinishOptions {
     /// The source directory of both binaries, if known.
     pub(super) workspace: Option<PathBuf>,
-    /// Also write a raw image.
-    pub(super) raw: bool,
+    /// The formats to write beside qcow2.
+    pub(super) formats: Vec<provision_base::builder::ImageFormat>,
     /// Key that signs the checksums.
     pub(super) signing_key: Option<PathBuf>,
 }

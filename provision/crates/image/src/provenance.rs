@@ -2,7 +2,7 @@
 //! signature over the checksums.
 //!
 //! ```text
-//! NAME.qcow2 NAME.raw    the image; raw only if requested
+//! NAME.qcow2             the image; if requested, also NAME.raw, NAME.vmdk and NAME.vhdx
 //! NAME.manifest.json     what it is and which programs and packages are in it
 //! NAME.cdx.json          the manifest and the Rust crates as a CycloneDX SBOM
 //! NAME.SHA256SUMS        checksums of the files above, in sha256sum format
@@ -48,6 +48,8 @@ impl ImageArtifacts {
         let endings = [
             ".qcow2",
             ".raw",
+            ".vmdk",
+            ".vhdx",
             ".manifest.json",
             ".cdx.json",
             ".SHA256SUMS",
@@ -58,7 +60,7 @@ impl ImageArtifacts {
             .find_map(|ending| file_name.strip_suffix(ending))
             .ok_or_else(|| {
                 let message =
-                    "is not an image file: its name must end with one of .qcow2, .raw, .SHA256SUMS";
+                    "is not an image file: its name must end with one of .qcow2, .raw, .vmdk, .vhdx, .SHA256SUMS";
                 ImageError::invalid(given, message)
             })?;
         Ok(Self::new(given.parent().unwrap_or(Path::new("")), name))
@@ -143,7 +145,7 @@ impl ImageArtifacts {
             files.push(name.to_owned());
         }
         let own = |format: ImageFormat| format!("{}.{}", self.name, format.name());
-        if ![ImageFormat::Qcow2, ImageFormat::Raw]
+        if !ImageFormat::ALL
             .iter()
             .any(|format| files.contains(&own(*format)))
         {
@@ -151,7 +153,7 @@ impl ImageArtifacts {
         }
         // Reject an image file that exists but has no listed checksum, because that file would appear to have been
         // verified.
-        for format in [ImageFormat::Qcow2, ImageFormat::Raw] {
+        for format in ImageFormat::ALL {
             if self.image(format).exists() && !files.contains(&own(format)) {
                 let message = format!("{} does not name {}", path.display(), own(format));
                 return Err(self.untrusted(message));
@@ -182,7 +184,7 @@ impl ImageArtifacts {
 }
 
 /// A line in the format of sha256sum.
-fn sum_line(path: &Path, sha256: &str) -> String {
+pub(super) fn sum_line(path: &Path, sha256: &str) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     format!("{sha256}  {name}\n")
 }

@@ -87,16 +87,40 @@ struct Dependency {
     depends_on: Vec<String>,
 }
 
-/// Builds the SBOM for the image of `manifest`.
+/// What an SBOM describes: an image, or the files of a release.
+pub(super) struct Subject<'a> {
+    pub(super) name: &'a str,
+    /// The checksum of its main file.
+    pub(super) sha256: String,
+    pub(super) created: u64,
+    /// The server, and the provisioner.
+    pub(super) programs: [&'a BinaryInfo; 2],
+    pub(super) suite: &'a str,
+    pub(super) packages: &'a [Package],
+}
+
+impl<'a> From<&'a Manifest> for Subject<'a> {
+    fn from(manifest: &'a Manifest) -> Subject<'a> {
+        Subject {
+            name: &manifest.name,
+            sha256: manifest.sha256(),
+            created: manifest.created,
+            programs: [&manifest.server, &manifest.provisioner],
+            suite: &manifest.suite,
+            packages: &manifest.packages,
+        }
+    }
+}
+
 pub(super) fn describe(
-    manifest: &Manifest,
+    subject: &Subject<'_>,
     server: &LinkedCrates,
     provisioner: &LinkedCrates,
 ) -> Sbom {
-    let image = format!("image:{}", manifest.name);
+    let image = format!("image:{}", subject.name);
     let programs = [
-        ("holdfast", &manifest.server, server),
-        ("provision", &manifest.provisioner, provisioner),
+        ("holdfast", subject.programs[0], server),
+        ("provision", subject.programs[1], provisioner),
     ];
     let mut components = Vec::new();
     let mut dependencies = Vec::new();
@@ -121,13 +145,13 @@ pub(super) fn describe(
     let system = component(
         "operating-system",
         "debian",
-        debian_release(&manifest.suite),
-        format!("system:{}", manifest.suite),
+        debian_release(subject.suite),
+        format!("system:{}", subject.suite),
     );
     parts.push(system.reference.clone());
     let mut of_system = Vec::new();
-    for package in &manifest.packages {
-        let component = package_component(package, &manifest.suite);
+    for package in subject.packages {
+        let component = package_component(package, subject.suite);
         of_system.push(component.reference.clone());
         components.push(component);
     }
@@ -159,10 +183,10 @@ pub(super) fn describe(
         compositions,
         bom_format: "CycloneDX",
         spec_version: "1.5",
-        serial_number: serial_number(&manifest.sha256()),
+        serial_number: serial_number(&subject.sha256),
         version: 1,
         metadata: Metadata {
-            timestamp: timespec::format_utc(manifest.created),
+            timestamp: timespec::format_utc(subject.created),
             tools: Tools {
                 components: vec![component(
                     "application",
@@ -173,8 +197,8 @@ pub(super) fn describe(
             },
             component: Component {
                 purl: None,
-                hashes: hashes(Some(manifest.sha256())),
-                ..component("container", &manifest.name, &server.version, image)
+                hashes: hashes(Some(subject.sha256.clone())),
+                ..component("container", subject.name, &server.version, image)
             },
         },
         components,
@@ -358,7 +382,7 @@ mod tests {
         };
         let server = linked("0.1.0", &[("log", "0.4.1"), ("raft", "0.7.0")]);
         let provisioner = linked("0.1.0", &[("log", "0.4.1")]);
-        let text = describe(&manifest, &server, &provisioner).json();
+        let text = describe(&(&manifest).into(), &server, &provisioner).json();
         serde_json::from_str(&text).expect("it is JSON")
     }
 

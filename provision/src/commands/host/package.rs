@@ -1,10 +1,10 @@
-//! `provision package`: renders the contents of the Debian packages, and runs the image builder to assemble them.
+//! `provision package`: renders the contents of the packages, and runs the image builder to assemble them.
 
 use std::path::PathBuf;
 
 use clap::Args;
 use provision_base::builder;
-use provision_base::package::PackageRequest;
+use provision_base::package::{PackageFormat, PackageRequest};
 
 use crate::commands::CommandError;
 use crate::exit_code::Exit;
@@ -23,6 +23,12 @@ pub(crate) struct PackageArguments {
     /// The image builder, for a package of its own; defaults to the one beside provision, if there is one
     #[arg(long, value_name = "FILE")]
     provision_image: Option<PathBuf>,
+    /// What to build
+    #[arg(long, value_enum, default_value = "deb")]
+    format: PackageFormat,
+    /// Fail if the container image has more bytes than this
+    #[arg(long, value_name = "BYTES")]
+    container_limit: Option<u64>,
     /// The directory for the packages; created if missing
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
@@ -42,6 +48,8 @@ pub(crate) fn run(
         None => Some(provision.with_file_name(builder::PROGRAM)).filter(|beside| beside.is_file()),
     };
     let request = PackageRequest {
+        format: arguments.format,
+        container_bytes_max: arguments.container_limit,
         holdfast: arguments.holdfast.clone(),
         provision,
         builder,

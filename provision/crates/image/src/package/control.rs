@@ -1,7 +1,7 @@
 //! Package metadata: the control files and the changelog.
 
 use provision_base::builder::PACKAGE;
-use provision_base::{clock, elf};
+use provision_base::elf;
 
 const MAINTAINER: &str = "Holdfast <holdfast@localhost>";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -121,10 +121,7 @@ pub(super) fn libraries(programs: &[&[u8]]) -> Vec<String> {
 
 /// The changelog in Debian's format, dated SOURCE_DATE_EPOCH or now.
 pub(super) fn changelog() -> String {
-    let given = std::env::var("SOURCE_DATE_EPOCH").ok();
-    let time = given
-        .and_then(|text| text.parse().ok())
-        .unwrap_or_else(clock::unix_seconds);
+    let time = super::build_time();
     let timestamp =
         jiff::Timestamp::from_second(time.cast_signed()).unwrap_or(jiff::Timestamp::MAX);
     let date = timestamp.strftime("%a, %d %b %Y %H:%M:%S +0000");

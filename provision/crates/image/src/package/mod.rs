@@ -1,36 +1,154 @@
-//! Assembles the Debian packages for `provision package`: one for hosts, and one with the image builder.
+//! Assembles what `provision package` requests: Debian packages, a tarball, a container image, or all of them.
+//!
+//! Everything is built in a scratch directory, and moved to its final name only when all has succeeded.
 
-mod build;
+mod container;
 mod control;
+mod deb;
+mod release;
+mod tarball;
+mod tree;
 
+use std::fs::{self, File};
 use std::io;
+use std::path::{Path, PathBuf};
 
+use provision_base::clock;
 use provision_base::output::Output;
-use provision_base::package::PackageRequest;
-use serde_json::json;
+use provision_base::package::{PackageFormat, PackageRequest};
+use serde_json::{Map, Value};
 
 use crate::error::{ImageError, file_error};
+use crate::remove::remove;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// A finished file.
+struct Artifact {
+    /// Its key in the JSON result.
+    key: &'static str,
+    path: PathBuf,
+    /// Follows "is ready" in the output.
+    advice: &'static str,
+}
 
 /// Builds the packages that the request on standard input describes.
 pub(super) fn run(output: &Output) -> Result<(), ImageError> {
     let request: PackageRequest = serde_json::from_reader(io::stdin().lock()).map_err(|error| {
         ImageError::description("the request of `provision package`", error.to_string())
     })?;
-    std::fs::create_dir_all(&request.out).map_err(file_error("create", &request.out))?;
     let bar = output.bar("package");
-    bar.message("dpkg-deb compresses the binaries");
-    let packages = build::build(request)?;
+    bar.message("compressing the binaries");
+    let artifacts = build(&request)?;
     bar.clear();
-    let hosts = packages.hosts.display().to_string();
-    let builder = packages.builder.map(|path| path.display().to_string());
-    output.result(json!({ "package": hosts, "image_package": builder }));
-    output.line(&format!(
-        "{hosts} is ready. Next, on a host: apt install ./NAME.deb, then provision check"
-    ));
-    if let Some(builder) = builder {
-        output.line(&format!(
-            "{builder} is ready, for machines that bake images"
-        ));
+    let mut result = Map::from_iter([("image_package".to_owned(), Value::Null)]);
+    for Artifact { key, path, .. } in &artifacts {
+        result.insert((*key).to_owned(), path.display().to_string().into());
+    }
+    output.result(result.into());
+    for Artifact { path, advice, .. } in &artifacts {
+        output.line(&format!("{} is ready{advice}", path.display()));
     }
     Ok(())
+}
+
+fn build(request: &PackageRequest) -> Result<Vec<Artifact>, ImageError> {
+    let out = &request.out;
+    fs::create_dir_all(out).map_err(file_error("create", out))?;
+    // The directory itself is locked, so that no lock file remains among the results.
+    let lock = File::open(out).map_err(file_error("open", out))?;
+    lock.try_lock()
+        .map_err(|_| ImageError::Busy { path: out.clone() })?;
+    let work = out.join(".unfinished");
+    remove(&work)?;
+    let artifacts = assemble(request, &work).and_then(|artifacts| publish(artifacts, out));
+    remove(&work)?;
+    artifacts
+}
+
+fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, ImageError> {
+    let wants = |format| [format, PackageFormat::Release].contains(&request.format);
+    let mut artifacts = Vec::new();
+    let mut add = |key, path, advice| artifacts.push(Artifact { key, path, advice });
+    if wants(PackageFormat::Tar) {
+        let advice = ". Next, on a host: tar -C /usr --no-overwrite-dir --strip-components=1 -xf NAME.tar.gz";
+        add("tarball", tarball::build(request, work)?, advice);
+    }
+    let mut image = None;
+    if wants(PackageFormat::Container) {
+        let built = image.insert(container::build(request, work)?);
+        add(
+            "container",
+            built.archive.clone(),
+            ". Next: podman pull docker-archive:NAME.oci.tar",
+        );
+    }
+    if wants(PackageFormat::Deb) {
+        let packages = deb::build(request, work)?;
+        let advice = ". Next, on a host: apt install ./NAME.deb, then provision check";
+        add("package", packages.hosts, advice);
+        if let Some(builder) = packages.builder {
+            add("image_package", builder, ", for machines that bake images");
+        }
+    }
+    if let Some(image) = image.filter(|_| request.format == PackageFormat::Release) {
+        add("sbom", release::write_sbom(&image, work)?, "");
+        let sums = release::write_sums(artifacts.iter().map(|it| it.path.as_path()), work)?;
+        artifacts.push(Artifact {
+            key: "checksums",
+            path: sums,
+            advice: "",
+        });
+    }
+    Ok(artifacts)
+}
+
+/// Moves the files into `out`. The checksums are last, and the old ones are removed first, so that they never describe a
+/// mixture of two builds.
+fn publish(mut artifacts: Vec<Artifact>, out: &Path) -> Result<Vec<Artifact>, ImageError> {
+    if artifacts.iter().any(|it| it.path.ends_with(release::SUMS)) {
+        remove(&out.join(release::SUMS))?;
+    }
+    for Artifact { path, .. } in &mut artifacts {
+        let target = out.join(path.file_name().unwrap_or_default());
+        File::open(&path)
+            .and_then(|file| file.sync_all())
+            .and_then(|()| fs::rename(&path, &target))
+            .map_err(file_error("write", &target))?;
+        *path = target;
+    }
+    Ok(artifacts)
+}
+
+/// `SOURCE_DATE_EPOCH`, or now.
+fn build_time() -> u64 {
+    let given = std::env::var("SOURCE_DATE_EPOCH").ok();
+    let given = given.and_then(|text| text.parse().ok());
+    given.unwrap_or_else(clock::unix_seconds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_release_leaves_no_file_and_keeps_the_earlier_ones() {
+        prerequisites::require!("strip", "ldd");
+        let out = tempfile::tempdir().expect("temporary directory");
+        let earlier = out.path().join(release::SUMS);
+        fs::write(&earlier, "earlier").expect("file");
+        // The tarball is complete by the time that the container image fails.
+        let request = PackageRequest {
+            format: PackageFormat::Release,
+            container_bytes_max: Some(1),
+            holdfast: "/bin/true".into(),
+            provision: "/bin/true".into(),
+            out: out.path().to_owned(),
+            ..PackageRequest::default()
+        };
+        let error = build(&request).err().expect("too large").to_string();
+        assert!(error.contains("--container-limit"), "{error}");
+        assert_eq!(fs::read_dir(out.path()).expect("directory").count(), 1);
+        assert_eq!(fs::read_to_string(earlier).expect("file"), "earlier");
+    }
 }

@@ -1,18 +1,17 @@
 //! Builds the `.deb` files from the programs and the file trees.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use provision_base::builder;
 use provision_base::package::{PackageRequest, PackagedFile};
-use provision_base::{builder, elf};
 
 use super::control::{self, ControlFields};
+use super::tree::{
+    COMPRESS_TIMEOUT, Program, common_architecture, install_file, install_program, write_file,
+};
 use crate::error::{ImageError, file_error};
+use crate::remove::remove;
 use crate::subprocess::Subprocess;
-
-/// Compressing debug builds on a slow machine takes several minutes.
-const DPKG_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The maintainer scripts of the package for hosts, by the names that dpkg expects.
 const SCRIPTS: [(&str, &str); 3] = [
@@ -37,11 +36,11 @@ pub(super) struct Packages {
     pub(super) builder: Option<PathBuf>,
 }
 
-/// Builds the packages.
+/// Builds the packages in the directory `out`.
 ///
 /// # Errors
 /// When a program is missing or was built for another architecture, or a file cannot be written.
-pub(super) fn build(request: PackageRequest) -> Result<Packages, ImageError> {
+pub(super) fn build(request: &PackageRequest, out: &Path) -> Result<Packages, ImageError> {
     let host_programs = vec![
         Program::read("usr/bin/holdfast", &request.holdfast)?,
         Program::read("usr/bin/provision", &request.provision)?,
@@ -54,53 +53,30 @@ pub(super) fn build(request: PackageRequest) -> Result<Packages, ImageError> {
     let hosts = Package {
         name: "holdfast",
         programs: host_programs,
-        files: request.host_files,
+        files: &request.host_files,
         scripts: &SCRIPTS,
         control: control::host_control,
     };
     let builder = builder.map(|builder| Package {
         name: builder::PACKAGE,
         programs: vec![builder],
-        files: request.builder_files,
+        files: &request.builder_files,
         scripts: &[],
         control: control::builder_control,
     });
     Ok(Packages {
-        hosts: hosts.build(architecture, &request.out)?,
+        hosts: hosts.build(architecture, out)?,
         builder: builder
-            .map(|builder| builder.build(architecture, &request.out))
+            .map(|builder| builder.build(architecture, out))
             .transpose()?,
     })
-}
-
-/// A program to be packaged.
-struct Program<'a> {
-    /// The path at which the program is installed on the host.
-    path: &'static str,
-    source: &'a Path,
-    content: Vec<u8>,
-    architecture: &'static str,
-}
-
-impl<'a> Program<'a> {
-    fn read(path: &'static str, source: &'a Path) -> Result<Program<'a>, ImageError> {
-        let content = std::fs::read(source).map_err(file_error("read", source))?;
-        let architecture = elf::architecture(&content)
-            .ok_or_else(|| ImageError::invalid(source, "not a program for amd64 or arm64; name one with --holdfast, --provision or --provision-image"))?;
-        Ok(Program {
-            path,
-            source,
-            content,
-            architecture,
-        })
-    }
 }
 
 /// What a package is made of.
 struct Package<'a> {
     name: &'static str,
     programs: Vec<Program<'a>>,
-    files: Vec<PackagedFile>,
+    files: &'a [PackagedFile],
     scripts: &'static [(&'static str, &'static str)],
     control: fn(&ControlFields<'_>) -> String,
 }
@@ -111,7 +87,6 @@ impl Package<'_> {
         let version = env!("CARGO_PKG_VERSION");
         let name = format!("{}_{version}_{architecture}", self.name);
         let staging = out.join(format!("{name}.staging"));
-        remove_staging(&staging)?;
         let root = staging.join("root");
         for program in &self.programs {
             install_program(&root, program)?;
@@ -121,13 +96,8 @@ impl Package<'_> {
             content: control::changelog(),
             is_compressed: true,
         };
-        for file in self.files.into_iter().chain([changelog]) {
-            let path = file.path.trim_start_matches('/');
-            let path = write_file(&root, path, file.content.as_bytes(), 0o644)?;
-            if file.is_compressed {
-                let gzip = Subprocess::new("gzip").arg("-9n");
-                gzip.arg(path).run()?;
-            }
+        for file in self.files.iter().chain([&changelog]) {
+            install_file(&root, file.path.trim_start_matches('/'), file)?;
         }
         let sums = Checksums::compute(&root)?;
         write_file(&root, "DEBIAN/md5sums", sums.md5sums.as_bytes(), 0o644)?;
@@ -146,79 +116,11 @@ impl Package<'_> {
             .args(["--root-owner-group", "--build"])
             .arg(&root)
             .arg(&package)
-            .timeout(DPKG_TIMEOUT)
+            .timeout(COMPRESS_TIMEOUT)
             .run()?;
-        remove_staging(&staging)?;
+        remove(&staging)?;
         Ok(package)
     }
-}
-
-/// The architecture that all the programs share.
-fn common_architecture<'a>(
-    programs: impl Iterator<Item = &'a Program<'a>>,
-) -> Result<&'static str, ImageError> {
-    let mut programs = programs.peekable();
-    let first = *programs.peek().expect("a package has programs");
-    match programs.find(|program| program.architecture != first.architecture) {
-        None => Ok(first.architecture),
-        Some(other) => Err(ImageError::invalid(
-            other.source,
-            format!(
-                "built for {}, but {} is for {}; build all for the same architecture",
-                other.architecture,
-                first.source.display(),
-                first.architecture
-            ),
-        )),
-    }
-}
-
-fn remove_staging(staging: &Path) -> Result<(), ImageError> {
-    match std::fs::remove_dir_all(staging) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(file_error("remove", staging)(error))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Copies a program without its debug information.
-fn install_program(root: &Path, program: &Program<'_>) -> Result<(), ImageError> {
-    let target = root.join(program.path);
-    make_parent(&target)?;
-    Subprocess::new("strip")
-        .args(["--strip-unneeded", "--remove-section=.comment", "-o"])
-        .arg(&target)
-        .arg(program.source)
-        .run()?;
-    set_mode(&target, 0o755)?;
-    Ok(())
-}
-
-fn write_file(root: &Path, path: &str, content: &[u8], mode: u32) -> Result<PathBuf, ImageError> {
-    let target = root.join(path);
-    make_parent(&target)?;
-    std::fs::write(&target, content).map_err(file_error("write", &target))?;
-    set_mode(&target, mode)?;
-    Ok(target)
-}
-
-/// Creates the parent directories with mode 0755, regardless of the umask.
-fn make_parent(path: &Path) -> Result<(), ImageError> {
-    let parent = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty());
-    let Some(parent) = parent.filter(|parent| !parent.is_dir()) else {
-        return Ok(());
-    };
-    make_parent(parent)?;
-    std::fs::create_dir(parent).map_err(file_error("create", parent))?;
-    set_mode(parent, 0o755)
-}
-
-fn set_mode(path: &Path, mode: u32) -> Result<(), ImageError> {
-    std::fs::set_permissions(path, PermissionsExt::from_mode(mode))
-        .map_err(file_error("set the mode of", path))
 }
 
 /// The checksums for `dpkg --verify`, and the installed size.
@@ -289,10 +191,9 @@ mod tests {
                 content: String::new(),
                 is_compressed: true,
             }],
-            builder_files: Vec::new(),
-            out: out.to_owned(),
+            ..PackageRequest::default()
         };
-        build(request).expect("packages")
+        build(&request, out).expect("packages")
     }
 
     #[test]
@@ -380,12 +281,11 @@ mod tests {
         let request = PackageRequest {
             holdfast: text,
             provision: PathBuf::from("/proc/self/exe"),
-            builder: None,
-            host_files: Vec::new(),
-            builder_files: Vec::new(),
-            out: dir.path().to_owned(),
+            ..PackageRequest::default()
         };
-        let error = build(request).expect_err("refused").to_string();
+        let error = build(&request, dir.path())
+            .expect_err("refused")
+            .to_string();
         assert!(error.contains("text: not a program"), "{error}");
     }
 }
