@@ -24,7 +24,11 @@ WITH_TIMEOUT := tests/tools/with-timeout
 # Records durations; `tests/tools/timed --report` prints them.
 TIMED := tests/tools/timed
 # SIGN=KEY signs images with an OpenSSH key.
-BAKE := --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SIGN))
+# FORMATS=raw,vmdk,vhdx writes them in these formats too.
+BAKE := --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SIGN)) $(if $(FORMATS),--format $(FORMATS))
+# The size limit applies only to optimised binaries.
+PACKAGE := SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)} \
+    $(PROVISION) package --holdfast $(PROGRAMS)/holdfast $(if $(filter release,$(BUILD)),--container-limit 15000000)
 
 # Incremental compilation does not help in CI.
 ifdef CI
@@ -47,8 +51,11 @@ release: ## Build the release binaries: target/release
 
 .PHONY: deb
 deb: programs ## Build the Debian packages for hosts and for the image builder: target/deb
-	SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)} \
-	    $(PROVISION) package --holdfast $(PROGRAMS)/holdfast --out target/deb
+	$(PACKAGE) --out target/deb
+
+.PHONY: container
+container: programs ## Build the container image, an OCI archive: target/oci
+	$(PACKAGE) --format container --out target/oci
 
 .PHONY: image
 image: programs-and-base ## Bake the single-node image: target/images/holdfast-single.qcow2
@@ -96,7 +103,7 @@ test: ready-short ## Run the short tests and a host in a container; lists those 
 .PHONY: test-all
 test-all: ready ## Run the remaining tests: long tests, hosts, images, selected etcd and Kubernetes suites
 	@$(TIMED) "long tests" tests/tools/run-tests long
-	@$(TIMED) "images and other hosts" $(MAKE) BUILD=debug test-hosts
+	@$(TIMED) "images and other hosts" $(MAKE) BUILD=debug test-hosts-and-build-suites
 	@$(TIMED) "suites of etcd and Kubernetes" $(MAKE) test-selected-suites
 	@$(TIMED) "robustness suite of etcd" $(MAKE) test-selected-robustness
 
@@ -111,6 +118,10 @@ bench: etcd release ## Benchmark against etcd on this machine; prints the table 
 	@$(CARGO_TARGET_DIR)/release/bench --seconds 3
 
 ##@ Images, hosts and packages
+
+.PHONY: dist
+dist: programs ## Build all files of a release: Debian packages, tarball, container image, SBOM and checksums: target/dist
+	$(PACKAGE) --format release --out target/dist
 
 .PHONY: release-pgo
 release-pgo: ## Build binaries and packages for publication, the server with PGO; PGO=yes does this for other targets
@@ -148,6 +159,11 @@ test-image: ## Boot the baked image and test it; reports are in target/image-tes
 test-image-raw: image-raw ## Check that the qcow2 and raw images have the same content
 	@qemu-img compare $(IMAGE) $(IMAGE:.qcow2=.raw)
 
+.PHONY: test-image-platforms
+test-image-platforms: deps ## Boot the image with every disk controller, network card, file format and kind of seed
+	@$(MAKE) image FORMATS=raw,vmdk,vhdx
+	@$(WITH_TIMEOUT) 90m provision/tests/boot-on-platforms $(IMAGE) target/image-platforms
+
 .PHONY: test-image-cluster
 test-image-cluster: image-cluster ## Boot a cluster from the cluster image; run before each release (20 minutes without KVM)
 	@$(WITH_TIMEOUT) 60m $(PROVISION) image test $(CLUSTER_IMAGE) --image images/cluster --work target/image-test-cluster
@@ -163,12 +179,20 @@ test-reproducible: image ## Bake the single-node image and its base again, and c
 # The emulated guest uses one CPU; the containers mostly wait. The longest jobs start first.
 .PHONY: test-hosts
 test-hosts: deps etcd programs ## Test the single-node image, hosts and clusters in containers, and the packages
-	@$(MAKE) --jobs=3 test-clusters test-deploy test-baked test-adoption test-cuts test-other-host test-deb
+	@$(MAKE) --jobs=3 test-baked test-clusters test-deploy test-adoption test-cuts test-other-host test-deb test-container
+
+# Uses the time in which the host tests wait. A failed build is repeated, and reported, before the suites run.
+.PHONY: test-hosts-and-build-suites
+test-hosts-and-build-suites:
+	@nice -n 19 $(MAKE) suites robustness >target/prepare/suites.log 2>&1 & \
+	    status=0; $(MAKE) test-hosts || status=$$?; wait; exit $$status
 
 .PHONY: test-baked
 test-baked:
 	@$(TIMED) "image build" $(MAKE) image
 	@$(TIMED) "image test" $(MAKE) test-image test-image-raw
+	@SCENARIO=bond_from_cloud_localds $(TIMED) "image with a seed" \
+	    $(WITH_TIMEOUT) 20m provision/tests/boot-on-platforms $(IMAGE) target/image-platforms
 
 .PHONY: test-host
 test-host: programs ## Set up a host in a container with systemd: SUITE=bookworm, trixie, jammy or noble
@@ -200,6 +224,10 @@ test-cuts: programs ## Kill provision commands at random system calls, and check
 .PHONY: test-deb
 test-deb: programs ## Install, upgrade, remove and purge the packages in a container with systemd
 	@$(TIMED) "the Debian package" $(WITH_TIMEOUT) 60m provision/tests/package-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
+
+.PHONY: test-container
+test-container: programs etcd kubeadm ## Build a release's files, and run its container image with podman: alone, as three, as kubeadm's pod
+	@$(TIMED) "the container image" $(WITH_TIMEOUT) 30m provision/tests/image-in-podman $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcdctl
 
 ##@ Code
 
@@ -344,6 +372,11 @@ etcd: ## Fetch or build real etcd and etcdctl, 3.4 to 3.8, for tests and compari
 .PHONY: etcdctl
 etcdctl:
 	@tests/tools/install-etcd any-3.5
+
+.PHONY: kubeadm
+kubeadm: ## Install kubeadm from conda-forge, unless it is in PATH or there is no micromamba: target/kubeadm
+	@[ -x target/kubeadm/bin/kubeadm ] || command -v kubeadm >/dev/null || ! command -v micromamba >/dev/null || \
+	    micromamba create --quiet --yes --prefix $(CURDIR)/target/kubeadm --channel conda-forge kubernetes-node
 
 .PHONY: clients
 clients: ## Install the clients that tests run, from PyPI and npm: target/clients

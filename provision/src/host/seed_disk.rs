@@ -50,7 +50,8 @@ fn read(path: &Path) -> Result<Option<String>, HostError> {
         }
         _ => {}
     }
-    std::fs::read_to_string(path)
-        .map(Some)
+    // cloud-init also accepts compressed data.
+    std::fs::read(path)
+        .map(|bytes| Some(String::from_utf8_lossy(&bytes).into_owned()))
         .map_err(file_error("read", path.display()))
 }

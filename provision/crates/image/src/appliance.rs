@@ -13,7 +13,7 @@ use super::local_vm::{
     CLIENT_PORT, LocalVm, choose_accelerator, disk_path, ensure_disk, power_off,
 };
 use super::lock::DirLock;
-use super::machine::{Firmware, MachinePlan, free_port};
+use super::machine::{Firmware, MachinePlan, free_port, skip_speed_checks};
 use super::progress::{Step, print_line, skip};
 use provision_base::builder::AcceleratorChoice;
 use provision_base::clock;
@@ -119,7 +119,7 @@ fn boot(plan: &AppliancePlan, dir: &Path, key: &SshKey) -> Result<LocalVm, Image
         network: None,
         disks: Vec::new(),
         credentials: Vec::new(),
-        short_credentials: Vec::new(),
+        short_credentials: vec![skip_speed_checks()],
         volatile: false,
     };
     let mut step = Step::start("boot", format!("Starting {}", plan.image.display()));

@@ -16,7 +16,7 @@ use super::error::{ImageError, file_error};
 use super::guest::{Guest, KvClient, SshKey, Transcript};
 use super::health;
 use super::lock::DirLock;
-use super::machine::{Firmware, Machine, MachinePlan, PortForward, free_port};
+use super::machine::{Firmware, Machine, MachinePlan, PortForward, free_port, skip_speed_checks};
 use super::offline_image::OfflineImage;
 use super::progress::Step;
 use super::report::{Measurements, TestCase, TestReport};
@@ -228,9 +228,11 @@ impl<'a> BootTest<'a> {
 
     /// Runs the client and operator checks. Returns the disk if the guest shut down cleanly.
     fn first_boot(&mut self) -> Option<PathBuf> {
-        let started = self
-            .fresh_disk("bios")
-            .and_then(|disk| self.boot("bios", disk, Firmware::Bios, |_| {}));
+        let started = self.fresh_disk("bios").and_then(|disk| {
+            let customize =
+                |plan: &mut MachinePlan| plan.short_credentials.push(skip_speed_checks());
+            self.boot("bios", disk, Firmware::Bios, customize)
+        });
         let mut started = self.record_start("bios", started)?;
         let first_get = self.first_get(&mut started, "boots and serves a get")?;
         self.report.figures.first_get_seconds = Some(first_get.elapsed.as_secs_f64());

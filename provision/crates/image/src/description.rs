@@ -281,8 +281,8 @@ impl BaseSystem {
         }
     }
 
-    /// Every file below `files/`, by its path on the target. The mode is 0755 if the owner may execute it, else 0644,
-    /// so that the umask of the checkout has no effect.
+    /// Every file below `files/`, by its path on the target. The mode is 0755 if the owner may execute it or it is a
+    /// script, else 0644, so that the umask of the checkout has no effect. Built-in files have no mode.
     pub(super) fn overlay(&self) -> Result<BTreeMap<PathBuf, OverlayFile>, ImageError> {
         let mut found = BTreeMap::new();
         for root in self.overlay_dirs() {
@@ -308,11 +308,12 @@ impl BaseSystem {
                     ));
                 }
                 let content = fs::read(&path).map_err(file_error("read", &path))?;
-                let mode = if metadata.permissions().mode() & 0o100 == 0 {
-                    0o644
-                } else {
-                    0o755
-                };
+                let mode =
+                    if metadata.permissions().mode() & 0o100 == 0 && !content.starts_with(b"#!") {
+                        0o644
+                    } else {
+                        0o755
+                    };
                 let target = path.strip_prefix(root).unwrap_or(&path).to_owned();
                 found.insert(target, OverlayFile { content, mode });
             }

@@ -26,6 +26,14 @@ const GUEST_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The value of `CLK_TCK` on all Linux systems that we know.
 const CLOCK_TICKS_DEFAULT: u32 = 100;
 
+/// The credential that lets a guest for tests and trials start on any disk: its speed is that of a busy or emulating host.
+pub(super) fn skip_speed_checks() -> (&'static str, String) {
+    let skips = ["disk.fsync_p99", "disk.fsync_iops", "disk.commit_p99"]
+        .map(|name| format!("{{ name = \"{name}\", reason = \"a local VM\" }}"));
+    let text = format!("[preflight]\nskip = [{}]\n", skips.join(", "));
+    ("provision.config", text)
+}
+
 /// How the guest boots.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Firmware {
@@ -35,9 +43,12 @@ pub(super) enum Firmware {
     Uefi(PathBuf),
     /// UEFI with Secure Boot, and its variable store, which is not modified.
     SecureUefi { code: PathBuf, variables: PathBuf },
-    /// Direct kernel boot of the image's own kernel, with a custom command line. It needs no initramfs, because the
-    /// disk driver is built in.
-    Kernel { file: PathBuf, cmdline: String },
+    /// Direct kernel boot of the image's own kernel, with a custom command line.
+    Kernel {
+        file: PathBuf,
+        initrd: PathBuf,
+        cmdline: String,
+    },
 }
 
 /// A guest-only network, carried by a multicast group on the loopback interface.
@@ -156,8 +167,13 @@ impl MachinePlan {
                     add("-bios", firmware.to_owned());
                 }
             }
-            Firmware::Kernel { file, cmdline } => {
+            Firmware::Kernel {
+                file,
+                initrd,
+                cmdline,
+            } => {
                 add("-kernel", file.display().to_string());
+                add("-initrd", initrd.display().to_string());
                 add("-append", cmdline.clone());
             }
         }

@@ -65,13 +65,22 @@ impl OfflineImage {
 
     /// Extracts the kernel, for the KVM probe.
     pub(super) fn extract_kernel(&self, to: &Path) -> Result<Option<PathBuf>, ImageError> {
+        self.extract_boot_file("vmlinuz", to)
+    }
+
+    /// Copies the file in `/boot` whose name starts with `prefix` into the directory `to`.
+    pub(super) fn extract_boot_file(
+        &self,
+        prefix: &str,
+        to: &Path,
+    ) -> Result<Option<PathBuf>, ImageError> {
         let dir = self.list("/boot")?;
-        let Some((name, _)) = dir.iter().find(|(name, _)| name.starts_with("vmlinuz")) else {
+        let Some((name, _)) = dir.iter().find(|(name, _)| name.starts_with(prefix)) else {
             return Ok(None);
         };
-        let kernel = to.join("vmlinuz");
-        self.debugfs(&format!("dump \"/boot/{name}\" \"{}\"", kernel.display()))?;
-        Ok(Some(kernel))
+        let copy = to.join(prefix);
+        self.debugfs(&format!("dump \"/boot/{name}\" \"{}\"", copy.display()))?;
+        Ok(Some(copy))
     }
 
     /// Copies a binary from `/usr/bin` into the directory `to`.

@@ -50,16 +50,9 @@ pub(crate) fn run(
     if !ready.plan.conflicts.is_empty() {
         return Ok(plan::show(&ready.plan, output, "provision bootstrap"));
     }
-    if !ready.plan.is_empty() && !arguments.checked {
-        output.progress("Checking this host (the disk probe takes up to ten seconds)");
-        let findings = check::findings(&ready.prepared.configuration.spec, output)?;
-        if check::has_failed(&findings) {
-            output.error(
-                "a check failed, so nothing was changed; fix what is named above, or override the check in [preflight] skip, or use --profile dev on a test machine",
-            );
-            output.result(json!({ "failed": "check" }));
-            return Ok(Exit::CheckFailed);
-        }
+    let needs_check = !ready.plan.is_empty() && !arguments.checked;
+    if needs_check && !check::passes(&ready.prepared.configuration.spec, output)? {
+        return Ok(Exit::CheckFailed);
     }
     if !ready.plan.is_empty() {
         if must_bootstrap {

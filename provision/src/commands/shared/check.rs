@@ -60,6 +60,19 @@ pub(crate) fn findings(spec: &Spec, output: &Output) -> Result<Vec<Finding>, Com
     Ok(findings_and_fixes(spec, &options, output)?.0)
 }
 
+/// Runs the checks before a server's first start, and prints the error if one fails.
+pub(crate) fn passes(spec: &Spec, output: &Output) -> Result<bool, CommandError> {
+    output.progress("Checking this host (the disk probe takes up to ten seconds)");
+    if !has_failed(&findings(spec, output)?) {
+        return Ok(true);
+    }
+    output.error(
+        "a check failed, so nothing was changed; fix what is named above, or override the check in [preflight] skip, or use --profile dev on a test machine",
+    );
+    output.result(json!({ "failed": "check" }));
+    Ok(false)
+}
+
 pub(crate) fn findings_and_fixes(
     spec: &Spec,
     options: &CheckOptions,

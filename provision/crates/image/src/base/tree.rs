@@ -19,7 +19,7 @@ use provision_base::clock;
 /// Debian's archive keys, from the package debian-archive-keyring.
 const DEBIAN_KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 /// Timeout for installing the packages: ten times the duration on an idle host.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(1200);
 /// The number of cached trees that are kept. Older trees are removed.
 const CACHED_TREES_MAX: usize = 3;
 /// Part of the cache key: increment when the way the tree is built changes.
@@ -127,6 +127,9 @@ fn installer(system: &BaseSystem, sources: &AptSources, output: &Path) -> Subpro
                 "--essential-hook=upload '{}' '/{early}'",
                 from.display()
             ));
+        if fs::read(&from).is_ok_and(|content| content.starts_with(b"#!")) {
+            tool = tool.arg(format!("--essential-hook=chmod 0755 \"$1/{early}\""));
+        }
     }
     tool.arg(format!(
         "--customize-hook={}",

@@ -36,6 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 struct ClusterSetup {
     port: u16,
     kernel: PathBuf,
+    initrd: PathBuf,
     configuration: String,
     /// The data disk of the second guest.
     data: PathBuf,
@@ -115,6 +116,9 @@ impl BootTest<'_> {
             let kernel = sealed
                 .extract_kernel(&work)?
                 .ok_or_else(|| failed("/boot", "has no kernel"))?;
+            let initrd = sealed
+                .extract_boot_file("initrd.img", &work)?
+                .ok_or_else(|| failed("/boot", "has no initrd"))?;
             let data = work.join("data.raw");
             let blank = fs::File::create(&data).and_then(|file| file.set_len(DATA_DISK_BYTES));
             blank.map_err(file_error("make", &data))?;
@@ -126,6 +130,7 @@ impl BootTest<'_> {
             let setup = ClusterSetup {
                 port: free_port(None)?,
                 kernel,
+                initrd,
                 configuration,
                 data,
             };
@@ -230,6 +235,7 @@ impl BootTest<'_> {
         let name = NAMES[index];
         let mut firmware = Firmware::Kernel {
             file: setup.kernel.clone(),
+            initrd: setup.initrd.clone(),
             cmdline: format!(
                 "root=/dev/nvme0n1p3 rootwait ro console=ttyS0 net.ifnames=0 panic=-1 quiet \
                  ip={}:::255.255.255.0::eth1:off",

@@ -1,14 +1,24 @@
-//! Parses the cloud-init formats on a seed disk, as Proxmox, virt-install and others write them: host name, SSH keys,
-//! network addresses, and the files of a cluster's seed. All other cloud-init directives are ignored.
+//! Reads from cloud-init's user data what the first boot itself needs: the host name, SSH keys, and files of the
+//! configuration. On hosts with cloud-init, that applies everything else.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
-use std::net::IpAddr;
 
 use serde_json::Value;
 
 /// First line of user data in this format.
 const HEADER: &str = "#cloud-config";
+/// The keys that [`UserData`] has a field for, and `disable_root`, which has no effect without cloud-init.
+const OWN_KEYS: &str =
+    "hostname fqdn users ssh_authorized_keys ssh-authorized-keys write_files disable_root";
+/// The further keys of the modules that Debian's cloud-init runs. It ignores all others without a message.
+const CLOUD_INIT_KEYS: &str = "\
+    allow_public_ssh_keys apt apt_pipelining apt_reboot_if_required apt_update apt_upgrade authkey_hash bootcmd ca-certs \
+    ca_certs chef chpasswd cloud_config_modules cloud_final_modules cloud_init_modules device_aliases disable_ec2_metadata \
+    disable_root_opts disk_setup final_message fs_setup groups growpart keyboard locale locale_configfile manage_etc_hosts \
+    mcollective merge_how merge_type mount_default_fields mounts no_ssh_fingerprints ntp output package_reboot_if_required \
+    package_update package_upgrade packages password phone_home power_state prefer_fqdn_over_hostname preserve_hostname \
+    puppet random_seed reporting resize_rootfs rsyslog runcmd salt_minion ssh ssh_deletekeys ssh_genkeytypes ssh_import_id \
+    ssh_keys ssh_publish_hostkeys ssh_quiet_keygen swap system_info timezone updates user vendor_data";
 
 /// The supported fields of cloud-init user data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,8 +27,10 @@ pub(crate) struct UserData {
     pub(crate) host_name: Option<String>,
     /// The SSH keys of all users, merged because the images have only the root user.
     pub(crate) ssh_keys: Vec<String>,
-    /// The contents of `write_files`, by path.
-    pub(crate) files: BTreeMap<String, String>,
+    /// The contents of `write_files`, by path; `None` unless it is plain text that replaces the file.
+    pub(crate) files: BTreeMap<String, Option<String>>,
+    /// The top-level keys, except those that are switched off.
+    keys: Vec<String>,
 }
 
 impl UserData {
@@ -48,164 +60,35 @@ impl UserData {
             .collect();
         ssh_keys.dedup();
         let files = items(&document["write_files"]).filter_map(|file| {
-            let (path, content) = (file["path"].as_str()?, file["content"].as_str()?);
-            Some((path.to_owned(), content.to_owned()))
+            let is_plain = file["encoding"]
+                .as_str()
+                .is_none_or(|it| it == "text/plain");
+            let content = file["content"].as_str().map(str::to_owned);
+            let content = content.filter(|_| is_plain && file["append"] != true);
+            Some((file["path"].as_str()?.to_owned(), content))
         });
+        let entries = document.as_object().into_iter().flatten();
+        let keys = entries.filter(|(_, value)| **value != false);
         Ok(Some(UserData {
             files: files.collect(),
             host_name: host.filter(|host| !host.is_empty()).map(str::to_owned),
             ssh_keys,
+            keys: keys.map(|(key, _)| key.clone()).collect(),
         }))
     }
-}
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Interface {
-    /// The line for the `[Match]` section: `Name=...` or `MACAddress=...`.
-    matches: String,
-    dhcp: bool,
-    addresses: Vec<String>,
-    gateways: Vec<String>,
-    dns_servers: Vec<String>,
-    domains: Vec<String>,
-}
-
-/// Converts network-config, version 1 or 2, to files of systemd-networkd.
-///
-/// # Errors
-/// When the text is not valid YAML, or has a version other than 1 or 2.
-pub(crate) fn networks(text: &str) -> Result<Vec<String>, String> {
-    let document = yaml(text)?;
-    let document = match &document["network"] {
-        Value::Null => &document,
-        inner => inner,
-    };
-    let interfaces = match document["version"].as_u64() {
-        Some(1) => parse_v1(document),
-        Some(2) => parse_v2(document),
-        _ => return Err("network-config has neither version 1 nor 2".to_owned()),
-    };
-    Ok(interfaces.iter().map(Interface::render).collect())
-}
-
-fn parse_v1(document: &Value) -> Vec<Interface> {
-    let parts = || items(&document["config"]);
-    let is = |part: &&Value, kind: &str| part["type"] == kind;
-    let common = |key: &str| {
-        let servers = parts().filter(|part| is(part, "nameserver"));
-        servers
-            .flat_map(|part| strings(&part[key]))
-            .collect::<Vec<_>>()
-    };
-    let interface = |part: &Value| {
-        let mut interface = Interface {
-            matches: match_line(&part["mac_address"], &part["name"]),
-            dns_servers: common("address"),
-            domains: common("search"),
-            ..Interface::default()
-        };
-        for subnet in items(&part["subnets"]) {
-            let kind = subnet["type"].as_str().unwrap_or_default();
-            interface.dhcp |= kind.starts_with("dhcp") || kind.starts_with("ipv6_slaac");
-            if let Some(address) = subnet["address"].as_str() {
-                let address = with_prefix(address, subnet["netmask"].as_str());
-                interface.addresses.push(address);
-            }
-            interface.gateways.extend(strings(&subnet["gateway"]));
-            interface
-                .dns_servers
-                .extend(strings(&subnet["dns_nameservers"]));
-            interface.domains.extend(strings(&subnet["dns_search"]));
-        }
-        interface
-    };
-    parts()
-        .filter(|part| is(part, "physical"))
-        .map(interface)
-        .collect()
-}
-
-fn parse_v2(document: &Value) -> Vec<Interface> {
-    let interface = |(id, part): (&String, &Value)| {
-        let name = match &part["match"]["name"] {
-            Value::Null => Value::from(id.as_str()),
-            name => name.clone(),
-        };
-        let routes = items(&part["routes"]);
-        let is_default = |route: &&Value| {
-            let to = route["to"].as_str().unwrap_or_default();
-            matches!(to, "default" | "0.0.0.0/0" | "::/0")
-        };
-        let gateways = routes
-            .filter(is_default)
-            .flat_map(|route| strings(&route["via"]));
-        Interface {
-            matches: match_line(&part["match"]["macaddress"], &name),
-            dhcp: part["dhcp4"] == true || part["dhcp6"] == true,
-            addresses: strings(&part["addresses"]),
-            gateways: strings(&part["gateway4"])
-                .into_iter()
-                .chain(strings(&part["gateway6"]))
-                .chain(gateways)
-                .collect(),
-            dns_servers: strings(&part["nameservers"]["addresses"]),
-            domains: strings(&part["nameservers"]["search"]),
-        }
-    };
-    let interfaces = document["ethernets"].as_object().into_iter().flatten();
-    interfaces.map(interface).collect()
-}
-
-impl Interface {
-    fn render(&self) -> String {
-        let mut text = format!(
-            "# From the seed disk's network-config.\n[Match]\n{}\n\n[Network]\nDHCP={}\n",
-            self.matches,
-            if self.dhcp { "yes" } else { "no" }
-        );
-        for (key, values) in [
-            ("Address", &self.addresses),
-            ("Gateway", &self.gateways),
-            ("DNS", &self.dns_servers),
-            ("Domains", &self.domains),
-        ] {
-            for value in values.iter().filter(|value| is_safe_value(value)) {
-                // Writing to a String cannot fail.
-                let _ = writeln!(text, "{key}={value}");
-            }
-        }
-        text
+    /// The top-level keys that have no effect. `ssh_pwauth` is among them, because the images' sshd accepts only keys.
+    pub(crate) fn unused_keys(&self, has_cloud_init: bool) -> Vec<&str> {
+        let further = if has_cloud_init { CLOUD_INIT_KEYS } else { "" };
+        let known = || OWN_KEYS.split(' ').chain(further.split(' '));
+        let keys = self.keys.iter().map(String::as_str);
+        let mut unused: Vec<&str> = keys.filter(|key| known().all(|it| it != *key)).collect();
+        unused.sort_unstable();
+        unused
     }
 }
 
-/// The `[Match]` line. Prefers the MAC address, because the interface name may change with the kernel.
-fn match_line(address: &Value, name: &Value) -> String {
-    let word = |value: &Value| {
-        value
-            .as_str()
-            .filter(|text| is_safe_value(text))
-            .map(str::to_owned)
-    };
-    match (word(address), word(name)) {
-        (Some(address), _) => format!("MACAddress={address}"),
-        (None, Some(name)) => format!("Name={name}"),
-        (None, None) => "Type=ether".to_owned(),
-    }
-}
-
-/// Returns the address in CIDR notation, such as `10.0.0.5/24`, converting a separate netmask if necessary.
-fn with_prefix(address: &str, mask: Option<&str>) -> String {
-    let bits = mask.and_then(|mask| match mask.parse().ok()? {
-        IpAddr::V4(mask) => Some(u32::from(mask).count_ones()),
-        IpAddr::V6(mask) => Some(u128::from(mask).count_ones()),
-    });
-    match bits {
-        Some(bits) if !address.contains('/') => format!("{address}/{bits}"),
-        _ => address.to_owned(),
-    }
-}
-
-fn yaml(text: &str) -> Result<Value, String> {
+pub(super) fn yaml(text: &str) -> Result<Value, String> {
     serde_saphyr::from_str(text).map_err(|error| error.to_string())
 }
 
@@ -221,12 +104,6 @@ fn strings(value: &Value) -> Vec<String> {
         .filter_map(Value::as_str)
         .map(str::to_owned)
         .collect()
-}
-
-/// Whether the text is safe to write unquoted into a systemd unit file.
-fn is_safe_value(text: &str) -> bool {
-    let fits = |c: char| c.is_ascii_alphanumeric() || ".:/-_*".contains(c);
-    !text.is_empty() && text.chars().all(fits)
 }
 
 fn is_single_line(text: &str) -> bool {
@@ -254,20 +131,13 @@ mod tests {
     }
 
     #[test]
-    fn network_config_v1_and_v2_convert_to_networkd() {
-        let first = "version: 1\nconfig:\n  - type: physical\n    name: eth0\n    mac_address: 'bc:24:11:00:00:01'\n    subnets:\n    - type: static\n      address: '10.0.0.5'\n      netmask: '255.255.255.0'\n      gateway: '10.0.0.1'\n  - type: nameserver\n    address:\n    - '10.0.0.1'\n    search:\n    - 'example.net'\n";
-        let second = "network:\n  version: 2\n  ethernets:\n    id0:\n      match: {macaddress: 'bc:24:11:00:00:01'}\n      addresses: [10.0.0.5/24]\n      routes: [{to: default, via: 10.0.0.1}]\n      nameservers: {addresses: [10.0.0.1], search: [example.net]}\n";
-        let expected = "# From the seed disk's network-config.\n[Match]\nMACAddress=bc:24:11:00:00:01\n\n[Network]\nDHCP=no\nAddress=10.0.0.5/24\nGateway=10.0.0.1\nDNS=10.0.0.1\nDomains=example.net\n";
-        for text in [first, second] {
-            assert_eq!(networks(text), Ok(vec![expected.to_owned()]), "{text}");
-        }
-        let dynamic =
-            "version: 2\nethernets:\n  ens3:\n    dhcp4: true\n    addresses: [\"1\\n[Match]\"]\n";
-        let found = networks(dynamic).expect("one");
-        assert!(
-            found[0].ends_with("Name=ens3\n\n[Network]\nDHCP=yes\n"),
-            "{found:?}"
+    fn keys_without_effect_are_listed() {
+        let text = "#cloud-config\nhostname: a\nruncmd: []\nwrite_file: []\nssh_pwauth: true\n";
+        let document = UserData::parse(text).expect("YAML").expect("the format");
+        assert_eq!(document.unused_keys(true), ["ssh_pwauth", "write_file"]);
+        assert_eq!(
+            document.unused_keys(false),
+            ["runcmd", "ssh_pwauth", "write_file"]
         );
-        assert!(networks("version: 3").is_err());
     }
 }

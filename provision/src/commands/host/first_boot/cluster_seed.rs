@@ -1,4 +1,4 @@
-//! Unpacks the user data of `provision seeds` on hosts without cloud-init.
+//! Unpacks the user data of `provision seeds`.
 
 use super::cloud_config::UserData;
 use super::inputs::BootInputs;
@@ -20,7 +20,7 @@ pub(super) fn unpack(inputs: &mut BootInputs) -> Result<Option<SeedDocument>, Co
     };
     // Errors in the user data are reported when its SSH keys are applied.
     if let Some(Ok(Some(UserData { files, .. }))) = inputs.seed.user_data.as_deref().map(UserData::parse)
-        && let (Some(config), Some(seed)) = (files.get(USER_DATA_LAYER), files.get(SEED_FILE))
+        && let (Some(Some(config)), Some(Some(seed))) = (files.get(USER_DATA_LAYER), files.get(SEED_FILE))
         // Only once: `provision deploy` may have changed the configuration since.
         && stored.as_ref() != Some(seed)
     {
@@ -40,8 +40,5 @@ pub(super) fn unpack(inputs: &mut BootInputs) -> Result<Option<SeedDocument>, Co
     })?;
     inputs.has_cluster_seed = true;
     inputs.has_user_data = true;
-    if let Some(network) = &seed.network_config {
-        inputs.seed.network = Some(network.to_string());
-    }
     Ok(Some(seed))
 }

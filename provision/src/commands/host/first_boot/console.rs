@@ -10,6 +10,9 @@ use crate::host::HostError;
 use crate::output::{Output, sanitize};
 use crate::paths;
 
+const SEED_ISSUE_FILE: &str = "/run/issue.d/51-holdfast-seed.issue";
+const SEED_MOTD_FILE: &str = "/run/motd.d/51-holdfast-seed";
+
 /// Shows a failure on the console and after login.
 pub(super) fn announce_failure(identity: &Identity, error: &CommandError) -> Result<(), HostError> {
     // The unit's RestartPreventExitStatus lists the same exit codes, so systemd does not retry after them.
@@ -45,11 +48,30 @@ pub(super) fn unconfigured(why: &str, output: &Output) -> Result<Exit, CommandEr
     Ok(Exit::Done)
 }
 
+/// Names the parts of the seed that were not applied. The message stays until the next boot.
+pub(super) fn announce_seed_problems(
+    problems: &[String],
+    output: &Output,
+) -> Result<(), HostError> {
+    if problems.is_empty() {
+        return Ok(());
+    }
+    for problem in problems {
+        output.progress(&format!("Not applied from the seed: {problem}"));
+    }
+    let text = format!("Not applied from the seed:\n  {}", problems.join("\n  "));
+    show(&text, SEED_ISSUE_FILE, SEED_MOTD_FILE)
+}
+
 /// Shows `text` on the console above the login prompt, and after login.
 pub(super) fn announce(text: &str) -> Result<(), HostError> {
+    show(text, paths::ISSUE_FILE, paths::MOTD_FILE)
+}
+
+fn show(text: &str, issue_file: &str, motd_file: &str) -> Result<(), HostError> {
     let text = sanitize(text);
     // agetty interprets backslashes as escapes, so replace them.
     let issue = text.replace('\\', "/");
-    write(paths::ISSUE_FILE, &format!("{issue}\n\n"), 0o644)?;
-    write(paths::MOTD_FILE, &format!("{text}\n"), 0o644)
+    write(issue_file, &format!("{issue}\n\n"), 0o644)?;
+    write(motd_file, &format!("{text}\n"), 0o644)
 }

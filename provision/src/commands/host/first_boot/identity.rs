@@ -43,8 +43,7 @@ pub(super) fn identify(inputs: &BootInputs) -> Result<Identity, String> {
     }
     // The configuration in a cluster's seed has the name, and stays the host's only file.
     let seed = Some(&inputs.seed).filter(|_| !inputs.has_cluster_seed);
-    let meta_data = seed.and_then(|seed| seed.meta_data.as_deref());
-    if let Some(name) = meta_data.and_then(local_host_name) {
+    if let Some(name) = seed.and_then(|seed| seed.host_name.as_deref()) {
         let text = name_layer(name, "local-hostname of the seed's meta-data")?;
         layers.push(("45-meta-data.toml", text));
         source = "the seed's meta-data";
@@ -59,7 +58,13 @@ pub(super) fn identify(inputs: &BootInputs) -> Result<Identity, String> {
         layers.push(("45-meta-data.toml", text));
         source = "the seed's user-data";
     }
-    if let Some(text) = user_data.and_then(provision_user_data) {
+    // Proxmox replaces its own user data, with the name and the keys, by a custom one; vendor data is added to it.
+    let vendor_data = inputs.seed.vendor_data.as_deref();
+    if let Some(text) = vendor_data.filter(|text| is_provision_data(text)) {
+        layers.push(("48-vendor-data.toml", text.to_owned()));
+        source = "the seed's vendor-data";
+    }
+    if let Some(text) = user_data.filter(|text| is_provision_data(text)) {
         layers.push(("50-user-data.toml", text.to_owned()));
         source = "the seed's user-data";
     }
@@ -80,17 +85,9 @@ pub(super) fn identify(inputs: &BootInputs) -> Result<Identity, String> {
     Ok(Identity { source, layers })
 }
 
-/// Parses `local-hostname: NAME`, as tools for seed disks write it.
-fn local_host_name(meta_data: &str) -> Option<&str> {
-    let name = meta_data
-        .lines()
-        .find_map(|line| line.strip_prefix("local-hostname:"))?;
-    Some(name.trim().trim_matches(['"', '\''])).filter(|name| !name.is_empty())
-}
-
-fn provision_user_data(user_data: &str) -> Option<&str> {
-    let is_ours = user_data.lines().next()?.trim_end() == USER_DATA_HEADER;
-    is_ours.then_some(user_data)
+/// Whether user data or vendor data is a part of the configuration.
+pub(super) fn is_provision_data(text: &str) -> bool {
+    text.lines().next().map(str::trim_end) == Some(USER_DATA_HEADER)
 }
 
 #[cfg(test)]
@@ -156,11 +153,11 @@ mod tests {
 
     #[test]
     fn node_name_from_seed_prefers_provision_config_then_meta_data_then_cloud_config() {
-        let seeded = |user_data: &str, meta_data: &str| {
+        let seeded = |user_data: &str, host_name: Option<&str>| {
             let seed = Seed {
                 user_data: Some(user_data.to_owned()),
-                meta_data: Some(meta_data.to_owned()),
-                network: None,
+                host_name: host_name.map(str::to_owned),
+                ..Seed::default()
             };
             let inputs = BootInputs {
                 seed,
@@ -168,7 +165,7 @@ mod tests {
             };
             name_of(&inputs, None)
         };
-        let meta_data = "instance-id: i-1\nlocal-hostname: \"from-meta\"\n";
+        let meta_data = Some("from-meta");
         assert_eq!(
             seeded("#provision\n[node]\nname = \"from-seed\"\n", meta_data),
             named("from-seed", "the seed's user-data")
@@ -178,14 +175,11 @@ mod tests {
             named("from-meta", "the seed's meta-data")
         );
         assert_eq!(
-            seeded(
-                "#cloud-config\nhostname: from-cloud\n",
-                "instance-id: i-1\n"
-            ),
+            seeded("#cloud-config\nhostname: from-cloud\n", None),
             named("from-cloud", "the seed's user-data")
         );
         assert_eq!(
-            seeded("", "instance-id: i-1\nlocal-hostname:\n"),
+            seeded("", None),
             named("from-kernel", "the kernel's command line")
         );
     }

@@ -5,25 +5,27 @@
 //!
 //! 1. credentials of the unit, from SMBIOS, `fw_cfg` or a container manager: `provision.config`, a part of the
 //!    configuration, and `provision.name`;
-//! 2. `/etc/holdfast/provision.d/50-user-data.toml`, written by cloud-init's `write_files`, or the
-//!    `user-data` of a disk labelled `cidata`, if its first line is `#provision`;
-//! 3. `local-hostname` in the `meta-data` of that disk, or the host name in its `user-data`, if that is cloud-init's;
-//!    on Google's machines, which have no such disk, their metadata `user-data` and `provision-token`, and their name;
+//! 2. files in `/etc/holdfast/provision.d` from `write_files`, or a seed's user data or vendor data, if its first line
+//!    is `#provision`;
+//! 3. `local-hostname` in the seed's metadata, or the host name in its user data;
 //! 4. `provision.name=` on the kernel command line, which every user of the host can read.
 //!
-//! The `cidata` disk also supplies root's SSH keys and the interface addresses, as Proxmox and virt-install write them.
-//! The host gets its certificates with `provision.token`, which is either a credential or a file on that disk.
+//! cloud-init has applied the rest of the seed before: the network, users and files. The host gets its certificates with
+//! `provision.token`, which is either a credential or a file on the seed disk.
 //!
 //! User data from `provision seeds` has all of this in one text, and its own way to certificates; see [`crate::seed`].
 
 mod certificates;
 mod cloud_config;
+mod cloud_init;
 mod cluster_seed;
 mod console;
 mod enrollment;
 mod identity;
 mod inputs;
+mod local_disk;
 mod seed;
+mod static_address;
 mod tuning;
 
 use super::bootstrap;
@@ -33,8 +35,8 @@ use crate::commands::shared::arguments::{
     BootstrapArguments, GlobalArguments, JoinArguments, MembershipArguments,
 };
 use crate::commands::shared::first_boot::{clear_announcement, mark_done, write};
-use crate::commands::shared::plan;
 use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host, prepare};
+use crate::commands::shared::{check, plan};
 use crate::exit_code::Exit;
 use crate::host::{Host, UnitAction, set_host_name};
 use crate::output::Output;
@@ -56,12 +58,12 @@ const BOOTSTRAP_TIMEOUT: TimeSpan = TimeSpan::from_secs(24 * 3600);
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
     let mut inputs = read_boot_inputs()?;
     let cluster_seed = cluster_seed::unpack(&mut inputs)?;
-    apply_seed(&inputs.seed, output)?;
+    apply_seed(&mut inputs, cluster_seed.as_ref(), output)?;
     let identity = identify(&inputs).map_err(CommandError::Usage)?;
     for (name, text) in &identity.layers {
         write(&format!("{}/{name}", paths::CONFIG_LAYERS), text, 0o640)?;
     }
-    let (spec, is_baked_config) = match configuration(global, WhenMissing::Refuse) {
+    let (mut spec, is_baked_config) = match configuration(global, WhenMissing::Refuse) {
         Ok(configuration) => (configuration.spec, configuration.drop_ins.is_empty()),
         // No boot source provided any settings, so the error means that the host has no configuration yet.
         Err(error) if identity.source == LOCAL_FILES => {
@@ -72,12 +74,15 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
             return Err(error);
         }
     };
+    if local_disk::choose(&spec, output)? {
+        spec = configuration(global, WhenMissing::Refuse)?.spec;
+    }
     if spec.cluster == Cluster::Unset {
         return unconfigured("cluster.mode is not set", output);
     }
     output.progress(&format!("This host is configured by {}", identity.source));
-    // This image contains the complete configuration of one host. Everything is installed; it only remains to tune the
-    // host and start the server.
+    // This image contains the complete configuration of one host. Everything is installed; it only remains to tune and
+    // check the host, and start the server.
     let result =
         if identity.source == LOCAL_FILES && is_baked_config && spec.cluster == Cluster::Single {
             start_as_baked(global, output)
@@ -94,6 +99,10 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         }
         // Another command has taken the host over.
         Ok(Exit::Deferred) if cluster_seed.is_some() => return Ok(Exit::Done),
+        Ok(Exit::CheckFailed) => announce(
+            "The server does not start, because this host has failed a check. To see which, and what to do: provision check\n\
+             The check is repeated every 30 seconds.",
+        )?,
         // The command has already logged what failed, so the message only refers to the journal.
         Ok(_) => announce(
             "This host is not a member yet. The reason: journalctl -u provision-first-boot\n\
@@ -114,6 +123,12 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     tune(global, output)?;
     let _lock = lock_host(global)?;
     let mut prepared = prepare(global, WhenMissing::Refuse)?;
+    // An operator may have started the server since a failed attempt.
+    if !prepared.facts.unit(SERVER_UNIT).active
+        && !check::passes(&prepared.configuration.spec, output)?
+    {
+        return Ok(Exit::CheckFailed);
+    }
     let plan = plan::make(&prepared, Goal::Configured, false);
     if plan.conflicts.is_empty() {
         plan::execute_plan(&mut prepared, &plan, output)?;

@@ -1,45 +1,83 @@
-//! Applies the parts of a cloud-init seed that concern the operating system: SSH keys and network addresses.
+//! Applies the parts of a seed that concern the operating system, and names those that nothing has applied.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use super::cloud_config::{self, UserData};
-use super::inputs::Seed;
+use super::cloud_config::UserData;
+use super::console::announce_seed_problems;
+use super::identity::is_provision_data;
+use super::inputs::BootInputs;
+use super::{cloud_init, static_address};
 use crate::commands::shared::first_boot::write;
-use crate::host::{ChildCommand, HostError, file_error};
+use crate::host::{HostError, file_error};
 use crate::output::Output;
 use crate::paths;
+use crate::seed::SeedDocument;
 
-/// Applies the SSH keys and network configuration of a cloud-init seed disk. Parse errors are reported but not fatal.
-pub(super) fn apply_seed(seed: &Seed, output: &Output) -> Result<(), HostError> {
-    match seed.user_data.as_deref().map(UserData::parse) {
-        Some(Ok(Some(user_data))) => authorize_root_keys(&user_data.ssh_keys)?,
-        Some(Err(why)) => output.progress(&format!("The seed's user-data is not YAML: {why}")),
-        Some(Ok(None)) | None => {}
+/// What cannot be applied does not stop the first boot: the host should at least be reachable.
+pub(super) fn apply_seed(
+    inputs: &mut BootInputs,
+    cluster_seed: Option<&SeedDocument>,
+    output: &Output,
+) -> Result<(), HostError> {
+    if let Some(network) = cluster_seed.and_then(|seed| seed.network_config.as_ref()) {
+        static_address::apply(network)?;
     }
-    let networks = match seed.network.as_deref().map(cloud_config::networks) {
-        Some(Ok(networks)) => networks,
-        Some(Err(why)) => {
-            output.progress(&format!("The seed's network-config is not used: {why}"));
-            return Ok(());
+    let has_cloud_init = cloud_init::has_run();
+    let mut problems = Vec::new();
+    let seed = &inputs.seed;
+    for (name, text) in [
+        ("vendor-data", &seed.vendor_data),
+        ("user-data", &seed.user_data),
+    ] {
+        let Some(text) = text.as_deref().filter(|text| !text.trim().is_empty()) else {
+            continue;
+        };
+        let mut report = |problem: String| problems.push(format!("{name}: {problem}"));
+        let document = match UserData::parse(text) {
+            Ok(Some(document)) => document,
+            Ok(None) if has_cloud_init || is_provision_data(text) => continue,
+            Ok(None) => {
+                report("its first line is neither #cloud-config nor #provision".to_owned());
+                continue;
+            }
+            Err(why) => {
+                // The further lines quote the text, which may have secrets.
+                report(format!(
+                    "not YAML: {}",
+                    why.lines().next().unwrap_or_default()
+                ));
+                continue;
+            }
+        };
+        let unused = document.unused_keys(has_cloud_init);
+        if !unused.is_empty() {
+            report(format!("unknown or unsupported: {}", unused.join(", ")));
         }
-        None => return Ok(()),
-    };
-    let mut has_changed = false;
-    for (number, text) in networks.iter().enumerate() {
-        let path = format!("{}/10-seed-{number}.network", paths::NETWORK_DIR);
-        if std::fs::read_to_string(&path).ok().as_ref() != Some(text) {
-            write(&path, text, 0o644)?;
-            has_changed = true;
+        if !seed.is_from_cloud_init {
+            authorize_root_keys(&document.ssh_keys)?;
+        }
+        if !has_cloud_init && cluster_seed.is_none() {
+            for (path, content) in &document.files {
+                match content {
+                    Some(content)
+                        if Path::new(path).parent() == Some(paths::CONFIG_LAYERS.as_ref()) =>
+                    {
+                        write(path, content, 0o640)?;
+                        inputs.has_user_data = true;
+                    }
+                    _ => report(format!("writing {path} needs cloud-init")),
+                }
+            }
         }
     }
-    if has_changed {
-        ChildCommand::new("networkctl")
-            .arg("reload")
-            .run_checked()?;
+    if has_cloud_init {
+        problems.extend(cloud_init::problems());
+    } else if seed.has_network_config {
+        problems.push("network-config: it needs cloud-init, which has not run".to_owned());
     }
-    Ok(())
+    announce_seed_problems(&problems, output)
 }
 
 /// Adds keys to root's `authorized_keys`.
