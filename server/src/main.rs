@@ -67,14 +67,14 @@ fn run() -> ExitCode {
         if let Some(tool) = Tool::from_name(word) {
             return commands::run(tool, &rest);
         }
-        if let Some(advice) = tools::advice_for(word) {
+        if let Some(advice) = tools::advice_for(word).filter(|_| !is_called_as_client()) {
             print_error(&format!("holdfast: {advice}"));
             return ExitCode::from(ConfigError::EXIT_CODE);
         }
     }
     if is_called_as_client() && !arguments.iter().any(|word| word == "--version") {
         print_error(
-            "holdfast: under this name only some of the tools are available; see: holdfast --help",
+            "holdfast: under this name only some of the tools of etcdctl and etcdutl are available; see holdfast --help, or use the real ones",
         );
         return ExitCode::from(ConfigError::EXIT_CODE);
     }

@@ -724,6 +724,7 @@ async fn health_fails_if_any_endpoint_is_down_or_has_an_alarm() {
     let url = member.url();
     let healthy = printed(ours(&url, "endpoint health"));
     assert_contains(&healthy, &format!("{url} is healthy"));
+    assert_contains(&printed(ours(&url, "health --cluster -w table")), "true");
     let both = format!("{url},127.0.0.1:{}", free_port());
     let result = ours(&both, "health --json").output().expect("it runs");
     let rows: Value = serde_json::from_slice(&result.stdout).expect("JSON");

@@ -93,6 +93,7 @@ const SYSTEM_PROGRAMS: &[&str] = &[
     ".",
     "apt",
     "cat",
+    "cloud-localds",
     "curl",
     "echo",
     "export",
@@ -101,9 +102,12 @@ const SYSTEM_PROGRAMS: &[&str] = &[
     "kubeadm",
     "networkctl",
     "packer",
+    "podman",
+    "printf",
     "sha256sum",
     "ssh-keygen",
     "systemctl",
+    "tar",
 ];
 
 /// The pages at the top of the checkout, and all below `docs`.

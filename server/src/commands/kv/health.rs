@@ -8,13 +8,17 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use futures_util::future::join_all;
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
 use proto::etcdserverpb::AlarmRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use tokio::time::timeout_at;
 
 use super::output::{JsonObject, json_array, print_line};
 use super::parse;
+use super::status::selected_endpoints;
 use crate::commands::client::{ClientArguments, block_on};
+use crate::commands::output_format::table;
 use crate::commands::{CommandError, ToolExit};
 use crate::sys::clock;
 
@@ -30,6 +34,9 @@ struct Arguments {
     /// certificate and no password.
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
+    /// All members of the cluster, at the URLs that they advertise.
+    #[arg(long = "cluster", conflicts_with = "socket")]
+    all_members: bool,
     #[command(flatten)]
     client: ClientArguments,
     /// Output format.
@@ -43,11 +50,14 @@ enum Format {
     Simple,
     /// A JSON array.
     Json,
+    /// A table.
+    Table,
 }
 
 pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
     let Arguments {
         socket,
+        all_members,
         client,
         write_out,
     } = parse("health", arguments)?;
@@ -57,10 +67,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
             check_socket(&path, client.command_timeout),
         )]
     } else {
-        client.prepare()?;
-        let checks = client.endpoints().into_iter();
-        let checks = checks.map(async |it| (it.to_owned(), check(&client, it).await));
-        block_on(async { Ok(join_all(checks).await) })?
+        block_on(check_all(&client, all_members))?
     };
     if write_out == Format::Json {
         print_line(&json_array(results.iter().map(|(endpoint, result)| {
@@ -72,10 +79,21 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
             }
         })))?;
     }
+    if write_out == Format::Table {
+        let rows = results.iter().map(|(endpoint, result)| {
+            let (took, error) = match result {
+                Ok(took) => (format!("{took:?}"), String::new()),
+                Err(error) => (String::new(), error.to_string()),
+            };
+            vec![endpoint.clone(), result.is_ok().to_string(), took, error]
+        });
+        let titles = ["endpoint", "health", "took", "error"];
+        print_line(&table(&titles, &rows.collect::<Vec<_>>()).trim_end())?;
+    }
     let mut failures = Vec::new();
     for (endpoint, result) in results {
         match result {
-            Ok(_) if write_out == Format::Json => {}
+            Ok(_) if write_out != Format::Simple => {}
             Ok(took) => print_line(&format!(
                 "{endpoint} is healthy: successfully committed proposal: took = {took:?}"
             ))?,
@@ -86,6 +104,31 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
         return Ok(());
     }
     Err(CommandError::environment(failures.join("\n  ")).into())
+}
+
+type Verdict = (String, Result<Duration, CommandError>);
+
+async fn check_all(
+    client: &ClientArguments,
+    all_members: bool,
+) -> Result<Vec<Verdict>, CommandError> {
+    client.prepare()?;
+    let (endpoints, requires_tls) = selected_endpoints(client, all_members).await?;
+    let checks = endpoints.into_iter().map(async |endpoint| {
+        let result = if requires_tls
+            && !["https:", "unixs:"]
+                .iter()
+                .any(|it| endpoint.starts_with(it))
+        {
+            Err(CommandError::environment(
+                "it does not use TLS, so the password was not sent to it",
+            ))
+        } else {
+            check(client, &endpoint).await
+        };
+        (endpoint, result)
+    });
+    Ok(join_all(checks).await)
 }
 
 async fn check(client: &ClientArguments, endpoint: &str) -> Result<Duration, CommandError> {
@@ -109,6 +152,11 @@ async fn check(client: &ClientArguments, endpoint: &str) -> Result<Duration, Com
 fn check_socket(path: &Path, timeout: Duration) -> Result<Duration, CommandError> {
     let request = || -> io::Result<String> {
         let mut socket = UnixStream::connect(path)?;
+        // The containers of a pod share `/dev/shm`. A process in another PID namespace has the pid 0.
+        if getsockopt(&socket, PeerCredentials)?.pid() == 0 {
+            let text = "the socket belongs to the server of another container";
+            return Err(io::Error::other(text));
+        }
         socket.set_read_timeout(Some(timeout))?;
         socket.write_all(b"GET /readyz HTTP/1.0\r\n\r\n")?;
         let mut response = String::new();

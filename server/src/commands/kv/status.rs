@@ -97,14 +97,7 @@ type EndpointStatus = (String, Result<StatusResponse, CommandError>);
 
 async fn query_all(arguments: &Arguments) -> Result<Vec<EndpointStatus>, CommandError> {
     let client = &arguments.client;
-    let (endpoints, requires_tls) = if arguments.all_members {
-        advertised_urls(client).await?
-    } else {
-        (
-            client.endpoints().into_iter().map(str::to_owned).collect(),
-            false,
-        )
-    };
+    let (endpoints, requires_tls) = selected_endpoints(client, arguments.all_members).await?;
     let deadline = client.deadline()?;
     let queries = endpoints.into_iter().map(async |endpoint| {
         let result = timeout_at(deadline, query(client, &endpoint, requires_tls)).await;
@@ -115,8 +108,17 @@ async fn query_all(arguments: &Arguments) -> Result<Vec<EndpointStatus>, Command
     Ok(join_all(queries).await)
 }
 
-/// The client URLs of all members, and whether the password may only be sent over TLS.
-async fn advertised_urls(client: &ClientArguments) -> Result<(Vec<String>, bool), CommandError> {
+/// The given endpoints or the client URLs of all members, and whether the password may only be sent over TLS.
+pub(super) async fn selected_endpoints(
+    client: &ClientArguments,
+    all_members: bool,
+) -> Result<(Vec<String>, bool), CommandError> {
+    if !all_members {
+        return Ok((
+            client.endpoints().into_iter().map(str::to_owned).collect(),
+            false,
+        ));
+    }
     let list = client.read(
         "list the members",
         &ANY_KEY,
