@@ -155,7 +155,7 @@ fn find_abandoned_log(
 }
 
 /// The value of a variable in the server's environment file.
-pub(crate) fn variable(environment: &str, name: &str) -> Option<String> {
+fn variable(environment: &str, name: &str) -> Option<String> {
     let mut lines = environment.lines();
     let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='))?;
     Some(value.trim_matches('"').to_owned())

@@ -1,7 +1,7 @@
 //! Checks the paths in `server.flags` against the sandbox of the server's unit. A server that cannot open one of them
 //! does not start, and that must be known before the running one is stopped.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use crate::check::existing_ancestor;
 use crate::host::{DropInSetting, Target, server_drop_ins, service_can_access};
@@ -15,8 +15,16 @@ const LOG_STREAMS: [&str; 5] = ["", "default", "stderr", "stdout", "systemd/jour
 const DISCOVERY_FILES: [&str; 3] = ["discovery-cert", "discovery-key", "discovery-cacert"];
 /// `ProtectHome=` and `PrivateTmp=` hide these.
 const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
-/// Writable in every configuration: `RuntimeDirectory=`, `PrivateTmp=`, and devices such as `/dev/null`.
-const WRITABLE: [&str; 4] = ["/run/holdfast", "/tmp", "/var/tmp", "/dev"];
+/// Writable in every configuration: `RuntimeDirectory=`, `PrivateTmp=` and `PrivateDevices=`. `/dev/stderr` is not: it
+/// is the journal's socket, which cannot be opened.
+const WRITABLE: [&str; 6] = [
+    "/run/holdfast",
+    "/var/run/holdfast",
+    "/tmp",
+    "/var/tmp",
+    "/dev/null",
+    "/dev/shm",
+];
 /// Settings with which systemd creates a writable directory, and where.
 const MANAGED_DIRS: [(&str, &str); 4] = [
     ("LogsDirectory", "/var/log"),
@@ -66,7 +74,15 @@ pub(crate) fn conflicts(spec: &Spec, target: &Target) -> Vec<Conflict> {
         for (path, purpose) in paths_in(flag, value) {
             // The server's working directory is the root.
             let absolute = Path::new("/").join(path);
+            let is_dir = sandbox.is_live && absolute.is_dir();
             let problem = match purpose {
+                _ if absolute
+                    .components()
+                    .any(|part| part == Component::ParentDir) =>
+                {
+                    Some("which has \"..\" in it; write the plain path")
+                }
+                _ if is_dir => Some("which is a directory"),
                 Use::Read => sandbox.read_problem(&absolute),
                 Use::Write => sandbox.write_problem(&absolute),
             };
@@ -171,7 +187,9 @@ mod tests {
     fn log_file_needs_a_writable_directory() {
         let file = "/var/log/etcd/a.log";
         check(LOG_OUTPUTS, &format!("stderr,{file}"), "", &[file]);
-        check(LOG_OUTPUTS, "etcd.log", "", &["etcd.log"]);
+        for path in ["etcd.log", "/dev/stderr", "/var/lib/holdfast/../log"] {
+            check(LOG_OUTPUTS, path, "", &[path]);
+        }
         check(LOG_OUTPUTS, "default,/var/lib/holdfast/log", "", &[]);
         check(LOG_OUTPUTS, file, "LogsDirectory=etcd", &[]);
         check(LOG_OUTPUTS, file, "LogsDirectory=etc", &[file]);
