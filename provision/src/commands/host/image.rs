@@ -17,7 +17,7 @@ use crate::output::{Output, StepLine, StepStatus};
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
     #[command(flatten)]
-    Builder(BuilderCommand),
+    Builder(Box<BuilderCommand>),
     /// Run the `[[booted]]` checks of a checks.toml on this host
     Check(CheckArguments),
     /// Inside a guest that is being baked: remove its machine-specific state

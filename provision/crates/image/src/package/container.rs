@@ -57,6 +57,14 @@ pub(super) fn build(request: &PackageRequest, work: &Path) -> Result<ContainerIm
         );
         return Err(ImageError::invalid(server.source, message));
     }
+    let version =
+        Subprocess::new(std::path::absolute(server.source).unwrap_or_default()).arg("--version");
+    if !version.run()?.text().starts_with("holdfast Version") {
+        return Err(ImageError::invalid(
+            server.source,
+            "is not the server; name it with --holdfast",
+        ));
+    }
     let (root, layout) = (work.join("container"), work.join("layout"));
     fill_root(&root, &server, request)?;
 

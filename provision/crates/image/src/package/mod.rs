@@ -28,7 +28,7 @@ struct Artifact {
     /// Its key in the JSON result.
     key: &'static str,
     path: PathBuf,
-    /// Follows "is ready" in the output.
+    /// Follows "is ready" in the output. `FILE` stands for the name.
     advice: &'static str,
 }
 
@@ -47,7 +47,12 @@ pub(super) fn run(output: &Output) -> Result<(), ImageError> {
     }
     output.result(result.into());
     for Artifact { path, advice, .. } in &artifacts {
-        output.line(&format!("{} is ready{advice}", path.display()));
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        output.line(&format!(
+            "{} is ready{}",
+            path.display(),
+            advice.replace("FILE", &name)
+        ));
     }
     Ok(())
 }
@@ -71,7 +76,8 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
     let mut artifacts = Vec::new();
     let mut add = |key, path, advice| artifacts.push(Artifact { key, path, advice });
     if wants(PackageFormat::Tar) {
-        let advice = ". Next, on a host: tar -C /usr --no-overwrite-dir --strip-components=1 -xf NAME.tar.gz";
+        let advice =
+            ". Next, on a host: tar -C /usr --no-overwrite-dir --strip-components=1 -xf FILE";
         add("tarball", tarball::build(request, work)?, advice);
     }
     let mut image = None;
@@ -80,12 +86,12 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
         add(
             "container",
             built.archive.clone(),
-            ". Next: podman pull docker-archive:NAME.oci.tar",
+            ". Next: podman pull docker-archive:FILE",
         );
     }
     if wants(PackageFormat::Deb) {
         let packages = deb::build(request, work)?;
-        let advice = ". Next, on a host: apt install ./NAME.deb, then provision check";
+        let advice = ". Next, on a host: apt install ./FILE, then provision check";
         add("package", packages.hosts, advice);
         if let Some(builder) = packages.builder {
             add("image_package", builder, ", for machines that bake images");
@@ -140,14 +146,13 @@ mod tests {
         // The tarball is complete by the time that the container image fails.
         let request = PackageRequest {
             format: PackageFormat::Release,
-            container_bytes_max: Some(1),
             holdfast: "/bin/true".into(),
             provision: "/bin/true".into(),
             out: out.path().to_owned(),
             ..PackageRequest::default()
         };
-        let error = build(&request).err().expect("too large").to_string();
-        assert!(error.contains("--container-limit"), "{error}");
+        let error = build(&request).err().expect("refused").to_string();
+        assert!(error.contains("is not the server"), "{error}");
         assert_eq!(fs::read_dir(out.path()).expect("directory").count(), 1);
         assert_eq!(fs::read_to_string(earlier).expect("file"), "earlier");
     }
