@@ -7,9 +7,8 @@ use serde_json::Value;
 
 /// First line of user data in this format.
 const HEADER: &str = "#cloud-config";
-/// The keys that [`UserData`] has a field for, and `disable_root`, which has no effect without cloud-init.
-const OWN_KEYS: &str =
-    "hostname fqdn users ssh_authorized_keys ssh-authorized-keys write_files disable_root";
+/// The keys that [`UserData`] has a field for.
+const OWN_KEYS: &str = "hostname fqdn users ssh_authorized_keys ssh-authorized-keys write_files";
 /// The further keys of the modules that Debian's cloud-init runs. It ignores all others without a message.
 const CLOUD_INIT_KEYS: &str = "\
     allow_public_ssh_keys apt apt_pipelining apt_reboot_if_required apt_update apt_upgrade authkey_hash bootcmd ca-certs \
@@ -77,7 +76,8 @@ impl UserData {
         }))
     }
 
-    /// The top-level keys that have no effect. `ssh_pwauth` is among them, because the images' sshd accepts only keys.
+    /// The top-level keys that have no effect. `ssh_pwauth` and `disable_root` are among them: our images accept only
+    /// keys, and have only root.
     pub(crate) fn unused_keys(&self, has_cloud_init: bool) -> Vec<&str> {
         let further = if has_cloud_init { CLOUD_INIT_KEYS } else { "" };
         let known = || OWN_KEYS.split(' ').chain(further.split(' '));

@@ -1,5 +1,5 @@
 //! What cloud-init has done with the seed, read from its files. It has finished its `init` stage before the first boot
-//! starts; its later stages, such as `runcmd`, print their own errors on the console.
+//! starts; its later stages, such as `runcmd`, report their own failures, through a drop-in of their units.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,6 +24,11 @@ const WARNING_CHARS_MAX: usize = 300;
 
 pub(super) fn has_run() -> bool {
     Path::new(STATUS).exists()
+}
+
+/// False in the images of `packer/cloud`, which keep Debian's settings.
+pub(super) fn has_our_settings() -> bool {
+    Path::new("/etc/cloud/cloud.cfg.d/10-holdfast.cfg").exists()
 }
 
 /// The seed's `user-data` or `vendor-data`.

@@ -51,24 +51,31 @@ pub(super) fn apply_seed(
                 continue;
             }
         };
-        let unused = document.unused_keys(has_cloud_init);
+        let mut unused = document.unused_keys(has_cloud_init);
+        if has_cloud_init && !cloud_init::has_our_settings() {
+            unused.retain(|key| !["ssh_pwauth", "disable_root"].contains(key));
+        }
         if !unused.is_empty() {
             report(format!("unknown or unsupported: {}", unused.join(", ")));
         }
         if !seed.is_from_cloud_init {
             authorize_root_keys(&document.ssh_keys)?;
         }
-        if !has_cloud_init && cluster_seed.is_none() {
-            for (path, content) in &document.files {
-                match content {
-                    Some(content)
-                        if Path::new(path).parent() == Some(paths::CONFIG_LAYERS.as_ref()) =>
-                    {
-                        write(path, content, 0o640)?;
-                        inputs.has_user_data = true;
-                    }
-                    _ => report(format!("writing {path} needs cloud-init")),
+        for (path, content) in document.files.iter().filter(|_| cluster_seed.is_none()) {
+            let is_config = Path::new(path).parent() == Some(paths::CONFIG_LAYERS.as_ref());
+            // With `defer`, cloud-init writes a file only after the server has started.
+            if has_cloud_init && (!is_config || Path::new(path).exists()) {
+                continue;
+            }
+            match content {
+                Some(content) if is_config => {
+                    write(path, content, 0o640)?;
+                    inputs.has_user_data = true;
                 }
+                _ if has_cloud_init => report(format!(
+                    "{path} is not written yet; later, run: provision apply"
+                )),
+                _ => report(format!("writing {path} needs cloud-init")),
             }
         }
     }
