@@ -6,11 +6,8 @@ use std::path::{Component, Path, PathBuf};
 use crate::check::existing_ancestor;
 use crate::host::{DropInSetting, Target, server_drop_ins, service_can_access};
 use crate::plan::{Conflict, ConflictKind};
-use crate::spec::Spec;
+use crate::spec::{LOG_OUTPUTS, Spec, log_files};
 
-pub(crate) const LOG_OUTPUTS: &str = "log-outputs";
-/// The values of `log-outputs` that are not files.
-const LOG_STREAMS: [&str; 5] = ["", "default", "stderr", "stdout", "systemd/journal"];
 /// Flags that name a file to read, beside those that end in `-file`.
 const DISCOVERY_FILES: [&str; 3] = ["discovery-cert", "discovery-key", "discovery-cacert"];
 /// `ProtectHome=` and `PrivateTmp=` hide these.
@@ -49,12 +46,6 @@ const OTHER_SANDBOX: [&str; 9] = [
 enum Use {
     Read,
     Write,
-}
-
-/// The files in a value of `log-outputs`.
-pub(crate) fn log_files(outputs: &str) -> impl Iterator<Item = &str> {
-    let outputs = outputs.split(',').map(str::trim);
-    outputs.filter(|output| !LOG_STREAMS.contains(output))
 }
 
 /// The paths that the server could not use. Only on a live host are the files themselves examined.

@@ -670,6 +670,7 @@ async fn every_tool_prints_json() {
         format!("/kvs/0/value get k --endpoints {at}"),
         format!("/Events/0/kv watch k --rev 2 --endpoints {at}"),
         format!("/0/Status/leader status --endpoints {at}"),
+        format!("/0/health health --endpoints {at}"),
         format!("/changes/0 history k --endpoints {at}"),
         format!("/changes/0 diff k --since-revision 2 --endpoints {at}"),
         format!(" undo k --to-revision 2 --endpoints {at}"),

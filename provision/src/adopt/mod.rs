@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 use toml::Value;
 
 use crate::member::{PeerMember, TlsFiles};
-use crate::sandbox::{LOG_OUTPUTS, log_files};
-use crate::spec::{API_SERVER_CLIENT, LeafRole, is_unreserved_flag};
+use crate::spec::{API_SERVER_CLIENT, LOG_OUTPUTS, LeafRole, is_unreserved_flag, log_files};
 
 #[cfg(test)]
 mod tests;

@@ -41,7 +41,7 @@ pub(crate) use path::AbsolutePath;
 pub(crate) use raw::{LoadClass, Profile, RawSpec};
 pub(crate) use remote::{KeySource, Remote, RemoteKind};
 pub(crate) use secret::SecretSource;
-pub(crate) use server::is_unreserved_flag;
+pub(crate) use server::{LOG_OUTPUTS, is_unreserved_flag, log_files};
 pub(crate) use size::ByteSize;
 pub(crate) use time_span::TimeSpan;
 pub(crate) use tls::{API_SERVER_CLIENT, LeafRole, Tls, TlsMode, is_certificate_name};

@@ -48,6 +48,10 @@ const RESERVED_FLAGS: [&str; 32] = [
     "wal-dir",
 ];
 
+pub(crate) const LOG_OUTPUTS: &str = "log-outputs";
+/// The values of `log-outputs` that are not files.
+const LOG_STREAMS: [&str; 5] = ["", "default", "stderr", "stdout", "systemd/journal"];
+
 /// Flag values by flag name.
 pub(crate) type Flags = BTreeMap<String, String>;
 
@@ -60,6 +64,12 @@ pub(crate) struct RawServer {
 /// Whether `[server]` may have the flag `name`.
 pub(crate) fn is_unreserved_flag(name: &str) -> bool {
     !RESERVED_FLAGS.contains(&name)
+}
+
+/// The files in a value of `log-outputs`.
+pub(crate) fn log_files(outputs: &str) -> impl Iterator<Item = &str> {
+    let outputs = outputs.split(',').map(str::trim);
+    outputs.filter(|output| !LOG_STREAMS.contains(output))
 }
 
 pub(super) fn check_server(raw: &RawServer, tls: &Tls, validator: &mut Validator<'_>) -> Flags {
