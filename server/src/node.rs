@@ -2,7 +2,7 @@
 //!
 //! | thread          | owns                                        | sends to        |
 //! |-----------------|---------------------------------------------|-----------------|
-//! | `raft_thread`   | consensus, the write-ahead log              | `apply_thread`  |
+//! | `raft_thread`   | consensus, the log, the streams to peers    | `apply_thread`  |
 //! | `raft-standby`  | consensus, while a write to the log is slow | `apply_thread`  |
 //! | `apply_thread`  | the state machine, the published state      | both others     |
 //! | `commit_thread` | the writing side of the database file       | `apply_thread`  |
@@ -22,6 +22,7 @@ use consensus::{ConfState, Node as Consensus, NodeId};
 use member::{ApplyLoop, ApplyOptions, Journal, RaftLoop, ReadBatcher, RetentionOptions};
 use state_machine::StateMachine;
 use storage::disk::Disk;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
@@ -53,7 +54,7 @@ use crate::threads::lessor::{Lessor, LessorConfig};
 use crate::threads::log_writer::LogWriter;
 use crate::threads::raft_driver::{PendingWork, RaftDriver};
 use crate::threads::raft_queue::{RaftSender, raft_queue};
-use crate::threads::raft_thread::raft_threads;
+use crate::threads::raft_thread::{raft_runtime, raft_threads};
 use crate::threads::requests::{QUEUE_LENGTH_MAX, RequestTracker, first_request_id};
 use crate::threads::views::{AppliedState, ConsensusState, Views};
 use crate::threads::watch::WatchHub;
@@ -168,7 +169,10 @@ impl Node {
             views: views.clone(),
             member: OnceLock::new(),
         });
-        let transport = start_transport(config, identity, disk, &metrics, peer_handler.clone());
+        let runtime = raft_runtime().map_err(cannot_start_thread)?;
+        let settings = transport_settings(config, identity, disk, &metrics);
+        let (control, streams) = (Handle::current(), runtime.handle().clone());
+        let transport = Transport::start(settings, peer_handler.clone(), control, streams);
         let members = machine.members();
         for other in members.iter().filter(|other| other.id != identity.member) {
             transport.add_peer(NodeId(other.id.0), &other.peer_urls);
@@ -240,7 +244,7 @@ impl Node {
             next_context += 1;
             next_context
         };
-        let (raft_thread, standby_thread) = raft_threads(RaftDriver {
+        let driver = RaftDriver {
             raft: RaftLoop::new(
                 consensus,
                 ReadBatcher::new(Box::new(contexts)),
@@ -265,7 +269,9 @@ impl Node {
             revision_log: revision_log.clone(),
             applied: 0,
             started: clock::monotonic(),
-        });
+        };
+        let (raft_thread, standby_thread) =
+            raft_threads(driver, runtime).map_err(cannot_start_thread)?;
         let writer = LogWriter::new(Journal::new(log, kept_files(config, disk)), metrics.clone());
         let threads = vec![
             spawn("raft", &failure, move || Ok(raft_thread.run(writer)?))?,
@@ -400,16 +406,14 @@ fn start_consensus(
     })
 }
 
-/// Starts the peer transport. Must be called within a runtime, which then runs the transport's tasks.
-fn start_transport(
+fn transport_settings(
     config: &Config,
     identity: NodeIdentity,
     disk: &Arc<dyn Disk>,
     metrics: &Arc<Metrics>,
-    handler: Arc<PeerHandler>,
-) -> Transport {
+) -> peer::TransportSettings {
     let advertised = config.initial_advertise_peer_urls.iter();
-    let settings = peer::TransportSettings {
+    peer::TransportSettings {
         id: identity.node(),
         cluster: identity.cluster.0,
         peer_urls: advertised.map(ToString::to_string).collect(),
@@ -420,8 +424,7 @@ fn start_transport(
         snapshot_dir: data_paths(config).snap,
         disk: disk.clone(),
         metrics: metrics.clone(),
-    };
-    Transport::start(settings, handler, tokio::runtime::Handle::current())
+    }
 }
 
 /// The timeout for connecting to a peer, computed as in etcd.
@@ -483,7 +486,10 @@ fn spawn(
         // A large stack is cheap, because only the pages that are touched use memory.
         .stack_size(state_machine::TXN_STACK_BYTES)
         .spawn(run)
-        .map_err(|source: io::Error| {
-            StartError::Setting(format!("cannot start a thread: {source}"))
-        })
+        .map_err(cannot_start_thread)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
+fn cannot_start_thread(source: io::Error) -> StartError {
+    StartError::Setting(format!("cannot start a thread: {source}"))
 }

@@ -100,6 +100,14 @@ impl KvService {
     pub(super) async fn range(self, read: RangeRead) -> Result<UnaryResponse, Status> {
         let current = self.await_readable(read.request.serializable).await;
         current.inspect_err(|_| read.record_failure(&self.member))?;
+        self.range_of_published_state(read).await
+    }
+
+    /// Executes a read that has already waited for its read index, if it needs one.
+    pub(super) async fn range_of_published_state(
+        self,
+        read: RangeRead,
+    ) -> Result<UnaryResponse, Status> {
         budget::run(&self.member, move |budget| {
             let state = budget.member.views.load();
             read.respond(&state, budget, &mut HeaderCache::default())

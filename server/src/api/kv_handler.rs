@@ -2,8 +2,8 @@
 //! applied.
 //!
 //! This is the fast path of [`KvService`], and shares its validation and response code. Writes that arrive together are
-//! proposed as one batch, and their results come back together. A call falls back to a future of [`KvService`] only if
-//! it must wait for something else: ReadIndex, a read pool, memory, or the NOSPACE alarm.
+//! proposed as one batch, and their results come back together; so do linearizable reads. A call falls back to a future
+//! of [`KvService`] only if it must wait for something else: a read pool, memory, or the NOSPACE alarm.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ use tonic::Status;
 
 use super::budget::{Budget, BudgetError};
 use super::kv::{KvRequest, KvService, is_read_only};
+use super::range::RangeRead;
+use super::read_groups::{GroupedRead, ReadGroups};
 use super::unary::admit_inline;
 use super::write::{self, WriteRequest};
 use crate::handle::credentials::Credentials;
@@ -30,6 +32,7 @@ use crate::telemetry::trace::{self, Trace};
 use crate::threads::encoded_request::EncodedRequest;
 use crate::threads::inputs::Proposal;
 use crate::threads::requests::{OutcomeInbox, RequestOutcome, SubmitError};
+use crate::threads::views::AppliedState;
 
 /// The calls of one connection.
 pub(super) struct KvHandler {
@@ -42,6 +45,7 @@ pub(super) struct KvHandler {
     outcome_buffer: Vec<(RequestId, RequestOutcome)>,
     /// A time that is no later than the earliest deadline in `pending`.
     deadline: Option<Instant>,
+    reads: ReadGroups,
     headers: HeaderCache,
 }
 
@@ -64,27 +68,44 @@ impl KvHandler {
             outcomes: Arc::default(),
             outcome_buffer: Vec::new(),
             deadline: None,
+            reads: ReadGroups::default(),
             headers: HeaderCache::default(),
         }
     }
 
     fn range(
         &mut self,
+        stream: u32,
         credentials: Credentials,
         request: RangeRequest,
-        received: Instant,
+        trace: &Arc<Trace>,
     ) -> Result<UnaryReply, Status> {
         let member = &*self.kv.member;
-        let read = KvService::prepare_range(credentials, request, received)?;
+        let read = KvService::prepare_range(credentials, request, trace.started())?;
         let state = if read.request.serializable {
             Some(member.views.load())
         } else {
             member.try_linearizable_state()
         };
-        let budget = &mut Budget::inline(member);
-        let attempt = state.map(|state| read.respond(&state, budget, &mut self.headers));
-        let later = || UnaryReply::Pending(Box::pin(self.kv.clone().range(read)));
-        Ok(attempt.and_then(reply_if_done).unwrap_or_else(later))
+        if let Some(state) = state {
+            return Ok(self.read(read, &state));
+        }
+        let trace = trace.clone();
+        self.reads.add(GroupedRead {
+            stream,
+            read,
+            trace,
+        });
+        Ok(UnaryReply::Queued)
+    }
+
+    /// Executes a read for which `state`, and so every later state, is current enough.
+    fn read(&mut self, read: RangeRead, state: &AppliedState) -> UnaryReply {
+        let budget = &mut Budget::inline(&self.kv.member);
+        let attempt = read.respond(state, budget, &mut self.headers);
+        reply_if_done(attempt).unwrap_or_else(|| {
+            UnaryReply::Pending(Box::pin(self.kv.clone().range_of_published_state(read)))
+        })
     }
 
     /// Begins a write.
@@ -121,7 +142,7 @@ impl KvHandler {
             .get_or_insert(submitted + member.requests.timeout());
         self.pending.insert(proposal.id, pending);
         self.unsent.push(proposal);
-        Ok(UnaryReply::Proposed)
+        Ok(UnaryReply::Queued)
     }
 
     /// Completes a write whose outcome has arrived.
@@ -174,7 +195,7 @@ impl crate::http::UnaryHandler for KvHandler {
         let trace = unary.trace;
         let reply = match self.kv.decode(&unary.head.call.method, unary.message) {
             Ok(KvRequest::Range(request)) => trace::CURRENT.sync_scope(trace.clone(), || {
-                self.range(credentials, request, trace.started())
+                self.range(stream, credentials, request, trace)
             }),
             Ok(KvRequest::Put(request)) => self.write(stream, credentials, request, trace),
             Ok(KvRequest::DeleteRange(request)) => self.write(stream, credentials, request, trace),
@@ -190,6 +211,7 @@ impl crate::http::UnaryHandler for KvHandler {
     }
 
     fn flush(&mut self) {
+        self.reads.close_group(&self.kv.member);
         if !self.unsent.is_empty() {
             let unsent = std::mem::take(&mut self.unsent);
             // The next batch will probably be of similar size, so reserve the same capacity.
@@ -199,6 +221,23 @@ impl crate::http::UnaryHandler for KvHandler {
     }
 
     fn poll_replies(&mut self, replies: &mut Vec<(u32, UnaryReply)>, context: &mut Context<'_>) {
+        while let Some((reads, state)) = self.reads.poll_confirmed(context) {
+            for GroupedRead {
+                stream,
+                read,
+                trace,
+            } in reads
+            {
+                let reply = match &state {
+                    Ok(state) => trace::CURRENT.sync_scope(trace, || self.read(read, state)),
+                    Err(status) => {
+                        read.record_failure(&self.kv.member);
+                        error_reply(status.clone())
+                    }
+                };
+                replies.push((stream, reply));
+            }
+        }
         let mut outcome_buffer = std::mem::take(&mut self.outcome_buffer);
         self.outcomes.take(&mut outcome_buffer, context.waker());
         if !outcome_buffer.is_empty() {
@@ -218,6 +257,7 @@ impl crate::http::UnaryHandler for KvHandler {
     }
 
     fn cancel(&mut self, stream: u32) {
+        self.reads.cancel(stream);
         let requests = &self.kv.member.requests;
         let forgotten = self
             .pending

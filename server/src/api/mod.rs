@@ -24,6 +24,7 @@ mod past;
 pub(crate) mod peer_handler;
 mod range;
 mod range_stream;
+mod read_groups;
 mod renewal_batches;
 mod renewals;
 mod require_leader;

@@ -86,7 +86,9 @@ impl PeerHandler {
             }
             PeerRequest::RENEWAL_BATCH => {
                 require_method(&request, &Method::POST, None)?;
-                let ttls = member.renew_batch(request.body()).await?;
+                let ttls = member
+                    .renew_batch(request.uri().query(), request.body())
+                    .await?;
                 Ok(ok_response("application/octet-stream", ttls))
             }
             PeerRequest::RENEWAL => {

@@ -5,18 +5,23 @@
 //! bytes, big endian. The leader renews only the leases that it can renew without waiting, and returns 0 for the
 //! others. The follower then sends those renewals one by one, in etcd's format. It sends all renewals that way if the
 //! leader does not support batches.
+//!
+//! The query `?follower=ID&term=TERM` is optional. With it, a leader that forms a quorum with this follower needs no round
+//! of heartbeats.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use consensus::Term;
+use consensus::{Index, NodeId, Term};
 use mvcc::LeaseId;
 use state_machine::LeaseRenewal;
+use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::forward::LeaderReply;
 use crate::handle::local_member::LocalMember;
 use crate::peer::PeerRequest;
+use crate::threads::inputs::RaftInput;
 use crate::threads::requests::SubmitError;
 
 /// Maximum leases per batch; their ids fill half of the peer listener's request size limit.
@@ -37,8 +42,10 @@ impl LocalMember {
         while !waiting.is_empty() {
             let length = waiting.len().min(BATCH_LEASES_MAX);
             let (ids, callers): (Vec<_>, Vec<_>) = waiting.drain(..length).unzip();
+            // The term is read after these renewals have arrived, which makes it a confirmation for them.
+            let (own, term) = (self.identity.member.0, self.consensus.term());
             let peer_request = PeerRequest {
-                path: PeerRequest::RENEWAL_BATCH.to_owned(),
+                path: format!("{}?follower={own}&term={term}", PeerRequest::RENEWAL_BATCH),
                 content_type: "application/octet-stream",
                 authorization: None,
                 body: encode(ids.iter().map(|id| id.0)),
@@ -57,9 +64,13 @@ impl LocalMember {
     }
 
     /// Handles a batch of renewals on the leader. Leadership is confirmed once for the whole batch.
-    pub(crate) async fn renew_batch(&self, ids: &[u8]) -> Result<Bytes, Status> {
+    pub(crate) async fn renew_batch(
+        &self,
+        query: Option<&str>,
+        ids: &[u8],
+    ) -> Result<Bytes, Status> {
         self.require_primary()?;
-        let index = tokio::time::timeout(self.requests.timeout(), self.requests.read_index());
+        let index = tokio::time::timeout(self.requests.timeout(), self.batch_read_index(query));
         let index = index.await.map_err(|_| SubmitError::TimedOut)??;
         let applied = self.views.load().applied;
         self.require_primary()?;
@@ -74,6 +85,23 @@ impl LocalMember {
             }
         })))
     }
+
+    async fn batch_read_index(&self, query: Option<&str>) -> Result<Index, SubmitError> {
+        if let Some((follower, term)) = query.and_then(parse_query) {
+            let (reply, index) = oneshot::channel();
+            self.requests
+                .send_input(RaftInput::CommitConfirmedBy(follower, term, reply))?;
+            if let Ok(Some(index)) = index.await {
+                return Ok(index);
+            }
+        }
+        self.requests.read_index().await
+    }
+}
+
+fn parse_query(query: &str) -> Option<(NodeId, Term)> {
+    let (follower, term) = query.strip_prefix("follower=")?.split_once("&term=")?;
+    Some((NodeId(follower.parse().ok()?), Term(term.parse().ok()?)))
 }
 
 fn encode(numbers: impl Iterator<Item = i64>) -> Bytes {

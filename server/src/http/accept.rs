@@ -64,7 +64,7 @@ pub(crate) struct ListenerConfig {
     /// The connection slots, shared by the listeners of one kind.
     pub slots: ConnectionSlots,
     pub limits: ConnectionLimits,
-    /// The worker threads for HTTP/2 connections; if `None`, connections are served on the accepting runtime.
+    /// The worker threads for busy connections; other connections are served on the accepting runtime.
     pub workers: Option<ConnectionWorkers>,
 }
 
@@ -217,14 +217,9 @@ impl HandshakeContext {
         }
     }
 
-    /// Assigns an HTTP/2 connection to a worker thread, if the listener has worker threads.
-    fn assign_worker(&self, is_http2: bool, connection: &mut Connection) -> Option<WorkerSlot> {
-        let workers = self.workers.as_ref().filter(|_| is_http2)?;
-        let slot = workers.assign(connection);
-        slot.inspect_err(
-            |error| tracing::debug!(%error, "cannot assign a connection to a worker thread"),
-        )
-        .ok()
+    /// The worker threads for a connection that starts with these bytes, if there are any.
+    fn workers_for(&self, first_bytes: &[u8]) -> Option<&ConnectionWorkers> {
+        self.workers.as_ref().filter(|it| (it.selects)(first_bytes))
     }
 
     fn accepted(self, certificate: Option<ClientCertificate>) -> ConnectionContext {
@@ -276,7 +271,7 @@ async fn serve_socket<H, R, B>(
     };
     let Some(tls) = tls else {
         if let Some(Ok(mut stream)) = context.finish(stream.detect_http_version()).await {
-            let slot = context.assign_worker(stream.is_http2(), stream.get_mut());
+            let slot = assign_worker(context.workers_for(stream.first_bytes()), stream.get_mut());
             let accepted = context.accepted(None);
             let served = serve_connection(stream, limits, accepted, handle, unary);
             run_on_worker(slot, Box::pin(served)).await;
@@ -310,12 +305,23 @@ async fn serve_socket<H, R, B>(
         }
         handle(request)
     };
-    let is_http2 = stream.is_http2();
+    let workers = context.workers_for(stream.first_bytes());
     let (encrypted, _) = stream.get_mut().get_mut();
-    let slot = context.assign_worker(is_http2, encrypted.get_mut());
+    let slot = assign_worker(workers, encrypted.get_mut());
     let accepted = context.accepted(certificate);
     let served = serve_connection(stream, limits, accepted, handle, unary);
     run_on_worker(slot, Box::pin(served)).await;
+}
+
+fn assign_worker(
+    workers: Option<&ConnectionWorkers>,
+    connection: &mut Connection,
+) -> Option<WorkerSlot> {
+    let slot = workers?.assign(connection);
+    slot.inspect_err(
+        |error| tracing::debug!(%error, "cannot assign a connection to a worker thread"),
+    )
+    .ok()
 }
 
 /// Serves a connection on its worker thread, or in the current task if no worker thread is assigned.

@@ -1,4 +1,4 @@
-//! Worker threads for HTTP/2 client connections.
+//! Worker threads for the busy connections of a listener: those of HTTP/2 clients, or the streams between members.
 //!
 //! An HTTP/2 connection does many short pieces of work. On the shared work-stealing runtime, each piece would also wake
 //! idle threads, which mostly find nothing to steal. Those wakeups can cost more than the work itself. So each
@@ -14,11 +14,14 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::listener::{self, Connection};
+use super::protocol_detection::is_http2;
 
 /// The worker threads; they exit when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct ConnectionWorkers {
     workers: Arc<[Worker]>,
+    /// Whether a connection that starts with these bytes is served by a worker.
+    pub(super) selects: fn(&[u8]) -> bool,
     /// The runtime for long-running requests.
     pub(super) calls: Handle,
 }
@@ -27,8 +30,8 @@ struct Worker {
     runtime: Handle,
     /// Cloned for each connection, so the reference count tells how many connections the worker serves.
     connections: Arc<()>,
-    /// The thread ends when this is dropped.
-    _shutdown: oneshot::Sender<()>,
+    /// A thread that was started for this worker ends when this is dropped.
+    _shutdown: Option<oneshot::Sender<()>>,
 }
 
 /// The assignment of a connection to a worker thread.
@@ -44,7 +47,25 @@ impl ConnectionWorkers {
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let workers = (0..cores.div_ceil(2)).map(|_| Worker::start());
         let workers = workers.collect::<io::Result<_>>()?;
-        Ok(ConnectionWorkers { workers, calls })
+        Ok(ConnectionWorkers {
+            workers,
+            selects: is_http2,
+            calls,
+        })
+    }
+
+    /// Serves the connections whose first bytes satisfy `selects` on an existing runtime.
+    pub(crate) fn on_runtime(runtime: Handle, selects: fn(&[u8]) -> bool) -> ConnectionWorkers {
+        let worker = Worker {
+            runtime,
+            connections: Arc::default(),
+            _shutdown: None,
+        };
+        ConnectionWorkers {
+            workers: Arc::new([worker]),
+            selects,
+            calls: Handle::current(),
+        }
     }
 
     /// Assigns the connection to the thread with the fewest connections, and registers it with that thread's I/O
@@ -60,8 +81,7 @@ impl ConnectionWorkers {
             runtime: worker.runtime.clone(),
             connection_count: worker.connections.clone(),
         };
-        let _entered = worker.runtime.enter();
-        listener::reregister(connection)?;
+        listener::reregister(connection, &worker.runtime)?;
         Ok(slot)
     }
 }
@@ -76,7 +96,7 @@ impl Worker {
         Ok(Worker {
             runtime: handle,
             connections: Arc::default(),
-            _shutdown: end,
+            _shutdown: Some(end),
         })
     }
 }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{Ipv6V6Only, KeepAlive, TcpKeepIdle, TcpKeepInterval};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixSocket, UnixStream};
+use tokio::runtime::Handle;
 use tokio_util::either::Either;
 
 use crate::config::{BindAddress, UrlTarget};
@@ -79,11 +80,12 @@ impl Drop for SocketFile {
     }
 }
 
-/// Registers a connection with the I/O driver of the current runtime.
+/// Registers a connection with the I/O driver of `runtime`.
 ///
 /// # Errors
 /// Fails on an OS error, in which case the connection is unchanged.
-pub(super) fn reregister(connection: &mut Connection) -> io::Result<()> {
+pub(crate) fn reregister(connection: &mut Connection, runtime: &Handle) -> io::Result<()> {
+    let _entered = runtime.enter();
     *connection = match connection {
         Either::Left(stream) => {
             let socket = stream.as_fd().try_clone_to_owned()?;

@@ -41,7 +41,7 @@ pub(crate) use http2::inline_stream::{ResponseSink, StreamHandler, StreamSetup};
 pub(crate) use http2::unary::{
     CallHead, FastPathService, UnaryHandler, UnaryReply, UnaryRequest, UnaryResponse,
 };
-pub(crate) use listener::{Connection, Listener, dial, set_nodelay_and_keepalive};
+pub(crate) use listener::{Connection, Listener, dial, reregister, set_nodelay_and_keepalive};
 pub(crate) use request_body::RequestBody;
 pub(crate) use serve::{HttpPolicy, Protocols, serve, serve_metrics};
 pub(crate) use tls::{Tls, load_trusted_cas, self_signed};

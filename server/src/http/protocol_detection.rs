@@ -14,6 +14,11 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The first byte of every TLS handshake. No HTTP request starts with this byte.
 const HANDSHAKE: u8 = 0x16;
 
+/// Whether a client that has sent these first bytes uses HTTP/2.
+pub(super) fn is_http2(first_bytes: &[u8]) -> bool {
+    first_bytes == PREFACE
+}
+
 /// A connection whose first bytes were read to detect the protocol. Later reads return those bytes again.
 pub(super) struct SniffedStream<S> {
     peeked: BytesMut,
@@ -33,9 +38,9 @@ impl<S> SniffedStream<S> {
         &mut self.stream
     }
 
-    /// Whether the client uses HTTP/2.
-    pub(super) fn is_http2(&self) -> bool {
-        self.peeked == PREFACE
+    /// The bytes that were read so far: up to 24, fewer if the client has sent them in pieces.
+    pub(super) fn first_bytes(&self) -> &[u8] {
+        &self.peeked
     }
 }
 
@@ -60,7 +65,7 @@ impl<S: AsyncRead + Unpin> SniffedStream<S> {
 
     /// Whether the client uses HTTP/2. If so, the connection preface is discarded: it carries no other information.
     pub(super) fn take_http2_preface(&mut self) -> bool {
-        let is_http2 = self.is_http2();
+        let is_http2 = is_http2(&self.peeked);
         if is_http2 {
             self.peeked.clear();
         }

@@ -126,7 +126,7 @@ impl PeerClient {
             request = request.header(AUTHORIZATION, authorization);
         }
         let pool = match peer_request.path.as_str() {
-            PeerRequest::RENEWAL_BATCH => &self.renewal_batches,
+            path if path.starts_with(PeerRequest::RENEWAL_BATCH) => &self.renewal_batches,
             PeerRequest::RENEWAL => &self.renewals,
             _ => &self.calls,
         };

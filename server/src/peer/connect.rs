@@ -15,19 +15,22 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio_rustls::TlsConnector;
 
 use super::BoxBody;
 use crate::config::{DiscoveryTls, ListenTls, PeerUrl};
-use crate::http::{Connection, dial, load_trusted_cas, set_nodelay_and_keepalive};
+use crate::http::{Connection, dial, load_trusted_cas, reregister, set_nodelay_and_keepalive};
 
 /// Idle time before the first TCP keepalive probe, and the interval between probes.
 pub(super) const KEEPALIVE_SECONDS: u32 = 15;
 /// A connection is closed if the peer acknowledges no data, or its receive window stays closed, for this many
 /// milliseconds. The timeout is longer than a busy disk can block the receiver of a snapshot.
 pub(super) const TCP_USER_TIMEOUT_MS: u32 = 120_000;
+/// Size of the buffer below TLS. Without it, rustls makes a system call for every 4 KiB.
+const TLS_READ_BYTES: usize = 64 << 10;
 
 /// Connects to other members. The certificates are reloaded for each connection, because connecting is rare and a
 /// renewed certificate must take effect immediately.
@@ -58,27 +61,43 @@ impl Dialer {
 
     /// Connects to the member at `url`. The connection is closed when the returned value is dropped.
     pub(crate) async fn connect(&self, url: &str) -> Result<SendRequest<BoxBody>, DialError> {
-        let connected = tokio::time::timeout(self.timeout, self.connect_to(url)).await;
+        self.connect_on(&Handle::current(), url).await
+    }
+
+    /// Like [`Dialer::connect`]. After the handshake, the connection runs on `runtime`.
+    pub(crate) async fn connect_on(
+        &self,
+        runtime: &Handle,
+        url: &str,
+    ) -> Result<SendRequest<BoxBody>, DialError> {
+        let connected = tokio::time::timeout(self.timeout, self.connect_to(runtime, url)).await;
         connected
             .map_err(|_| DialError::from(format!("no connection within {:?}", self.timeout)))?
     }
 
-    async fn connect_to(&self, url: &str) -> Result<SendRequest<BoxBody>, DialError> {
+    async fn connect_to(
+        &self,
+        runtime: &Handle,
+        url: &str,
+    ) -> Result<SendRequest<BoxBody>, DialError> {
         let url = PeerUrl::to_advertise(url).map_err(|error| error.to_string())?;
         let stream = dial(url.target(), self.local_address).await;
-        let stream = stream.map_err(|error| DialError::from_io(&error))?;
+        let mut stream = stream.map_err(|error| DialError::from_io(&error))?;
         if let Connection::Left(stream) = &stream {
             set_socket_options(stream).map_err(|error| error.to_string())?;
         }
         if !url.is_secure() {
-            return Ok(http1_handshake(stream).await?);
+            reregister(&mut stream, runtime).map_err(|error| error.to_string())?;
+            return Ok(http1_handshake(stream, runtime).await?);
         }
         let connector = TlsConnector::from(peer_client_config(self.tls.as_ref())?);
         let name =
             ServerName::try_from(url.host().to_owned()).map_err(|error| error.to_string())?;
+        let stream = BufReader::with_capacity(TLS_READ_BYTES, stream);
         let stream = connector.connect(name, stream).await;
-        let stream = stream.map_err(|error| DialError::from_handshake(&error))?;
-        Ok(http1_handshake(stream).await?)
+        let mut stream = stream.map_err(|error| DialError::from_handshake(&error))?;
+        reregister(stream.get_mut().0.get_mut(), runtime).map_err(|error| error.to_string())?;
+        Ok(http1_handshake(stream, runtime).await?)
     }
 }
 
@@ -180,14 +199,14 @@ impl From<String> for DialError {
     }
 }
 
-async fn http1_handshake<S>(stream: S) -> Result<SendRequest<BoxBody>, String>
+async fn http1_handshake<S>(stream: S, runtime: &Handle) -> Result<SendRequest<BoxBody>, String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (sender, connection) = handshake(TokioIo::new(stream))
         .await
         .map_err(|error| error.to_string())?;
-    tokio::spawn(async move {
+    runtime.spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(%error, "a connection to another member failed");
         }

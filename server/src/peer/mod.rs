@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Each member opens both streams to every other member and writes to the streams that the others opened (`streams.rs`,
-//! `listener.rs`). Messages that cannot be sent are dropped and reported, and consensus sends them again. Nothing here
-//! blocks `raft_thread`.
+//! `listener.rs`). Messages that cannot be sent are dropped and reported, and consensus sends them again. Established
+//! streams run on the event loop of `raft_thread`, so they must never block; all else runs on other threads.
 
 mod client;
 mod clock_correction;

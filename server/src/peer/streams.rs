@@ -17,6 +17,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::connect::{DialError, DialFailure, authority};
 use super::queue::{Receiver, Sender, queue};
@@ -170,7 +171,7 @@ pub(super) async fn read(shared: Arc<TransportState>, peer: Arc<Peer>, kind: Str
             tokio::time::sleep(REDIAL_INTERVAL).await;
             continue;
         };
-        let dialed = match shared.dialer.connect(&url).await {
+        let dialed = match shared.dialer.connect_on(&shared.stream_runtime, &url).await {
             Ok(connection) => dial(&shared, &peer, kind, &url, connection).await,
             Err(error) => Err(error),
         };
@@ -181,7 +182,12 @@ pub(super) async fn read(shared: Arc<TransportState>, peer: Arc<Peer>, kind: Str
         }
         pause = next_backoff(reason, pause);
         let ended = match dialed {
-            Ok(body) => receive_messages(&shared, &peer, kind, body).await,
+            Ok(body) => {
+                let (state, from) = (shared.clone(), peer.clone());
+                let receiving = async move { receive_messages(&state, &from, kind, body).await };
+                let ended = AbortOnDropHandle::new(shared.stream_runtime.spawn(receiving)).await;
+                ended.unwrap_or_else(|error| error.to_string())
+            }
             Err(error) => error.to_string(),
         };
         if kind == StreamKind::Messages {

@@ -110,7 +110,7 @@ impl TestPeer {
             metrics: Arc::new(Metrics::new()),
         };
         let runtime = tokio::runtime::Handle::current();
-        let transport = Transport::start(settings, handler.clone(), runtime);
+        let transport = Transport::start(settings, handler.clone(), runtime.clone(), runtime);
         let (stop, mut stopped) = watch::channel(false);
         let listening = ListenerConfig {
             listener: Listener::Port(listener),

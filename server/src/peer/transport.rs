@@ -16,6 +16,7 @@ use super::connect::Dialer;
 use super::snapshot::{self, SNAPSHOTS_MAX};
 use super::streams::{self, OutboundStream, StreamKind};
 use super::{TransportHandler, TransportSettings, pipeline, probe};
+use crate::http::ConnectionWorkers;
 use crate::sys::clock;
 use crate::telemetry::logging::json_list;
 use crate::telemetry::metrics::PeerMetrics;
@@ -38,6 +39,8 @@ pub(super) struct TransportState {
     pub(super) handler: Arc<dyn TransportHandler>,
     pub(super) dialer: Dialer,
     runtime: Handle,
+    /// The runtime of consensus, on which established streams are read and written.
+    pub(super) stream_runtime: Handle,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
     /// Limits how many snapshots are sent concurrently.
     pub(super) snapshots: Semaphore,
@@ -71,11 +74,13 @@ struct UrlPicker {
 }
 
 impl Transport {
-    /// Starts a transport that has no peers yet. The transport's tasks run on `runtime`.
+    /// Starts a transport that has no peers yet. Established streams run on `stream_runtime`, and all else on
+    /// `runtime`: handshakes and snapshots take long, and access the disk.
     pub(crate) fn start(
         settings: TransportSettings,
         handler: Arc<dyn TransportHandler>,
         runtime: Handle,
+        stream_runtime: Handle,
     ) -> Transport {
         let dialer = Dialer::new(settings.tls.clone(), settings.dial_timeout);
         let dialer = dialer.with_local_address(settings.local_address);
@@ -84,12 +89,21 @@ impl Transport {
             handler,
             dialer,
             runtime,
+            stream_runtime,
             peers: Mutex::default(),
             snapshots: Semaphore::new(SNAPSHOTS_MAX),
             clock_correction: AtomicI64::new(0),
         });
         shared.set_known(shared.settings.id, true);
         Transport { shared }
+    }
+
+    /// Makes a peer listener serve streams and batches of renewals on the runtime of consensus.
+    pub(crate) fn connection_workers(&self) -> ConnectionWorkers {
+        let selects = |start: &[u8]| {
+            start.starts_with(b"GET /raft/stream/") || start.starts_with(b"POST /leases/batch")
+        };
+        ConnectionWorkers::on_runtime(self.shared.stream_runtime.clone(), selects)
     }
 
     /// Sends messages, each over the appropriate stream or by POST. Of several append responses to a member, only the

@@ -92,7 +92,7 @@ pub(super) async fn listen_to_peers(
             write_stall_max: Some(PEER_WRITE_STALL_MAX),
             ..connection_limits(config)
         },
-        workers: None,
+        workers: Some(member.transport().connection_workers()),
     };
     for Socket { listening, urls } in
         open_sockets(&config.listen_peer_urls, &options, notify).await?

@@ -121,7 +121,7 @@ pub fn run(mut config: Config) -> ExitCode {
 }
 
 /// The two runtimes for clients. Tasks on one runtime delay each other, so these runtimes are separate from the control
-/// plane's runtime, which runs peer traffic, the metrics listeners and the member's background work.
+/// plane's runtime, which runs the peer listeners, the metrics listeners and the member's background work.
 struct ClientRuntimes {
     /// The runtime that accepts connections, and runs TLS handshakes and HTTP/1, which includes health checks.
     listeners: Handle,

@@ -6,7 +6,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use consensus::{
-    ConfState, ConfigurationChange, Envelope, Index, NodeId, Progress, SnapshotReceived,
+    ConfState, ConfigurationChange, Envelope, Index, NodeId, Progress, SnapshotReceived, Term,
 };
 use mvcc::Revision;
 use storage::raft_snapshot::RaftSnapshot;
@@ -23,6 +23,8 @@ pub(crate) enum RaftInput {
     ProposeAll(Vec<Proposal>),
     /// Request a read index for a linearizable read.
     Read(ReadIndexSender),
+    /// See [`consensus::Node::commit_confirmed_by`].
+    CommitConfirmedBy(NodeId, Term, oneshot::Sender<Option<Index>>),
     /// A raft message from another member.
     Step(Envelope),
     /// A message to the given peer could not be delivered.

@@ -99,45 +99,28 @@ impl RaftDriver {
         self.process_ready(clock::monotonic());
     }
 
-    /// Waits for inputs or the next deadline, and handles them.
-    pub(super) fn wait_and_process(&mut self) {
-        match self.inbox.recv(1, self.time_to_deadline()) {
-            Ok(input) => self.process_inputs(input, true),
+    /// Handles the queued inputs and the deadlines. With `may_wait`, it may wait a moment for more proposals.
+    pub(super) fn process_queued(&mut self, may_wait: bool) {
+        if self.is_stopping {
+            // Further inputs and deadlines would only keep the standby thread busy.
+            while self.inbox.try_recv().is_some() {}
+            self.pending.tick_due = Some(clock::monotonic() + self.heartbeat_interval);
+            self.pending.commit_due = None;
+            return;
+        }
+        match self.inbox.recv(0, Duration::ZERO) {
+            Ok(input) => self.process_inputs(input, may_wait),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => self.is_stopping = true,
         }
         self.process_deadlines();
     }
 
-    /// Handles inputs and deadlines without waiting. Returns the time until it must be called again.
-    pub(super) fn process_queued(&mut self) -> Duration {
-        if self.is_stopping {
-            // Further inputs would only keep the standby thread busy.
-            while self.inbox.try_recv().is_some() {}
-            return self.heartbeat_interval;
-        }
-        if let Some(input) = self.inbox.try_recv() {
-            self.process_inputs(input, false);
-        }
-        self.process_deadlines();
-        if self.inbox.has_buffered() {
-            Duration::ZERO
-        } else {
-            self.time_to_deadline()
-        }
-    }
-
-    /// Whether something is due soon that no further input announces.
-    pub(super) fn has_more_to_do(&self) -> bool {
-        self.inbox.has_buffered() || self.pending.commit_due.is_some()
-    }
-
-    fn time_to_deadline(&self) -> Duration {
+    /// When [`RaftDriver::process_queued`] must be called, even without an input.
+    pub(super) fn next_deadline(&self) -> Instant {
         let deadlines = [self.pending.tick_due, self.pending.commit_due];
         let next = deadlines.into_iter().flatten().min();
-        next.map_or(Duration::ZERO, |at| {
-            at.saturating_duration_since(clock::monotonic())
-        })
+        next.unwrap_or(self.started)
     }
 
     /// Under load there is always an input and no wait times out, so this follows each batch of inputs.
@@ -222,6 +205,10 @@ impl RaftDriver {
                     }
                 }
                 RaftInput::Read(reader) => self.raft.read(reader),
+                RaftInput::CommitConfirmedBy(follower, term, reply) => {
+                    // The caller may have stopped waiting, so a send error is ignored.
+                    let _ = reply.send(self.raft.commit_confirmed_by(follower, term));
+                }
                 RaftInput::Step(envelope) => {
                     if envelope.entry_bytes() > 0 && !envelope.is_append() {
                         self.update_stamp();

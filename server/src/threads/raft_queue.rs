@@ -2,14 +2,13 @@
 //!
 //! For group commit, the thread can sleep until enough proposals for one log sync are queued. Proposals below that
 //! number do not wake the thread, since a wakeup costs more than proposing them.
-//!
-//! While the thread writes the log, inputs wake nobody until the write is overdue. From then on they wake the standby
-//! thread.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use crate::sys::clock;
 use crate::threads::inputs::RaftInput;
@@ -24,9 +23,8 @@ pub(crate) struct RaftReceiver {
     taken: VecDeque<RaftInput>,
 }
 
-/// Tells the standby thread when to take the inputs.
-#[derive(Clone)]
-pub(crate) struct Standby(Arc<Queue>);
+/// Controls a [`RaftReceiver`] that another thread may be using.
+pub(crate) struct ReceiverHandle(Arc<Queue>);
 
 /// Why an input was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +38,6 @@ pub(crate) enum EnqueueError {
 struct Queue {
     state: Mutex<QueueState>,
     arrived: Condvar,
-    overdue: Condvar,
     length_max: usize,
 }
 
@@ -53,9 +50,8 @@ struct QueueState {
     has_others: bool,
     /// The thread sleeps until this many proposals are queued.
     wake_threshold: Option<usize>,
-    /// Set while the log is written: the time at which the standby thread takes over.
-    overdue_at: Option<Instant>,
-    is_standby_asleep: bool,
+    /// Set during [`RaftReceiver::wait`].
+    waker: Option<Waker>,
     senders: usize,
     is_closed: bool,
 }
@@ -69,7 +65,6 @@ pub(crate) fn raft_queue(length_max: usize) -> (RaftSender, RaftReceiver) {
     let queue = Arc::new(Queue {
         state: Mutex::new(state),
         arrived: Condvar::new(),
-        overdue: Condvar::new(),
         length_max,
     });
     let receiver = RaftReceiver {
@@ -105,15 +100,9 @@ impl Queue {
             state.wake_threshold = None;
             drop(state);
             self.arrived.notify_one();
-        } else if state.is_standby_asleep && state.is_overdue() {
-            self.wake_standby(state);
+        } else if !state.inputs.is_empty() {
+            interrupt(state);
         }
-    }
-
-    fn wake_standby(&self, mut state: MutexGuard<'_, QueueState>) {
-        state.is_standby_asleep = false;
-        drop(state);
-        self.overdue.notify_one();
     }
 
     fn close(&self) {
@@ -121,42 +110,23 @@ impl Queue {
         state.is_closed = true;
         // Dropping the inputs closes their reply channels, which notifies the callers.
         let left = std::mem::take(&mut state.inputs);
-        self.wake_standby(state);
+        interrupt(state);
         drop(left);
     }
 }
 
-impl Standby {
-    /// Reports a write that starts `now`, and is overdue after `timeout`. `has_work` says that the standby thread would
-    /// have something to do even if the queue is empty.
-    pub(crate) fn begin_write(&self, now: Instant, timeout: Duration, has_work: bool) {
-        let mut state = self.0.lock();
-        state.overdue_at = Some(now + timeout);
-        if timeout.is_zero() && state.is_standby_asleep && (has_work || !state.inputs.is_empty()) {
-            self.0.wake_standby(state);
-        }
+fn interrupt(mut state: MutexGuard<'_, QueueState>) {
+    let waker = state.waker.take();
+    drop(state);
+    if let Some(waker) = waker {
+        waker.wake();
     }
+}
 
-    pub(crate) fn end_write(&self) {
-        self.0.lock().overdue_at = None;
-    }
-
-    pub(crate) fn is_writing(&self) -> bool {
-        self.0.lock().overdue_at.is_some()
-    }
-
-    /// Waits at most `timeout` for an input during an overdue write. Returns whether a write is overdue, or `None` once
-    /// the queue is closed.
-    pub(crate) fn wait(&self, timeout: Duration) -> Option<bool> {
-        let mut state = self.0.lock();
-        let has_work = !state.inputs.is_empty() && state.is_overdue();
-        if !(has_work || state.is_closed) {
-            state.is_standby_asleep = true;
-            let waited = self.0.overdue.wait_timeout(state, timeout);
-            (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-            state.is_standby_asleep = false;
-        }
-        (!state.is_closed).then(|| state.is_overdue())
+impl ReceiverHandle {
+    /// Makes [`RaftReceiver::wait`] check its condition again.
+    pub(crate) fn interrupt(&self) {
+        interrupt(self.0.lock());
     }
 
     pub(crate) fn close(&self) {
@@ -165,10 +135,6 @@ impl Standby {
 }
 
 impl QueueState {
-    fn is_overdue(&self) -> bool {
-        self.overdue_at.is_some_and(|at| at <= clock::monotonic())
-    }
-
     fn should_wake(&self, proposals: usize) -> bool {
         self.has_others || self.proposals >= proposals || self.senders == 0
     }
@@ -225,13 +191,25 @@ impl Drop for RaftSender {
 }
 
 impl RaftReceiver {
-    pub(crate) fn standby(&self) -> Standby {
-        Standby(self.queue.clone())
+    pub(crate) fn handle(&self) -> ReceiverHandle {
+        ReceiverHandle(self.queue.clone())
     }
 
-    /// Whether inputs have left the shared queue, and were not returned yet.
-    pub(crate) fn has_buffered(&self) -> bool {
-        !self.taken.is_empty()
+    pub(crate) fn has_input(&self) -> bool {
+        !self.taken.is_empty() || !self.queue.lock().inputs.is_empty()
+    }
+
+    /// Waits until an input is queued, or `is_interrupted` holds; see [`ReceiverHandle::interrupt`].
+    pub(crate) async fn wait(&mut self, is_interrupted: impl Fn() -> bool) {
+        poll_fn(|context| {
+            let mut state = self.queue.lock();
+            if !state.inputs.is_empty() || is_interrupted() {
+                return Poll::Ready(());
+            }
+            state.waker = Some(context.waker().clone());
+            Poll::Pending
+        })
+        .await;
     }
 
     /// The next input, if there is one.

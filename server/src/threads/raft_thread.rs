@@ -1,18 +1,27 @@
 //! The two threads that drive consensus. Consensus never waits for the disk, and a fast disk costs no thread switch.
 //!
-//! `raft` processes inputs and writes the log, alternately. So inputs that arrive during a sync form the next batch, which
-//! is the group commit. If a write takes longer than [`FAST_WRITE`], `raft-standby` processes the inputs meanwhile:
-//! heartbeats, reads, proposals and commits continue, and only votes and acknowledgements wait.
+//! `raft` alternates between an event loop and writing the log. The event loop processes inputs, and also reads and writes
+//! the streams between the members, so a raft message costs no thread switch either. Inputs that arrive during a sync
+//! form the next batch, which is the group commit. If a write takes longer than [`FAST_WRITE`], `raft-standby` runs the
+//! event loop meanwhile: heartbeats, reads, proposals and commits continue, and only votes and acknowledgements wait.
 
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use nix::sys::time::TimeSpec;
+use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use storage::StorageError;
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::yield_now;
+use tokio::time::Sleep;
 
 use crate::sys::clock;
-use crate::threads::log_writer::LogWriter;
+use crate::threads::log_writer::{DiskWork, LogWriter, Written};
 use crate::threads::raft_driver::RaftDriver;
-use crate::threads::raft_queue::Standby;
+use crate::threads::raft_queue::ReceiverHandle;
 use crate::threads::views::ConsensusState;
 
 /// Inputs wait for a write that takes less than this. Local SSDs are well below it.
@@ -20,68 +29,83 @@ const FAST_WRITE: Duration = Duration::from_millis(2);
 /// The same for the only member of a cluster. It reads without consensus, and commits only with its own disk.
 const FAST_WRITE_ALONE: Duration = Duration::from_millis(100);
 
-pub(crate) struct RaftThread {
-    driver: Arc<Mutex<RaftDriver>>,
-    standby: Standby,
+/// The runtime of the event loop. Its tasks run only while one of the two threads drives it, and they delay consensus,
+/// so they must be short and must not access the disk.
+pub(crate) fn raft_runtime() -> io::Result<Runtime> {
+    Builder::new_current_thread().enable_all().build()
+}
+
+pub(crate) struct RaftThread(Arc<Shared>);
+
+pub(crate) struct StandbyThread(Arc<Shared>);
+
+struct Shared {
+    /// Locked by the thread that runs the event loop.
+    event_loop: Mutex<EventLoop>,
+    inbox: ReceiverHandle,
     state: Arc<ConsensusState>,
+    /// Wakes the standby thread. It is a kernel timer, so that a write that ends in time wakes nobody.
+    overdue: TimerFd,
+    is_writing: AtomicBool,
+    has_ended: AtomicBool,
 }
 
-pub(crate) struct StandbyThread {
-    driver: Arc<Mutex<RaftDriver>>,
-    standby: Standby,
-    /// How often the thread looks for a slow write although no input arrives.
-    poll_interval: Duration,
+struct EventLoop {
+    driver: RaftDriver,
+    /// Expires at the driver's next deadline.
+    timer: Pin<Box<Sleep>>,
+    runtime: Arc<Runtime>,
 }
 
-pub(crate) fn raft_threads(driver: RaftDriver) -> (RaftThread, StandbyThread) {
-    let (standby, state) = (driver.inbox.standby(), driver.state.clone());
-    let poll_interval = driver.heartbeat_interval / 2;
-    let driver = Arc::new(Mutex::new(driver));
-    let standby_thread = StandbyThread {
-        driver: driver.clone(),
-        standby: standby.clone(),
-        poll_interval,
+pub(crate) fn raft_threads(
+    driver: RaftDriver,
+    runtime: Runtime,
+) -> io::Result<(RaftThread, StandbyThread)> {
+    let timer = {
+        let _entered = runtime.enter();
+        Box::pin(tokio::time::sleep(Duration::ZERO))
     };
-    let raft_thread = RaftThread {
-        driver,
-        standby,
-        state,
-    };
-    (raft_thread, standby_thread)
+    let shared = Arc::new(Shared {
+        inbox: driver.inbox.handle(),
+        state: driver.state.clone(),
+        overdue: TimerFd::new(ClockId::CLOCK_MONOTONIC, TimerFlags::TFD_CLOEXEC)?,
+        is_writing: AtomicBool::new(false),
+        has_ended: AtomicBool::new(false),
+        event_loop: Mutex::new(EventLoop {
+            driver,
+            timer,
+            runtime: Arc::new(runtime),
+        }),
+    });
+    Ok((RaftThread(shared.clone()), StandbyThread(shared)))
 }
 
 impl RaftThread {
     /// Runs until the driver has received a stop request and all pending writes are complete.
     pub(crate) fn run(self, mut writer: LogWriter) -> Result<(), StorageError> {
-        let mut driver = lock(&self.driver);
-        let mut last_sync = Duration::ZERO;
-        driver.start();
+        let shared = &*self.0;
+        shared.run(async |event_loop| event_loop.driver.start());
+        let (mut finished, mut last_sync) = (None, Duration::ZERO);
         loop {
-            let now = clock::monotonic();
-            let mut work = driver.take_disk_work(now);
-            work.purge_snapshots = writer.is_purge_due(now);
+            let work = shared.run(async |it| it.next_disk_work(finished.take(), &writer).await);
             if work.is_empty() {
-                if driver.is_stopping {
-                    return writer.close();
-                }
-                driver.wait_and_process();
-                continue;
+                return writer.close();
             }
-            let timeout = if self.state.is_sole_leader() {
+            let timeout = if shared.state.is_sole_leader() {
                 FAST_WRITE_ALONE
             } else if last_sync < FAST_WRITE {
                 FAST_WRITE
             } else {
                 Duration::ZERO
             };
-            let has_more = driver.has_more_to_do();
-            drop(driver);
-            self.standby.begin_write(now, timeout, has_more);
+            shared.is_writing.store(true, Ordering::SeqCst);
+            shared.wake_standby_after(timeout);
             let written = writer.execute(&work)?;
-            self.standby.end_write();
+            shared.overdue.unset().expect("the timer is valid");
+            shared.is_writing.store(false, Ordering::SeqCst);
+            shared.inbox.interrupt();
             last_sync = written.sync.map_or(last_sync, |it| it.synced - it.started);
-            driver = lock(&self.driver);
-            driver.finish_disk_work(&work, &written);
+            finished = Some((work, written));
         }
     }
 }
@@ -89,28 +113,102 @@ impl RaftThread {
 impl Drop for RaftThread {
     /// Also after a failed write or a panic, consensus must end, and the database must not wait for the log.
     fn drop(&mut self) {
-        self.standby.close();
-        self.state.durable.close();
+        self.0.has_ended.store(true, Ordering::SeqCst);
+        self.0.is_writing.store(false, Ordering::SeqCst);
+        self.0.inbox.close();
+        self.0.wake_standby_after(Duration::ZERO);
+        self.0.state.durable.close();
     }
 }
 
 impl StandbyThread {
     /// Runs until `raft` has ended.
     pub(crate) fn run(self) {
-        let mut wait = self.poll_interval;
-        while let Some(is_overdue) = self.standby.wait(wait) {
-            wait = self.poll_interval;
-            if is_overdue {
-                let mut driver = lock(&self.driver);
-                // The write may have ended while this thread waited for the driver.
-                if self.standby.is_writing() {
-                    wait = wait.min(driver.process_queued());
-                }
+        let shared = &*self.0;
+        let is_writing = || shared.is_writing.load(Ordering::SeqCst);
+        loop {
+            shared.overdue.wait().expect("the timer is valid");
+            if shared.has_ended.load(Ordering::SeqCst) {
+                return;
             }
+            // If the write has just ended, `raft` may hold the lock until its next write, which is then not overdue.
+            if !is_writing() {
+                continue;
+            }
+            shared.run(async |event_loop| {
+                while is_writing() {
+                    event_loop.driver.process_queued(false);
+                    event_loop.wait(|| !is_writing()).await;
+                }
+            });
         }
     }
 }
 
-fn lock(driver: &Mutex<RaftDriver>) -> MutexGuard<'_, RaftDriver> {
-    driver.lock().expect("the other thread has panicked")
+impl Shared {
+    /// Runs `future` with the event loop, and meanwhile the tasks of its runtime.
+    fn run<T>(&self, future: impl AsyncFnOnce(&mut EventLoop) -> T) -> T {
+        let mut event_loop = self.lock();
+        let runtime = event_loop.runtime.clone();
+        runtime.block_on(future(&mut event_loop))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, EventLoop> {
+        let locked = self.event_loop.lock();
+        locked.expect("the other thread has panicked")
+    }
+
+    fn wake_standby_after(&self, timeout: Duration) {
+        // A timeout of zero would disarm the timer.
+        let timeout = TimeSpec::from_duration(timeout.max(Duration::from_nanos(1)));
+        let set = (self.overdue).set(Expiration::OneShot(timeout), TimerSetTimeFlags::empty());
+        set.expect("the timer is valid");
+    }
+}
+
+impl EventLoop {
+    /// Reports the `finished` work, and processes inputs until there is more. The work is empty if the thread must end.
+    async fn next_disk_work(
+        &mut self,
+        finished: Option<(DiskWork, Written)>,
+        writer: &LogWriter,
+    ) -> DiskWork {
+        if let Some((work, written)) = finished {
+            self.driver.finish_disk_work(&work, &written);
+            if !self.driver.state.is_sole_leader() {
+                // The first round sends the acknowledgements and polls the sockets. The second reads the messages that
+                // have arrived during the write, so that their entries join the next one.
+                yield_now().await;
+                yield_now().await;
+            }
+        }
+        loop {
+            self.driver.process_queued(true);
+            let now = clock::monotonic();
+            let mut work = self.driver.take_disk_work(now);
+            work.purge_snapshots = writer.is_purge_due(now);
+            if !work.is_empty() || self.driver.is_stopping {
+                // Send the new entries first, so that the followers write them at the same time.
+                yield_now().await;
+                return work;
+            }
+            self.wait(|| false).await;
+        }
+    }
+
+    /// Runs the tasks until there is an input, a deadline has passed, or `is_interrupted` holds.
+    async fn wait(&mut self, is_interrupted: impl Fn() -> bool) {
+        if self.driver.inbox.has_input() {
+            return yield_now().await;
+        }
+        let deadline = self.driver.next_deadline().into();
+        if self.timer.deadline() != deadline {
+            self.timer.as_mut().reset(deadline);
+        }
+        tokio::select! {
+            biased;
+            () = self.driver.inbox.wait(is_interrupted) => {}
+            () = &mut self.timer => {}
+        }
+    }
 }

@@ -224,6 +224,12 @@ impl<R, T> RaftLoop<R, T> {
         self.reads.enqueue(reader);
     }
 
+    /// See [`Node::commit_confirmed_by`].
+    #[must_use]
+    pub fn commit_confirmed_by(&self, follower: NodeId, term: Term) -> Option<Index> {
+        self.node.commit_confirmed_by(follower, term)
+    }
+
     /// Processes a message from another member.
     ///
     /// # Errors

@@ -131,11 +131,11 @@ pub(super) struct Http2Server<S, H> {
     /// The last request head and its method, cached because the next head is usually the same.
     last_call: Option<(Arc<RequestHead>, &'static RpcMethod)>,
     unary_handler: Option<Box<dyn UnaryHandler>>,
-    /// Calls that wait for their proposal to be applied.
-    proposed: HashMap<StreamId, UnaryCall, RandomState>,
-    /// Reusable buffer for the replies to proposals; empty between polls.
+    /// Calls that wait for consensus.
+    queued: HashMap<StreamId, UnaryCall, RandomState>,
+    /// Reusable buffer for the replies to queued calls; empty between polls.
     replies: Vec<(StreamId, UnaryReply)>,
-    /// Calls that wait for a future rather than for a proposal.
+    /// Calls that wait for a future rather than for consensus.
     waiting: Vec<PendingCall>,
     /// Reusable buffer for polling `waiting`; empty between polls.
     polled: Vec<PendingCall>,
@@ -218,7 +218,7 @@ where
                 .map(|unary| Backlog::new(unary.service.clone(), disconnect.clone())),
             deadlines: Deadlines::default(),
             written: 0,
-            proposed: HashMap::default(),
+            queued: HashMap::default(),
             replies: Vec::new(),
             unary: unary.map(|unary| unary.for_connection(client.remote)),
             client,
@@ -372,12 +372,12 @@ where
     /// Makes progress on the unary calls that are handled inline.
     fn poll_unary_calls(&mut self, context: &mut Context<'_>) {
         if let Some(unary_handler) = &mut self.unary_handler
-            && !self.proposed.is_empty()
+            && !self.queued.is_empty()
         {
             let mut replies = std::mem::take(&mut self.replies);
             unary_handler.poll_replies(&mut replies, context);
             for (stream, reply) in replies.drain(..) {
-                if let Some(call) = self.proposed.remove(&stream) {
+                if let Some(call) = self.queued.remove(&stream) {
                     self.handle_reply(stream, reply, call, context);
                 }
             }
@@ -411,8 +411,8 @@ where
                 result,
                 call,
             }),
-            UnaryReply::Proposed => {
-                self.proposed.insert(stream, call);
+            UnaryReply::Queued => {
+                self.queued.insert(stream, call);
             }
             UnaryReply::Pending(future) => {
                 let waiting = PendingCall {
@@ -502,7 +502,7 @@ where
             inline_stream.discard_input(&mut self.connection);
         }
         self.waiting.retain(|call| call.stream != stream);
-        if self.proposed.remove(&stream).is_some()
+        if self.queued.remove(&stream).is_some()
             && let Some(unary_handler) = &mut self.unary_handler
         {
             unary_handler.cancel(stream);

@@ -48,11 +48,11 @@ pub(crate) trait UnaryHandler: Send {
     /// Starts a request. If this returns `None`, tonic serves the call.
     fn start(&mut self, stream: StreamId, request: UnaryRequest<'_>) -> Option<UnaryReply>;
 
-    /// Proposes the requests that were started since the last flush.
+    /// Submits the requests that were started since the last flush.
     fn flush(&mut self);
 
-    /// Adds the replies for completed proposals to the empty list `replies`. The task is woken when further proposals
-    /// complete.
+    /// Adds the replies for queued requests that have completed to the empty list `replies`. The task is woken when
+    /// further ones complete.
     fn poll_replies(
         &mut self,
         replies: &mut Vec<(StreamId, UnaryReply)>,
@@ -73,8 +73,8 @@ pub(crate) trait UnaryHandler: Send {
 pub(crate) enum UnaryReply {
     /// The response is available now.
     Ready(Result<UnaryResponse, Status>),
-    /// The request was proposed: [`UnaryHandler::poll_replies`] returns the response.
-    Proposed,
+    /// The request waits for consensus: [`UnaryHandler::poll_replies`] returns the response.
+    Queued,
     /// The caller must poll this future.
     Pending(ResponseFuture),
 }

@@ -76,7 +76,8 @@ impl Fixture {
             views: views.clone(),
             member: OnceLock::new(),
         };
-        let transport = Transport::start(settings, Arc::new(channels), runtime.handle().clone());
+        let handle = || runtime.handle().clone();
+        let transport = Transport::start(settings, Arc::new(channels), handle(), handle());
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let revision_log = Arc::new(RevisionLog::open(
             &shared,

@@ -130,6 +130,8 @@ pub struct Node {
     transfer_term: Term,
     /// The last term in which [`Node::early_acknowledgement`] was sent.
     acknowledged_term: u64,
+    /// The term and index of this member's last acknowledgement of entries.
+    acknowledged: (u64, u64),
 }
 
 impl Node {
@@ -210,6 +212,7 @@ impl Node {
             leader_commit: Index(0),
             transfer_term: Term(0),
             acknowledged_term: 0,
+            acknowledged: (0, 0),
         };
         node.randomize_election_timeout();
         Ok(node)
@@ -403,10 +406,25 @@ impl Node {
         let from = NodeId(message.from);
         self.reads.set_leader_term(self.leader_term());
         if message.msg_type == MessageType::MsgReadIndex
-            && self.leader_term().is_some()
-            && !self.reads.register_remote(&mut message)
+            && let Some(term) = self.leader_term()
         {
-            return Ok(());
+            if !self.reads.register_remote(&mut message) {
+                return Ok(());
+            }
+            // A member ignores messages of earlier terms. So by accepting the response, the follower confirms this
+            // term just as its response to a heartbeat would. etcd members do the same.
+            if let Some(index) = self.commit_confirmed_by(from, Term(term)) {
+                self.raw.raft.msgs.push(Message {
+                    msg_type: MessageType::MsgReadIndexResp,
+                    from: self.raw.raft.id,
+                    to: from.0,
+                    term,
+                    index: index.0,
+                    entries: message.entries,
+                    ..Default::default()
+                });
+                return Ok(());
+            }
         }
         let is_proposal = message.msg_type == MessageType::MsgPropose;
         if is_proposal && self.must_defer_conf_change(&message) {
@@ -416,7 +434,11 @@ impl Node {
         if is_proposal {
             self.append_suffix(&mut message);
         }
+        let (is_commit_only, queued) = (self.is_commit_only(&message), self.raw.raft.msgs.len());
         let stepped = self.raw.step(message);
+        if is_commit_only {
+            self.raw.raft.msgs.truncate(queued);
+        }
         if is_proposal && self.leader_term().is_some() {
             self.last_forwarded_index = Index(self.raw.raft.raft_log.last_index());
         }
@@ -426,6 +448,17 @@ impl Node {
             Err(raft::Error::StepPeerNotFound) => Err(EnvelopeError::UnknownMember(from)),
             Ok(()) | Err(_) => Ok(()),
         }
+    }
+
+    /// Whether `message` only advances the commit index, so that its response would repeat the last acknowledgement. The
+    /// response is then omitted. If that acknowledgement was lost, the leader probes after its next heartbeat; the probe
+    /// has no new commit index or has entries, and is answered.
+    fn is_commit_only(&self, message: &Message) -> bool {
+        message.msg_type == MessageType::MsgAppend
+            && message.entries.is_empty()
+            && message.term == self.raw.raft.term
+            && (message.term, message.index) == self.acknowledged
+            && message.commit.min(message.index) > self.committed().0
     }
 
     /// Requests the index that must be applied before a linearizable read (ReadIndex). A follower requests the index
@@ -450,6 +483,22 @@ impl Node {
         self.raw.read_index(context);
         self.confirm_reads();
         Ok(())
+    }
+
+    /// The read index for a read on `follower`, which is in `term` at some time after the read has begun. `None` unless
+    /// this member leads that term and forms a quorum with `follower`.
+    ///
+    /// This is ReadIndex without its round of heartbeats. A later leader needs the vote of one of the two, so none can
+    /// have been elected before the read began.
+    pub fn commit_confirmed_by(&self, follower: NodeId, term: Term) -> Option<Index> {
+        let raft = &self.raw.raft;
+        let voters = raft.prs().conf().voters().ids();
+        let is_quorum = follower.0 != raft.id
+            && voters.contains(follower.0)
+            && voters.contains(raft.id)
+            && raft::majority(voters.len()) == 2;
+        let is_current = self.leader_term() == Some(term.0) && raft.commit_to_current_term();
+        (is_quorum && is_current).then(|| self.committed())
     }
 
     /// Transfers leadership as soon as `to` has the whole log. Until then, for at most an election timeout,
@@ -887,6 +936,10 @@ impl Node {
         let is_sent = match message.msg_type {
             MessageType::MsgReadIndexResp => self.reads.restore_context(&mut message),
             MessageType::MsgAppend => self.fix_previous_index(&mut message),
+            MessageType::MsgAppendResponse if !message.reject => {
+                self.acknowledged = (message.term, message.index);
+                true
+            }
             MessageType::MsgPropose => {
                 // A proposal that is forwarded again may return to its first sender, who leads by now.
                 message.from = self.raw.raft.id;

@@ -4,6 +4,7 @@ mod bootstrap;
 mod cluster;
 mod member;
 mod members;
+mod message_counts;
 mod multi_node;
 mod pipeline;
 mod restart;

@@ -126,9 +126,9 @@ fn deposed_leader_confirms_no_read_when_a_read_index_context_is_reused() {
     let again = ReadContext(0xA);
     let is_from_3 = |envelope: &Envelope| envelope.from() == NodeId(3);
 
-    // 1. Follower 2 requests a read. Its own heartbeat response confirms the read, while member 3's response is still
+    // 1. The leader requests a read. Member 2's heartbeat response confirms the read, while member 3's response is still
     // in flight.
-    members[1].read_index(again);
+    members[0].read_index(again);
     let mut late = Vec::new();
     loop {
         let sent = take_messages(&mut members).into_iter();
@@ -141,7 +141,8 @@ fn deposed_leader_confirms_no_read_when_a_read_index_context_is_reused() {
             step(&mut members, &envelope);
         }
     }
-    assert_eq!(members[1].reads.len(), 1);
+    assert_eq!(members[0].reads.drain(..).count(), 1);
+    assert!(!late.is_empty());
 
     // 2. The leader is partitioned. Member 2 becomes the leader and commits more entries.
     while !has_leader(&members[1..]) {
@@ -155,11 +156,12 @@ fn deposed_leader_confirms_no_read_when_a_read_index_context_is_reused() {
     members[1].propose("x=2");
     deliver(&mut members, without_1);
 
-    // 3. The old leader requests a read of its own. Then it receives member 2's old request again, followed by member
-    // 3's late response.
+    // 3. The old leader requests another read. Then it receives a request with the first context, followed by member 3's
+    // late response.
     members[0].read_index(ReadContext(0xB));
     let repeated = Envelope::decode(read_index_request(2, 1, again)).expect("a message");
     step_without_copy(&mut members, &repeated);
+    members[0].read_index(again);
     members[0].run_until_idle();
     for envelope in late {
         step(&mut members, &envelope);
