@@ -2,7 +2,9 @@
 //!
 //! A token holds the user name, the auth revision at which it was issued, and its expiry time.
 
+use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
@@ -31,7 +33,20 @@ pub(crate) struct JwtTokens {
     signing_key: Option<EncodingKey>,
     verifying_key: DecodingKey,
     lifetime: Duration,
+    verified: Mutex<VerifiedTokens>,
 }
+
+/// The tokens that were verified in one second. Verifying a signature costs several times as much as a call, and the time
+/// claims are whole seconds, so the result holds for the rest of that second.
+#[derive(Default)]
+struct VerifiedTokens {
+    /// The second, in Unix time.
+    second: u64,
+    identities: HashMap<String, Identity>,
+}
+
+/// Further tokens are verified for every call. This many take a few megabytes.
+const VERIFIED_TOKENS_MAX: usize = 4096;
 
 #[derive(Debug, Serialize)]
 struct Claims<'a> {
@@ -100,6 +115,7 @@ impl JwtTokens {
             signing_key,
             verifying_key,
             lifetime: options.lifetime,
+            verified: Mutex::default(),
         })
     }
 
@@ -121,6 +137,38 @@ impl JwtTokens {
     }
 
     pub(super) fn identity(&self, token: &str) -> Result<Identity, InvalidToken> {
+        let second = clock::since_unix_epoch().as_secs();
+        if let Some(identity) = self.verified_in(second).identities.get(token) {
+            return Ok(identity.clone());
+        }
+        let identity = self.verify(token)?;
+        let identities = &mut self.verified_in(second).identities;
+        if identities.len() < VERIFIED_TOKENS_MAX {
+            identities.insert(token.to_owned(), identity.clone());
+        }
+        Ok(identity)
+    }
+
+    /// Returns the auth revision that a token claims, without verifying the token.
+    pub(super) fn claimed_revision(&self, token: &str) -> Option<u64> {
+        let second = clock::since_unix_epoch().as_secs();
+        if let Some(identity) = self.verified_in(second).identities.get(token) {
+            return Some(identity.auth_revision);
+        }
+        let token = jsonwebtoken::dangerous::insecure_decode::<ReceivedClaims>(token).ok()?;
+        Some(token.claims.revision as u64)
+    }
+
+    fn verified_in(&self, second: u64) -> MutexGuard<'_, VerifiedTokens> {
+        // The table is consistent between any two calls, so a poisoned lock is safe to use.
+        let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut verified.second, second) != second {
+            verified.identities.clear();
+        }
+        verified
+    }
+
+    fn verify(&self, token: &str) -> Result<Identity, InvalidToken> {
         let mut validation = Validation::new(self.algorithm);
         validation.leeway = 0;
         validation.validate_aud = false;
@@ -133,12 +181,6 @@ impl JwtTokens {
             auth_revision: claims.revision as u64,
         })
     }
-}
-
-/// Returns the auth revision that a token claims, without verifying the token.
-pub(super) fn claimed_revision(token: &str) -> Option<u64> {
-    let token = jsonwebtoken::dangerous::insecure_decode::<ReceivedClaims>(token).ok()?;
-    Some(token.claims.revision as u64)
 }
 
 fn algorithm(method: &str) -> Result<Algorithm, String> {
@@ -191,6 +233,7 @@ mod tests {
 
     fn tokens() -> JwtTokens {
         JwtTokens {
+            verified: Mutex::default(),
             algorithm: Algorithm::HS256,
             signing_key: Some(EncodingKey::from_secret(SECRET)),
             verifying_key: DecodingKey::from_secret(SECRET),
@@ -217,6 +260,35 @@ mod tests {
             json!({"username": "u", "revision": 7.0, "exp": in_a_minute, "aud": "x"});
         let token = signed(Algorithm::HS256, &third_party_claims);
         assert_eq!(tokens().identity(&token), Ok(expected));
+    }
+
+    #[test]
+    fn verified_token_is_remembered_only_within_its_second() {
+        let tokens = tokens();
+        let now = clock::since_unix_epoch().as_secs();
+        let claims = json!({"username": "u", "revision": 7, "exp": now - 5});
+        let expired = signed(Algorithm::HS256, &claims);
+        let identity = Identity {
+            user: "u".to_owned(),
+            auth_revision: 7,
+        };
+        tokens
+            .verified_in(now - 5)
+            .identities
+            .insert(expired.clone(), identity);
+        assert_eq!(tokens.identity(&expired), Err(InvalidToken));
+        assert!(tokens.verified.lock().unwrap().identities.is_empty());
+
+        let valid = tokens.issue("u", 7).expect("a key").expect("signed");
+        assert!(tokens.identity(&valid).is_ok());
+        assert!(
+            tokens
+                .verified
+                .lock()
+                .unwrap()
+                .identities
+                .contains_key(&valid)
+        );
     }
 
     /// [AU-11], [A8]

@@ -68,7 +68,7 @@ impl TokenProvider {
             TokenProvider::Simple(tokens) => tokens.is_ahead(token, applied),
             // Enabling authentication does not raise the auth revision, so a token with the current revision may also
             // be ahead if authentication is still off locally.
-            TokenProvider::Jwt(_) => jwt::claimed_revision(token).is_some_and(|revision| {
+            TokenProvider::Jwt(tokens) => tokens.claimed_revision(token).is_some_and(|revision| {
                 revision > auth.revision() || revision == auth.revision() && !auth.is_enabled()
             }),
         }
