@@ -26,6 +26,9 @@ const TEMP_PREFIXES: [&str; 2] = [TEMP_PREFIX, DEFRAGMENTED_PREFIX];
 /// File name prefix of a defragmented database until it replaces the original.
 pub const DEFRAGMENTED_PREFIX: &str = "db.tmp";
 
+/// A database is synced after every this many received bytes. A single sync of gigabytes would stall the log.
+const SYNC_BYTES: u64 = 32 << 20;
+
 /// The name of the database that was received with the snapshot at `index`.
 #[must_use]
 pub fn snapshot_db_name(index: Index) -> String {
@@ -69,7 +72,11 @@ impl IncomingSnapshot {
     pub fn write(&mut self, chunk: &[u8]) -> Result<(), StorageError> {
         let written = self.file.write_at(chunk, self.size);
         written.map_err(StorageError::io("write", &self.temp_path))?;
+        let before = self.size;
         self.size += chunk.len() as u64;
+        if before / SYNC_BYTES != self.size / SYNC_BYTES {
+            self.sync()?;
+        }
         Ok(())
     }
 
