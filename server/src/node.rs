@@ -7,6 +7,7 @@
 //! | `apply_thread`  | the state machine, the published state      | both others     |
 //! | `commit_thread` | the writing side of the database file       | `apply_thread`  |
 //! | `compaction`    | nothing: reads what a compaction examines   | `apply_thread`  |
+//! | `checkpoint`    | nothing: writes a copy of the key index     | `apply_thread`  |
 //! | `watch`         | which watcher gets which events             | no thread       |
 //! | the runtimes    | one connection or call each, nothing shared | all             |
 
@@ -19,7 +20,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use consensus::{ConfState, Node as Consensus, NodeId};
-use member::{ApplyLoop, ApplyOptions, Journal, RaftLoop, ReadBatcher, RetentionOptions};
+use member::{
+    ApplyLoop, ApplyOptions, CheckpointFile, Journal, RaftLoop, ReadBatcher, RetentionOptions,
+};
 use state_machine::StateMachine;
 use storage::disk::Disk;
 use tokio::runtime::Handle;
@@ -45,6 +48,7 @@ use crate::sys::{clock, random};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::UncommittedBatches;
 use crate::threads::apply_thread::{ApplyChannels, ApplyThread, ApplyThreadInit};
+use crate::threads::checkpoints::checkpoints;
 use crate::threads::commit_thread::CommitThread;
 use crate::threads::compaction_thread::CompactionThread;
 use crate::threads::failure::NodeFailure;
@@ -74,6 +78,9 @@ pub(crate) struct Node {
     threads: Vec<JoinHandle<()>>,
     failures: UnboundedReceiver<NodeFailure>,
     is_new: bool,
+    checkpoint_file: CheckpointFile,
+    /// Set once a thread or a read has failed because of the data or the disk.
+    is_damaged: bool,
 }
 
 impl Node {
@@ -95,6 +102,7 @@ impl Node {
             identity,
             store,
             mut machine,
+            checkpoint,
             log,
             initial,
             remotes,
@@ -182,8 +190,12 @@ impl Node {
         }
 
         // 3. The threads.
+        let checkpoint_file = CheckpointFile::in_dir(disk, &paths.data);
+        let (checkpoints, checkpoint_thread) =
+            checkpoints(checkpoint_file.clone(), checkpoint, apply.clone());
         let commit_thread = CommitThread {
             store,
+            checkpoint_file: checkpoint_file.clone(),
             jobs: jobs_inbox,
             outcomes,
             apply: apply.clone(),
@@ -208,6 +220,7 @@ impl Node {
             outcomes: outcomes_inbox,
             compaction_steps,
             compaction_results,
+            checkpoints,
             requests: requests.clone(),
             views: views.clone(),
             consensus: state.clone(),
@@ -288,6 +301,10 @@ impl Node {
                 compaction_thread.run();
                 Ok(())
             })?,
+            spawn("checkpoint", &failure, move || {
+                checkpoint_thread.run();
+                Ok(())
+            })?,
             spawn("watch", &failure, {
                 let watches = watches.clone();
                 move || {
@@ -333,6 +350,8 @@ impl Node {
             threads,
             failures,
             is_new,
+            checkpoint_file,
+            is_damaged: false,
         })
     }
 
@@ -349,7 +368,10 @@ impl Node {
     /// Waits until a thread fails.
     pub(crate) async fn failure(&mut self) -> NodeFailure {
         match self.failures.recv().await {
-            Some(failure) => failure,
+            Some(failure) => {
+                self.is_damaged |= failure.is_of_data();
+                failure
+            }
             None => std::future::pending().await,
         }
     }
@@ -362,6 +384,8 @@ impl Node {
             threads,
             mut failures,
             member,
+            checkpoint_file,
+            is_damaged,
             ..
         } = self;
         let mut threads = threads.into_iter();
@@ -381,7 +405,12 @@ impl Node {
             let _ = thread.join();
         }
         member.requests.stop();
-        failures.try_recv().map_or(Ok(()), Err)
+        let failure = failures.try_recv().ok();
+        if is_damaged || failure.as_ref().is_some_and(NodeFailure::is_of_data) {
+            // The next start then reads the whole database, and refuses it if it is damaged.
+            checkpoint_file.discard();
+        }
+        failure.map_or(Ok(()), Err)
     }
 }
 

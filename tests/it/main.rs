@@ -6,6 +6,7 @@ mod bad_input;
 mod certificate_kinds;
 mod change_times;
 mod chaos;
+mod checkpoint;
 mod clients;
 mod cluster;
 mod cluster_faults;

@@ -73,9 +73,8 @@ impl ServeError {
         match self {
             ServeError::Start(StartError::Setting(_)) => crate::config::ConfigError::EXIT_CODE,
             ServeError::Start(StartError::Cluster(_)) => 1,
-            ServeError::Corrupt(_)
-            | ServeError::Start(_)
-            | ServeError::Failure(NodeFailure::Storage(_) | NodeFailure::State(_)) => EXIT_STORAGE,
+            ServeError::Corrupt(_) | ServeError::Start(_) => EXIT_STORAGE,
+            ServeError::Failure(failure) if failure.is_of_data() => EXIT_STORAGE,
             _ => 1,
         }
     }

@@ -31,6 +31,8 @@ pub(crate) struct OpenedDataDir {
     pub store: Store,
     /// The state machine, loaded from the database.
     pub machine: StateMachine,
+    /// The revision of the index checkpoint from which it was loaded.
+    pub checkpoint: Option<mvcc::Revision>,
     /// The log.
     pub log: wal::Log,
     /// The initial state of consensus.
@@ -94,6 +96,7 @@ fn create(
         identity,
         store: created.store,
         machine: created.machine,
+        checkpoint: None,
         log: created.log,
         initial: created.initial,
         remotes,
@@ -165,9 +168,13 @@ fn reopen(
     let RecoveredDataDir {
         store,
         machine,
+        checkpoint,
         log,
         ..
     } = reopened;
+    if let Some(revision) = checkpoint {
+        tracing::info!(revision = revision.0, "loaded the index checkpoint");
+    }
     let recovered = log.recovered();
     let identity = NodeIdentity {
         cluster: ClusterId(recovered.metadata.cluster_id.0),
@@ -203,6 +210,7 @@ fn reopen(
         identity,
         store,
         machine,
+        checkpoint,
         log,
         initial,
         remotes: Vec::new(),
@@ -221,6 +229,9 @@ fn log_notice(notice: &StartupNotice<'_>) {
             index = index.0,
             "switched to the database received from a leader"
         ),
+        StartupNotice::DiscardedCheckpoint(why) => {
+            tracing::info!(%why, "discarded the index checkpoint; reading the whole database");
+        }
         StartupNotice::CorrectedMembers => tracing::info!(
             "the members in the database differ from those in the log; corrected the database"
         ),

@@ -31,6 +31,7 @@ use crate::sys::clock;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::slow_request;
 use crate::telemetry::trace::{CommittedEntries, EntryTimings};
+use crate::threads::checkpoints::Checkpoints;
 use crate::threads::compaction_report::CompactionReport;
 use crate::threads::failure::NodeFailure;
 use crate::threads::inputs::{ApplyInput, CommitJob, JobResult, RaftInput};
@@ -85,6 +86,7 @@ pub(crate) struct ApplyThread {
     compaction_results: Receiver<Result<ScanResult, mvcc::MvccError>>,
     compaction_report: CompactionReport,
     space_return: VacuumScheduler,
+    checkpoints: Checkpoints,
 }
 
 /// The initial state and settings of the thread.
@@ -119,6 +121,8 @@ pub(crate) struct ApplyChannels {
     pub compaction_steps: SyncSender<CompactionStep>,
     /// The results of the steps of `compaction_thread`.
     pub compaction_results: Receiver<Result<ScanResult, mvcc::MvccError>>,
+    /// Schedules index checkpoints.
+    pub checkpoints: Checkpoints,
     /// The requests that wait for responses.
     pub requests: Arc<RequestTracker>,
     /// Publishes the state for readers.
@@ -179,6 +183,7 @@ impl ApplyThread {
             compaction_results: channels.compaction_results,
             compaction_report: CompactionReport::new(metrics.clone()),
             space_return: VacuumScheduler::new(space_return, metrics.clone()),
+            checkpoints: channels.checkpoints,
             metrics,
         }
     }
@@ -190,7 +195,8 @@ impl ApplyThread {
     /// Runs the thread's loop until the thread receives [`ApplyInput::Stop`].
     pub(crate) fn run(mut self) -> Result<(), StateMachineError> {
         loop {
-            match self.inbox.recv_timeout(self.next_wait()) {
+            let wait = self.next_wait();
+            match self.inbox.recv_timeout(wait) {
                 Ok(input) => {
                     if !self.process_inputs(input)? {
                         return self.stop();
@@ -202,12 +208,13 @@ impl ApplyThread {
             self.finish_jobs()?;
             self.notify_compaction_waiters();
             self.compact()?;
+            self.checkpoints.poll(self.apply_loop.machine_mut());
             self.start_job();
             self.apply_backpressure()?;
         }
     }
 
-    fn next_wait(&self) -> Duration {
+    fn next_wait(&mut self) -> Duration {
         let is_disk_busy = self.job.is_some();
         let due = self.apply_loop.next_due(is_disk_busy);
         let wait = due.map(|due| due.saturating_sub(self.now()));
@@ -217,8 +224,14 @@ impl ApplyThread {
         } else {
             self.space_return.next_due(now)
         };
-        let vacuum_wait = vacuum_due.map(|due| due.saturating_duration_since(now));
-        let shortest = wait.into_iter().chain(vacuum_wait).min();
+        let checkpoint_due = self
+            .checkpoints
+            .next_due(self.apply_loop.machine_mut().store());
+        let others = vacuum_due.into_iter().chain(checkpoint_due);
+        let shortest = others
+            .map(|due| due.saturating_duration_since(now))
+            .chain(wait)
+            .min();
         shortest.unwrap_or(IDLE_TIMEOUT)
     }
 
@@ -421,6 +434,7 @@ impl ApplyThread {
             self.apply_loop.install_snapshot(received, committed)?;
         self.compaction_report.reset();
         self.space_return.reset();
+        self.checkpoints.reset();
 
         // 3. Update the components that track the state.
         self.members
@@ -474,6 +488,7 @@ impl ApplyThread {
             RunningJob::Replace => unreachable!("`install` waits for the replacement itself"),
             RunningJob::Commit(after) => {
                 self.apply_loop.committed(committed.clone())?;
+                self.checkpoints.finish_commit();
                 for envelope in after.to_send {
                     self.transport.send_snapshot(envelope, committed.clone());
                 }
@@ -520,6 +535,10 @@ impl ApplyThread {
         if is_disk_busy {
             return;
         }
+        if self.checkpoints.wants_commit() {
+            let commit = self.apply_loop.commit();
+            return self.start_commit(commit);
+        }
         let machine = self.apply_loop.machine_mut();
         let alarms = machine.alarms();
         let is_out_of_space = alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
@@ -539,10 +558,11 @@ impl ApplyThread {
             log_index,
             after,
         } = commit;
-        let job = if after.has_readers() {
-            CommitJob::CommitForCopy(batch, log_index)
-        } else {
-            CommitJob::Commit(batch, log_index)
+        let job = CommitJob::Commit {
+            batch,
+            log_index,
+            is_for_copy: after.has_readers(),
+            checkpoint: self.checkpoints.begin_commit(),
         };
         self.space_return.record_write(clock::monotonic());
         self.start(job, RunningJob::Commit(after));
@@ -623,19 +643,31 @@ impl ApplyThread {
     /// Commits the applied changes before the thread exits. If consensus stopped early, the changes are not committed,
     /// and the next start replays them from the log.
     fn stop(mut self) -> Result<(), StateMachineError> {
+        if self.commit_all()? {
+            self.checkpoints
+                .write_before_stop(self.apply_loop.machine_mut());
+            self.commit_all()?;
+        }
+        self.requests.stop();
+        Ok(())
+    }
+
+    /// Returns whether everything is committed.
+    fn commit_all(&mut self) -> Result<bool, StateMachineError> {
         while !self.is_consensus_stopped
-            && (self.job.is_some() || self.apply_loop.machine().has_batch())
+            && (self.job.is_some()
+                || self.apply_loop.machine().has_batch()
+                || self.checkpoints.wants_commit())
         {
             if self.job.is_none() {
                 let commit = self.apply_loop.commit();
                 self.start_commit(commit);
             }
             if !self.wait_for_job()? {
-                return Ok(());
+                return Ok(false);
             }
         }
-        self.requests.stop();
-        Ok(())
+        Ok(!self.is_consensus_stopped)
     }
 }
 

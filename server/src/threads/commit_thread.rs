@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
-use storage::{Batch, Committed, StorageError, Store};
+use member::CheckpointFile;
+use storage::{Batch, CheckpointId, Committed, StorageError, Store};
 
 use crate::revision_log::RevisionLog;
 use crate::sys::clock;
@@ -14,6 +15,7 @@ use crate::threads::views::ConsensusState;
 pub(crate) struct CommitThread {
     /// The database file.
     pub store: Store,
+    pub checkpoint_file: CheckpointFile,
     pub jobs: Receiver<CommitJob>,
     /// The channel on which this thread sends the result of each job.
     pub outcomes: Sender<Result<JobResult, StorageError>>,
@@ -30,8 +32,8 @@ impl CommitThread {
     /// Runs until the channel of jobs is closed.
     pub(crate) fn run(mut self) {
         while let Ok(job) = self.jobs.recv() {
-            if let CommitJob::Commit(_, index) | CommitJob::CommitForCopy(_, index) = &job
-                && !self.consensus.durable.wait_for(*index)
+            if let CommitJob::Commit { log_index, .. } = &job
+                && !self.consensus.durable.wait_for(*log_index)
             {
                 // Writing the log has failed, which stops the member.
                 return;
@@ -46,10 +48,17 @@ impl CommitThread {
             self.revision_log.flush();
             let started = clock::monotonic();
             let (outcome, vacuum) = match job {
-                CommitJob::Commit(batch, _) => (self.commit(batch), None),
-                CommitJob::CommitForCopy(batch, _) => {
-                    let committed = self.commit(batch);
-                    (committed.inspect(|_| self.store.record_free_pages()), None)
+                CommitJob::Commit {
+                    batch,
+                    is_for_copy,
+                    checkpoint,
+                    ..
+                } => {
+                    let committed = self.commit(batch, checkpoint);
+                    if is_for_copy && committed.is_ok() {
+                        self.store.record_free_pages();
+                    }
+                    (committed, None)
                 }
                 CommitJob::Vacuum(mut vacuum, pages) => {
                     (self.store.vacuum(&mut vacuum, pages), Some(vacuum))
@@ -76,7 +85,14 @@ impl CommitThread {
         }
     }
 
-    fn commit(&mut self, batch: Batch) -> Result<Committed, StorageError> {
+    fn commit(
+        &mut self,
+        batch: Batch,
+        checkpoint: Option<CheckpointId>,
+    ) -> Result<Committed, StorageError> {
+        if let Some(id) = checkpoint {
+            self.store.set_checkpoint(id);
+        }
         let started = clock::monotonic();
         let mut prepared = started;
         let committed = self
@@ -87,6 +103,12 @@ impl CommitThread {
         disk.backend_commit_spill_duration.observe(spill);
         let write = (clock::monotonic() - prepared).as_secs_f64();
         disk.backend_commit_write_duration.observe(write);
+        if checkpoint.is_some()
+            && committed.is_ok()
+            && let Err(error) = self.checkpoint_file.activate()
+        {
+            tracing::warn!(%error, "cannot replace the index checkpoint; the next start may take longer");
+        }
         committed
     }
 }

@@ -22,3 +22,10 @@ pub(crate) enum NodeFailure {
         thread: &'static str,
     },
 }
+
+impl NodeFailure {
+    /// Whether the disk has failed, or its data is invalid.
+    pub(crate) fn is_of_data(&self) -> bool {
+        matches!(self, NodeFailure::Storage(_) | NodeFailure::State(_))
+    }
+}

@@ -10,7 +10,7 @@ use consensus::{
 };
 use mvcc::Revision;
 use storage::raft_snapshot::RaftSnapshot;
-use storage::{Batch, Committed, Vacuum};
+use storage::{Batch, CheckpointId, Committed, Vacuum};
 use tokio::sync::oneshot;
 
 use crate::telemetry::trace::{CommittedEntries, Trace};
@@ -74,7 +74,7 @@ pub(crate) enum ApplyInput {
     Install(SnapshotReceived),
     /// Send this snapshot message to its recipient, together with this member's database.
     SendSnapshot(Envelope),
-    /// Wakes the thread because `commit_thread` has finished a job, or `compaction_thread` has finished a step.
+    /// Wakes the thread because `commit_thread` has finished a job, `compaction_thread` a step, or a checkpoint is written.
     Wake,
     /// Commit everything applied so far, and return the committed state.
     Flush(oneshot::Sender<Committed>),
@@ -93,10 +93,16 @@ pub(crate) enum ApplyInput {
 
 /// A job for `commit_thread`. `apply_thread` sends one job at a time.
 pub(crate) enum CommitJob {
-    /// Make these changes durable, once the log is durable up to this index.
-    Commit(Batch, Index),
-    /// Like `Commit`, for a state that is about to be copied.
-    CommitForCopy(Batch, Index),
+    /// Make changes durable.
+    Commit {
+        batch: Batch,
+        /// The log must be durable up to this index first.
+        log_index: Index,
+        /// Whether the state is about to be copied.
+        is_for_copy: bool,
+        /// A new index checkpoint for the database to name.
+        checkpoint: Option<CheckpointId>,
+    },
     /// Continue a vacuum pass with a commit that writes about this many pages.
     Vacuum(Vacuum, u64),
     /// Replace the database by renaming this file, which was received from a leader.

@@ -1,6 +1,7 @@
 //! The threads of a member, and the queues and shared state between them and the API.
 
 pub(crate) mod apply_thread;
+pub(crate) mod checkpoints;
 pub(crate) mod commit_thread;
 pub(crate) mod compaction_report;
 pub(crate) mod compaction_thread;

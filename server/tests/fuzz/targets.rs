@@ -110,6 +110,13 @@ fn messages() -> Vec<FuzzTarget> {
             |bytes| KeyValue::decode(Bytes::copy_from_slice(bytes)).is_ok(),
         ),
         FuzzTarget::new(
+            "a checkpoint of the index",
+            // Revision 5; `a` put at 2 and 5; `ab` put at 3 and deleted at 4; `a` has lease 7.
+            vec![b"holdfast index 1\n\x05\x02\0\x01a\x02\x02\x02\0\x03\0\x02\x01\x01b\0\0\x03\0\x01\x01\0\x07\x01\0\0".to_vec()],
+            |bytes| mvcc::Checkpoint::decode(bytes).is_some(),
+        )
+        .with_nested_messages(),
+        FuzzTarget::new(
             "a change of the members",
             vec![corpus::conf_change().encode().to_vec()],
             |bytes| {

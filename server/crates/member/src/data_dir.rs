@@ -4,10 +4,11 @@
 //! DATA/member/snap/db                     the database
 //! DATA/member/snap/<term>-<index>.snap    raft snapshots
 //! DATA/member/snap/<index>.snap.db        a database received from a leader
+//! DATA/member/index-checkpoint            a cache of the key index
 //! DATA/member/wal/                        the log, or --wal-dir
 //! ```
 //!
-//! All checks run before the directory is modified, with one exception. A database received from a leader replaces the
+//! All checks run before the directory is modified, apart from the cache, with one exception. A database received from a leader replaces the
 //! old database before the checks, because the member cannot start without the received database.
 
 use std::io;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use consensus::{
     ConfState, ConfigurationChange, Entry, HardState, InitialState, NodeId, SnapshotMark,
 };
+use mvcc::{Checkpoint, Revision};
 use state_machine::{
     Command, CommandError, LogPosition, MemberId, StateMachine, StateMachineSettings, schema,
     version_numbers,
@@ -25,6 +27,7 @@ use storage::disk::{Disk, parent_dir};
 use storage::raft_snapshot;
 use storage::{StorageError, Store, wal};
 
+use crate::checkpoint_file::{CheckpointFile, UnusableCheckpoint};
 use crate::snapshot_db;
 use crate::wal_conversion::{
     from_wal_entry, from_wal_state, rebuild_members, to_snapshot_mark, to_wal_entry, to_wal_state,
@@ -116,8 +119,9 @@ pub fn create(
     for dir in dirs.into_iter().chain(log_parent) {
         create_dir_durably(&**disk, dir)?;
     }
-    let store = open_store(disk, paths)?;
-    let machine = open_machine(&store, settings)?;
+    let mut store = open_store(disk, paths)?;
+    store.rescan()?;
+    let machine = open_machine(&store, None, settings)?;
     let hard_state = entries.last().map(|last| HardState {
         term: last.term,
         vote: 0,
@@ -142,7 +146,7 @@ pub fn create(
 
 fn open_store(disk: &Arc<dyn Disk>, paths: &DataDirPaths) -> Result<Store, StorageError> {
     if Store::exists(&**disk, &paths.db)? {
-        Store::open(disk.clone(), &paths.db)
+        Store::resume(disk.clone(), &paths.db)
     } else {
         Store::create(disk.clone(), &paths.db)
     }
@@ -150,9 +154,10 @@ fn open_store(disk: &Arc<dyn Disk>, paths: &DataDirPaths) -> Result<Store, Stora
 
 fn open_machine(
     store: &Store,
+    checkpoint: Option<Checkpoint>,
     settings: StateMachineSettings,
 ) -> Result<StateMachine, DataDirError> {
-    let machine = StateMachine::open(store.committed().clone(), settings);
+    let machine = StateMachine::open_from(store.committed().clone(), checkpoint, settings);
     machine.map_err(|source| DataDirError::Database {
         path: store.path().to_owned(),
         source,
@@ -203,6 +208,8 @@ pub enum StartupNotice<'n> {
     AdoptedSnapshotDb(wal::Index),
     /// The database's members differed from the log's and were corrected.
     CorrectedMembers,
+    /// The index checkpoint was removed, and the whole database is read next.
+    DiscardedCheckpoint(&'n UnusableCheckpoint),
 }
 
 /// The recovered data of an existing member.
@@ -211,6 +218,8 @@ pub struct RecoveredDataDir {
     pub store: Store,
     /// The state in it.
     pub machine: StateMachine,
+    /// The revision of the index checkpoint from which that state was loaded.
+    pub checkpoint: Option<Revision>,
     /// The last raft snapshot, with the configuration at its index.
     pub snapshot: SnapshotMark,
     /// The log after the snapshot, not modified yet.
@@ -276,8 +285,18 @@ pub fn reopen(
         }
         create_dir_durably(&**disk, &paths.snap)?;
     }
-    let store = open_store(disk, paths)?;
-    let mut machine = open_machine(&store, settings)?;
+    let mut store = open_store(disk, paths)?;
+    let file = CheckpointFile::in_dir(disk, &paths.data);
+    let loaded_index = file.load(&store).unwrap_or_else(|why| {
+        notify(&StartupNotice::DiscardedCheckpoint(&why));
+        None
+    });
+    if loaded_index.is_none() {
+        file.discard();
+        store.rescan()?;
+    }
+    let checkpoint = loaded_index.as_ref().map(Checkpoint::revision);
+    let mut machine = open_machine(&store, loaded_index, settings)?;
     let own_id = NodeId(recovered.metadata.node_id.0);
     check_storage_version(paths, &store, &machine, supported)?;
     check_db_matches_wal(paths, &machine, own_id, &snapshot, recovered)?;
@@ -296,6 +315,7 @@ pub fn reopen(
     Ok(RecoveredDataDir {
         store,
         machine,
+        checkpoint,
         snapshot,
         log,
     })

@@ -16,6 +16,7 @@
 //! committed to the database.
 
 mod apply_loop;
+mod checkpoint_file;
 mod data_dir;
 mod disk_monitor;
 mod in_flight;
@@ -31,6 +32,7 @@ pub use apply_loop::{
     AfterCommit, AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, ApplyStartState,
     CompactionAction, CompactionProgress, PendingChange, PendingCommit, ReplacedState,
 };
+pub use checkpoint_file::{CheckpointFile, UnusableCheckpoint};
 pub use data_dir::{
     CreatedDataDir, DataDirError, DataDirPaths, RecoveredDataDir, StartupNotice, create,
     create_dir_durably, reopen,

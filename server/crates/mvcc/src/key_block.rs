@@ -105,11 +105,10 @@ impl KeyBlock {
             self.ends.push(self.prefix);
             return;
         }
-        let shared = shared_length(self.prefix(), key);
-        if shared < self.prefix as usize {
-            self.shorten_prefix(shared);
+        if !key.starts_with(self.prefix()) {
+            self.shorten_prefix(shared_length(self.prefix(), key));
         }
-        let suffix = &key[shared..];
+        let suffix = &key[self.prefix as usize..];
         let at = self.start(slot);
         let old_length = self.bytes.len();
         self.bytes.resize(old_length + suffix.len(), 0);

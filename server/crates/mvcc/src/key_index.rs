@@ -1,5 +1,5 @@
-//! The key index: which keys exist, and the positions of their values in the history. It is kept in memory only and is
-//! rebuilt from the records when the store opens.
+//! The key index: which keys exist, and the positions of their values in the history. It is kept in memory, and is
+//! rebuilt from the records or from a checkpoint when the store opens.
 //!
 //! It is a copy-on-write B+tree: cloning it increments one reference count, and a clone never changes, because shared
 //! nodes are copied before a change. Each parent stores a summary of every subtree, which makes counting cheap:
@@ -237,6 +237,31 @@ impl KeyIndex {
             loader.push(new, new_history(new, record, &mut records));
         }
         *self = loader.finish();
+    }
+
+    /// Adds one record of the file, which must be later than all changes in the index.
+    pub(crate) fn insert(&mut self, key: &[u8], record: IndexRecord) {
+        self.update(key, |_| record);
+    }
+
+    /// Calls `visit` for all keys in order, including deleted ones, until it fails.
+    pub(crate) fn try_for_each<E>(
+        &self,
+        mut visit: impl FnMut(&[u8], &KeyHistory) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (mut nodes, mut key) = (vec![&*self.root], Vec::new());
+        while let Some(node) = nodes.pop() {
+            match node {
+                Node::Inner(inner) => nodes.extend(inner.children.iter().rev().map(|it| &*it.node)),
+                Node::Leaf(leaf) => {
+                    for (slot, history) in leaf.histories.iter().enumerate() {
+                        leaf.keys.key(slot).copy_to(&mut key);
+                        visit(&key, history)?;
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Compacts at most `keys_max` keys at revision `at`, starting at the key `from`. A subtree with nothing to remove
@@ -894,7 +919,7 @@ fn new_history<'a>(
 
 /// Builds a tree of well-filled nodes from keys in ascending order.
 #[derive(Default)]
-struct BulkLoader {
+pub(crate) struct BulkLoader {
     /// The finished leaves, each with the bound that separates it from the previous leaf.
     leaves: Vec<(Vec<u8>, Child)>,
     leaf: Leaf,
@@ -908,13 +933,18 @@ impl BulkLoader {
         len_max * 9 / 10
     }
 
-    fn push(&mut self, key: &[u8], history: KeyHistory) {
+    pub(crate) fn push(&mut self, key: &[u8], history: KeyHistory) {
         let full = self.leaf.histories.len() >= BulkLoader::fill(LEAF_KEYS_MAX)
             || self.leaf.keys.bytes() + key.len() > NODE_KEY_BYTES_MAX;
         if full && !self.leaf.histories.is_empty() {
             self.finish_leaf();
         }
         let slot = self.leaf.keys.len();
+        if slot == 0 {
+            self.leaf
+                .histories
+                .reserve_exact(BulkLoader::fill(LEAF_KEYS_MAX));
+        }
         self.leaf.keys.insert(slot, key);
         self.leaf.histories.push(history);
     }
@@ -935,7 +965,7 @@ impl BulkLoader {
         self.leaves.push((bound, Child::new(Node::Leaf(leaf))));
     }
 
-    fn finish(mut self) -> KeyIndex {
+    pub(crate) fn finish(mut self) -> KeyIndex {
         self.finish_leaf();
         let mut level = self.leaves;
         while level.len() > 1 {

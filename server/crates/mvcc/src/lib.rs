@@ -17,6 +17,7 @@ mod shared_index;
 
 // Reading and writing.
 mod bump;
+mod checkpoint;
 mod compaction;
 mod hash;
 mod recent;
@@ -29,6 +30,7 @@ mod view;
 mod write_txn;
 
 pub use bump::{bump_revision, last_record_revision};
+pub use checkpoint::{Checkpoint, IndexSnapshot, is_checkpoint_stale};
 pub use compaction::{CompactionState, CompactionStep, ScanResult};
 pub use error::{MvccError, ReadError, RevisionError};
 pub use hash::KeyHash;

@@ -295,7 +295,7 @@ fn put_bytes(buffer: &mut BytesMut, field: u8, bytes: &[u8]) -> Span {
     Span::new(start, buffer.len())
 }
 
-fn put_varint(buffer: &mut BytesMut, mut value: u64) {
+pub(crate) fn put_varint(buffer: &mut BytesMut, mut value: u64) {
     while value >= 0x80 {
         buffer.put_u8(value as u8 | 0x80);
         value >>= 7;
@@ -341,7 +341,7 @@ impl Span {
 }
 
 /// The unread rest of a record.
-struct Cursor<'a>(&'a [u8]);
+pub(crate) struct Cursor<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Cursor<'a> {
     /// Skips a whole record that has a key, three varints, a value and an optional lease. Returns `None` if the record
@@ -384,12 +384,12 @@ impl<'a> Cursor<'a> {
     }
 
     #[inline]
-    fn number(&mut self) -> Result<i64, MalformedRecord> {
+    pub(crate) fn number(&mut self) -> Result<i64, MalformedRecord> {
         self.varint().map(u64::cast_signed)
     }
 
     #[inline]
-    fn varint(&mut self) -> Result<u64, MalformedRecord> {
+    pub(crate) fn varint(&mut self) -> Result<u64, MalformedRecord> {
         match self.0.split_first() {
             // Fast path: most lengths and versions fit in one byte.
             Some((byte, rest)) if *byte < 0x80 => {
@@ -418,7 +418,7 @@ impl<'a> Cursor<'a> {
     }
 
     #[inline]
-    fn length_delimited(&mut self) -> Result<&'a [u8], MalformedRecord> {
+    pub(crate) fn length_delimited(&mut self) -> Result<&'a [u8], MalformedRecord> {
         let length = usize::try_from(self.varint()?).ok();
         let parts = length.and_then(|length| self.0.split_at_checked(length));
         let (block, rest) = parts.ok_or(FIELD_TOO_LONG)?;

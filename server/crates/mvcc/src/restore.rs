@@ -14,13 +14,14 @@ use std::thread;
 use bytes::Bytes;
 use storage::{Bucket, key_prefix};
 
+use crate::checkpoint::Checkpoint;
 use crate::compaction::META_BUCKET;
 use crate::error::MvccError;
 use crate::history::KeyChange;
 use crate::key_block::{KEY_BYTES_MAX, shared_length};
 use crate::key_index::{IndexRecord, KeyIndex};
 use crate::record::{LeaseId, MalformedRecord, RecordFields};
-use crate::revision::{ChangePosition, RecordKey, Revision};
+use crate::revision::{ChangePosition, RecordKey, Revision, SUB_MAX, encode_live};
 use crate::state::{KEY_BUCKET, decode_record_key};
 
 /// Number of records in the first chunk: about 20 MiB with keys of usual length.
@@ -40,6 +41,51 @@ pub(crate) struct RestoredHistory {
     pub(crate) last: Revision,
     /// The leases of keys whose newest record is not a tombstone.
     pub(crate) attached: HashMap<Bytes, LeaseId>,
+    /// Size of the records that were read on top of a checkpoint.
+    pub(crate) tail_bytes: u64,
+}
+
+/// Brings a checkpoint up to date with the records after it, and with the compaction at `compacted`.
+pub(crate) fn restore_from(
+    checkpoint: Checkpoint,
+    records: Option<&Bucket>,
+    compacted: Option<Revision>,
+) -> Result<RestoredHistory, MvccError> {
+    let mut restored = RestoredHistory {
+        last: checkpoint.revision(),
+        index: checkpoint.snapshot.index,
+        attached: checkpoint.attached,
+        tail_bytes: 0,
+    };
+    let before = ChangePosition {
+        revision: restored.last,
+        sub: SUB_MAX,
+    };
+    let mut last = Some(before);
+    let tail = records.map(|records| records.range(&encode_live(before)));
+    for entry in tail.transpose()?.into_iter().flatten() {
+        let (stored_key, bytes) = entry?;
+        let at = decode_record_key(&stored_key)?;
+        check_order(last.replace(at.position), at.position)?;
+        let record = decode(at.position, &bytes)?;
+        attach(&mut restored.attached, at, &record);
+        restored.index.insert(record.key, index_record(at, &record));
+        restored.last = at.position.revision;
+        restored.tail_bytes += bytes.len() as u64;
+    }
+    if let Some(at) = compacted {
+        let next = restored.index.compact(b"", at, usize::MAX);
+        assert!(next.is_none(), "the step has no limit");
+    }
+    Ok(restored)
+}
+
+fn index_record(at: RecordKey, fields: &RecordFields<'_>) -> IndexRecord {
+    IndexRecord {
+        change: KeyChange::new(at.position, at.tombstone),
+        created: fields.create_revision,
+        version: fields.version,
+    }
 }
 
 /// Reads all records and builds the index. One thread reads and sorts chunks while another thread merges them; both
@@ -67,6 +113,7 @@ pub(crate) fn restore(records: Option<&Bucket>) -> Result<RestoredHistory, MvccE
             index,
             last,
             attached,
+            tail_bytes: 0,
         })
     })
 }
@@ -163,11 +210,7 @@ impl Chunk {
     fn push(&mut self, at: RecordKey, fields: &RecordFields<'_>) {
         let start = self.offset();
         self.keys.extend_from_slice(fields.key);
-        let record = IndexRecord {
-            change: KeyChange::new(at.position, at.tombstone),
-            created: fields.create_revision,
-            version: fields.version,
-        };
+        let record = index_record(at, fields);
         self.records.push(ChunkRecord {
             start,
             end: self.offset(),

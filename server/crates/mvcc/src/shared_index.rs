@@ -74,6 +74,11 @@ impl SharedIndex {
         self.shared = Arc::new(RwLock::new(index));
     }
 
+    /// A snapshot of the writer's index.
+    pub(crate) fn clone_index(&self) -> KeyIndex {
+        self.read().clone()
+    }
+
     /// Records a new value of `key` at `position`, which must be later than all positions in the index.
     pub(crate) fn put(&mut self, key: &[u8], position: ChangePosition) -> PutOutcome {
         self.write().put(key, position)

@@ -13,12 +13,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use storage::{Batch, Committed};
 
+use crate::checkpoint::{Checkpoint, IndexSnapshot};
 use crate::compaction::{Compaction, FINISHED_MARK, META_BUCKET, SCHEDULED_MARK};
 use crate::error::{MvccError, ReadError};
 use crate::range::{RangeQuery, RangeResult};
 use crate::recent::RecentRecords;
 use crate::record::{KeyValue, LeaseId};
-use crate::restore::{read_mark, restore};
+use crate::restore::{read_mark, restore, restore_from};
 use crate::revision::Revision;
 use crate::shared_index::SharedIndex;
 use crate::state::{KEY_BUCKET, StoreState};
@@ -41,6 +42,8 @@ pub struct Store {
     pub(crate) batch: Batch,
     pub(crate) batches: BatchTracker,
     pub(crate) compaction: Compaction,
+    /// [`Store::written_bytes`] without the current batch.
+    taken_bytes: u64,
 }
 
 /// Tracks the current batch and the batch that is being committed.
@@ -74,6 +77,17 @@ impl Store {
     /// # Errors
     /// When the file cannot be read or contains invalid data.
     pub fn open(committed: Committed) -> Result<OpenedStore, MvccError> {
+        Store::open_from(committed, None)
+    }
+
+    /// Like [`Store::open`], but reads only the records after `checkpoint`, which must [fit](Checkpoint::fits).
+    ///
+    /// # Errors
+    /// When the file cannot be read or contains invalid data.
+    pub fn open_from(
+        committed: Committed,
+        checkpoint: Option<Checkpoint>,
+    ) -> Result<OpenedStore, MvccError> {
         let mut batch = Batch::new();
         let records = committed.bucket(KEY_BUCKET)?;
         let meta = committed.bucket(META_BUCKET)?;
@@ -84,9 +98,12 @@ impl Store {
         }
         let scheduled = read_mark(meta.as_ref(), SCHEDULED_MARK)?;
         let finished = read_mark(meta.as_ref(), FINISHED_MARK)?;
-        let restored = restore(records.as_ref())?;
-        committed.release_resident_pages();
         let compacted = scheduled.max(finished);
+        let restored = match checkpoint {
+            Some(checkpoint) => restore_from(checkpoint, records.as_ref(), compacted)?,
+            None => restore(records.as_ref())?,
+        };
+        committed.release_resident_pages();
         let marks = compacted.unwrap_or(Revision::FIRST);
         let revision = restored.last.max(Revision::FIRST).max(marks);
         let state = StoreState {
@@ -107,6 +124,7 @@ impl Store {
                 in_flight: None,
             },
             compaction: Compaction::resume(scheduled, finished),
+            taken_bytes: restored.tail_bytes,
         };
         Ok(OpenedStore {
             store,
@@ -129,6 +147,20 @@ impl Store {
         View {
             state: Arc::new(self.state.view()),
         }
+    }
+
+    /// The current index, for a checkpoint.
+    pub fn index_snapshot(&self) -> IndexSnapshot {
+        IndexSnapshot {
+            index: self.state.index.clone_index(),
+            revision: self.state.revision,
+        }
+    }
+
+    /// The size of all changes since the checkpoint that the store was opened from, or else since it was opened. It only
+    /// grows.
+    pub fn written_bytes(&self) -> u64 {
+        self.taken_bytes + self.batch.bytes() as u64
     }
 
     /// Begins a write transaction.
@@ -196,6 +228,7 @@ impl Store {
         );
         self.batches.in_flight = Some(self.state.revision);
         self.batches.current += 1;
+        self.taken_bytes = self.written_bytes();
         std::mem::take(&mut self.batch)
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mvcc::{KeyRange, LeaseId, Revision, RevisionEvents, Store, View};
+use mvcc::{Checkpoint, KeyRange, LeaseId, Revision, RevisionEvents, Store, View};
 use serde::{Deserialize, Serialize};
 use storage::{Batch, Committed};
 
@@ -158,6 +158,15 @@ impl StateMachine {
         committed: Committed,
         settings: StateMachineSettings,
     ) -> Result<StateMachine, StateMachineError> {
+        StateMachine::open_from(committed, None, settings)
+    }
+
+    /// Like [`StateMachine::open`]; see [`Store::open_from`].
+    pub fn open_from(
+        committed: Committed,
+        checkpoint: Option<Checkpoint>,
+        settings: StateMachineSettings,
+    ) -> Result<StateMachine, StateMachineError> {
         let applied = read_position(&committed)?;
         let mut members = Members::load(&committed)?;
         members.set_learners_max(settings.learners_max);
@@ -172,7 +181,7 @@ impl StateMachine {
                 missing.push(name);
             }
         }
-        let opened = Store::open(committed)?;
+        let opened = Store::open_from(committed, checkpoint)?;
         for (key, lease) in opened.attached {
             leases.attach(&key, Some(lease));
         }

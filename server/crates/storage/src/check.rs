@@ -8,6 +8,7 @@ use crate::page::{
     BUCKET_FLAG, HEADER_SIZE, META_SIZE, Meta, NOT_PERSISTED, NodeKind, PageHeader, PageKind,
     PageNumber, u64_at,
 };
+use crate::page_map::Trailer;
 use crate::reader::{Committed, DEPTH_MAX, Extent, FileState};
 use crate::recover::find_reachable;
 
@@ -27,6 +28,11 @@ pub struct CheckSummary {
 pub fn check(committed: &Committed) -> Result<CheckSummary, StorageError> {
     let state = &committed.state;
     let reachable = find_reachable(committed)?;
+    let recorded = Trailer::read(state).and_then(|trailer| trailer.reachable(state));
+    if recorded.is_some_and(|recorded| recorded.gaps() != reachable.gaps()) {
+        let reason = "the pages in use differ from the page map that the last commit has recorded";
+        return Err(state.damaged(reason.to_owned()));
+    }
     let free_pages = reachable.gaps().iter().map(|gap| gap.1).sum();
     let mut summary = CheckSummary {
         free_pages,

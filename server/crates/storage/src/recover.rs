@@ -28,6 +28,19 @@ impl ReachablePages {
         reachable
     }
 
+    /// The set of these runs, each a first page and the page after its last. They must end at or below `high_water`.
+    pub(crate) fn from_runs(
+        high_water: PageNumber,
+        runs: &[[u64; 2]],
+        slack: u64,
+    ) -> ReachablePages {
+        let mut reachable = ReachablePages::new(high_water);
+        for page in runs.iter().flat_map(|[first, end]| *first..*end) {
+            reachable.insert(page);
+        }
+        ReachablePages { slack, ..reachable }
+    }
+
     /// Adds a page. Returns false if the page was already in the set.
     fn insert(&mut self, page: u64) -> bool {
         let word = &mut self.words[usize::try_from(page / 64).expect("below the high-water mark")];

@@ -18,8 +18,9 @@ use crate::page::{
     BUCKET_HEADER_SIZE, LeafItem, META_SIZE, Meta, NOT_PERSISTED, PageHeader, PageKind, PageNumber,
     encode_leaf, find_meta, leaf_size,
 };
+use crate::page_map::{CheckpointId, PageMap, Trailer};
 use crate::reader::{Bucket, Committed, FileState};
-use crate::recover::find_reachable;
+use crate::recover::{ReachablePages, find_reachable};
 use crate::rewrite::{
     DirtyNode, FILL_APPENDED, FILL_RANDOM, FillPercent, LeafChange, MergedRoot, PageAllocator,
     Rewriter, rewrite_root,
@@ -71,6 +72,9 @@ pub struct Store {
     /// States that readers may still hold, oldest first.
     readers: Vec<(u64, Weak<FileState>)>,
     free: FreeList,
+    /// While there is a checkpoint, commits also record the pages in use.
+    checkpoint: Option<CheckpointId>,
+    page_map: PageMap,
     failed: bool,
 }
 
@@ -137,16 +141,51 @@ impl Store {
         file.sync().map_err(StorageError::io("sync", path))?;
         rename(&*disk, &temp_path, path)?;
         sync_dir(&*disk, parent_dir(path))?;
-        Store::from_file(disk, path, file)
+        Store::from_file(disk, path, file, false)
     }
 
-    /// Opens an existing file without changing its content. Fails if the file is damaged or locked by another process.
+    /// Opens an existing file without changing its content, and checks all its pages. Fails if the file is damaged or
+    /// locked by another process. The first commit removes the file's checkpoint id.
     pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Store, StorageError> {
+        Store::open_existing(disk, path, false)
+    }
+
+    /// Like [`Store::open`]. But if the last commit had a checkpoint id, the store keeps it, and reads only a few pages.
+    pub fn resume(disk: Arc<dyn Disk>, path: &Path) -> Result<Store, StorageError> {
+        Store::open_existing(disk, path, true)
+    }
+
+    fn open_existing(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        is_resumed: bool,
+    ) -> Result<Store, StorageError> {
         let file = open_file(&*disk, path, OpenMode::Write)?;
         lock_file(&*file, LockKind::Exclusive, path)?;
-        let store = Store::from_file(disk, path, file)?;
+        let store = Store::from_file(disk, path, file, is_resumed)?;
         store.sync_recovered()?;
         Ok(store)
+    }
+
+    /// The checkpoint id that commits pass on.
+    pub fn checkpoint(&self) -> Option<CheckpointId> {
+        self.checkpoint
+    }
+
+    /// Sets the checkpoint id, from the next commit on.
+    pub fn set_checkpoint(&mut self, id: CheckpointId) {
+        self.checkpoint = Some(id);
+    }
+
+    /// Turns a store that was just resumed into one that was opened: checks all pages, and drops the checkpoint id.
+    pub fn rescan(&mut self) -> Result<(), StorageError> {
+        assert!(self.page_map.is_empty(), "there was no commit yet");
+        if self.checkpoint.take().is_some() {
+            let reachable = find_reachable(&self.committed)?;
+            (self.committed, self.free) = with_free_pages(&self.committed, &reachable);
+            self.readers.push(reader_entry(&self.committed));
+        }
+        Ok(())
     }
 
     /// Makes the state found in the file durable before it is used. The previous process may have ended before its
@@ -154,7 +193,7 @@ impl Store {
     /// reach the disk.
     fn sync_recovered(&self) -> Result<(), StorageError> {
         let meta = self.committed.state.meta;
-        match self.write_meta(&meta, META_SIZE) {
+        match self.write_meta(&meta, &meta.encode()[..META_SIZE]) {
             // The disk is full, but the data can still be read, so ignore the error. The next commit either writes a
             // meta page or fails.
             Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {
@@ -171,11 +210,11 @@ impl Store {
             .map_err(StorageError::io("sync", &self.path))
     }
 
-    /// Writes the first `bytes` of a meta page.
-    fn write_meta(&self, meta: &Meta, bytes: usize) -> Result<(), StorageError> {
+    /// Writes `bytes` to the start of the page that `meta` belongs on.
+    fn write_meta(&self, meta: &Meta, bytes: &[u8]) -> Result<(), StorageError> {
         let slot = (meta.transaction % 2) * u64::from(meta.page_size);
         self.file
-            .write_at(&meta.encode()[..bytes], slot)
+            .write_at(bytes, slot)
             .map_err(StorageError::io("write", &self.path))
     }
 
@@ -183,9 +222,13 @@ impl Store {
         disk: Arc<dyn Disk>,
         path: &Path,
         file: Arc<dyn File>,
+        is_resumed: bool,
     ) -> Result<Store, StorageError> {
         let committed = read_newest(&*file, path)?;
-        let (committed, free) = find_free_pages(&committed)?;
+        let trailer = Trailer::read(&committed.state).filter(|_| is_resumed);
+        let recorded = trailer.and_then(|it| it.reachable(&committed.state));
+        let reachable = recorded.map_or_else(|| find_reachable(&committed), Ok)?;
+        let (committed, free) = with_free_pages(&committed, &reachable);
         let file_size = file_size(&*file, path)?;
         let readers = vec![reader_entry(&committed)];
         let path = path.to_owned();
@@ -198,6 +241,8 @@ impl Store {
             committed,
             readers,
             free,
+            checkpoint: trailer.map(|it| it.checkpoint),
+            page_map: PageMap::default(),
             failed: false,
         })
     }
@@ -250,7 +295,10 @@ impl Store {
         vacuum: &mut Vacuum,
         pages_max: u64,
     ) -> Result<Committed, StorageError> {
-        let committed = self.transact(|previous, pages| vacuum.step(previous, pages, pages_max))?;
+        let committed = self.transact(|previous, pages| {
+            pages.is_vacuum = true;
+            vacuum.step(previous, pages, pages_max)
+        })?;
         if self.is_truncation_due(committed.state.meta.high_water.0) {
             vacuum.add_trailing_commit();
         }
@@ -284,8 +332,13 @@ impl Store {
             page_size: u64::from(old.page_size),
             written: BTreeMap::new(),
             slack: 0,
+            flips: Vec::new(),
+            is_vacuum: false,
         };
         let root = prepare(&previous, &mut pages)?;
+        if self.checkpoint.is_some() {
+            pages.record_in(&mut self.page_map);
+        }
         let high_water = pages.high_water;
         let written = std::mem::take(&mut pages.written);
         let slack = previous.state.slack.saturating_add_signed(pages.slack);
@@ -299,7 +352,11 @@ impl Store {
         self.grow(&meta)?;
         self.write_pages(written, u64::from(meta.page_size))?;
         self.sync()?;
-        self.write_meta(&meta, meta.page_size as usize)?;
+        let mut meta_page = meta.encode();
+        if let Some(id) = self.checkpoint {
+            self.page_map.trailer(slack, id).encode_into(&mut meta_page);
+        }
+        self.write_meta(&meta, &meta_page)?;
         self.sync()?;
         self.truncate(old.high_water.0.max(meta.high_water.0))?;
         self.publish(meta, slack)?;
@@ -514,13 +571,12 @@ fn map(file: &dyn File, size: u64, path: &Path) -> Result<Arc<Map>, StorageError
     file.map(reserved).map_err(StorageError::io("map", path))
 }
 
-/// Finds the free pages of a file that was just opened: all pages that the newest tree does not reach.
+/// Derives the free pages of a file that was just opened: all pages that the newest tree does not reach.
 ///
 /// The first commit must not write to these pages, because the other meta page may still refer to them. A free list
 /// stored in the file is ignored, and the pages that store it become free too.
-fn find_free_pages(committed: &Committed) -> Result<(Committed, FreeList), StorageError> {
+fn with_free_pages(committed: &Committed, reachable: &ReachablePages) -> (Committed, FreeList) {
     let state = &committed.state;
-    let reachable = find_reachable(committed)?;
     let mut free = FreeList::default();
     for (first, count) in reachable.gaps() {
         free.defer_free(state.meta.transaction, first, count);
@@ -530,7 +586,7 @@ fn find_free_pages(committed: &Committed) -> Result<(Committed, FreeList), Stora
         slack: reachable.slack,
         ..FileState::clone(state)
     };
-    Ok((Committed::new(state), free))
+    (Committed::new(state), free)
 }
 
 fn reader_entry(committed: &Committed) -> (u64, Weak<FileState>) {
@@ -556,6 +612,34 @@ struct NewPages<'s> {
     written: BTreeMap<PageNumber, Vec<u8>>,
     /// Change in the number of unused bytes in leaves.
     slack: i64,
+    /// The first page of each run that was allocated or released, and the page after its last.
+    flips: Vec<u64>,
+    is_vacuum: bool,
+}
+
+impl NewPages<'_> {
+    /// Adds this commit to the page map, or replaces the map with one that describes the whole new state.
+    fn record_in(&mut self, map: &mut PageMap) {
+        let mut flips = std::mem::take(&mut self.flips);
+        let blocks_truncation = |page: &PageNumber| page.0 >= self.compact_end_page;
+        if map.is_long() || self.is_vacuum && map.pages().iter().any(blocks_truncation) {
+            for page in std::mem::take(map).pages() {
+                self.free_pages(*page, 1);
+            }
+        }
+        if map.is_empty() {
+            let gaps = self.free.gaps().into_iter();
+            flips = gaps
+                .flat_map(|(first, count)| [first.0, first.0 + count])
+                .collect();
+            flips.extend([2, self.high_water]);
+        }
+        map.append(flips, self.page_size as usize, |bytes| {
+            let page = self.allocate(1);
+            self.write(page, bytes);
+            page
+        });
+    }
 }
 
 impl PageAllocator for NewPages<'_> {
@@ -568,12 +652,14 @@ impl PageAllocator for NewPages<'_> {
             PageNumber(first)
         });
         self.free.record_allocation(self.transaction, first);
+        self.flips.extend([first.0, first.0 + count]);
         first
     }
 
     fn allocate_below(&mut self, count: u64, limit: u64) -> Option<PageNumber> {
         let first = self.free.allocate_below(count, limit)?;
         self.free.record_allocation(self.transaction, first);
+        self.flips.extend([first.0, first.0 + count]);
         Some(first)
     }
 
@@ -583,6 +669,7 @@ impl PageAllocator for NewPages<'_> {
 
     fn free_pages(&mut self, first: PageNumber, count: u64) {
         self.free.defer_free(self.transaction, first, count);
+        self.flips.extend([first.0, first.0 + count]);
     }
 
     fn adjust_slack(&mut self, bytes: i64) {

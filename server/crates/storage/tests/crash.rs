@@ -86,6 +86,10 @@ fn run_workload(disk: &SimulatedDisk, seed: u64, run: &mut RunResult) -> Result<
     let mut store = Store::create(shared, Path::new(DB))?;
     store.set_size_steps(SIZE_STEPS);
     for number in 0..COMMITS {
+        // From then until the rewrite, and again after it, commits also write the page map.
+        if number % 7 == 2 {
+            store.set_checkpoint([1; 32]);
+        }
         let mut batch = random_batch(&mut rng, &mut model);
         match number {
             LARGE_PUT_AT => {
@@ -150,7 +154,7 @@ fn recover(found: &SimulatedDisk, run: &RunResult, context: &str) {
         return;
     }
     let disk: Arc<dyn Disk> = Arc::new(found.clone());
-    let mut store = match Store::open(disk, Path::new(DB)) {
+    let mut store = match Store::resume(disk, Path::new(DB)) {
         Ok(store) => store,
         Err(error @ StorageError::Damaged { .. }) => {
             // The creation of the file was interrupted. The member has no log yet and starts from scratch.

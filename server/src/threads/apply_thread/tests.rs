@@ -87,7 +87,11 @@ impl Fixture {
         let consensus = Arc::<ConsensusState>::default();
         // These tests have no log, so no commit waits for it.
         consensus.durable.advance(::consensus::Index(u64::MAX));
+        let checkpoint_file = member::CheckpointFile::in_dir(&shared, &data_paths(&config).data);
+        let (checkpoints, _) =
+            crate::threads::checkpoints::checkpoints(checkpoint_file.clone(), None, inbox.clone());
         let commit_thread = CommitThread {
+            checkpoint_file,
             consensus: consensus.clone(),
             store,
             jobs: jobs_inbox,
@@ -113,6 +117,7 @@ impl Fixture {
             // These tests never compact, so the compaction channels are not connected.
             compaction_steps: sync_channel(1).0,
             compaction_results: channel().1,
+            checkpoints,
             requests: Arc::new(RequestTracker::new(
                 raft,
                 1,

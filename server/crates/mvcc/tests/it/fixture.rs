@@ -1,11 +1,13 @@
 //! A store on a simulated disk, and the tasks of its owner: committing, compacting, restarting.
 
+use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use mvcc::{
-    CompactionState, Event, EventKind, KeyRange, LeaseId, RangeQuery, Revision, Store, View,
+    Checkpoint, CompactionState, Event, EventKind, KeyRange, LeaseId, RangeQuery, Revision, Store,
+    View,
 };
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 
@@ -14,6 +16,9 @@ pub(crate) struct Fixture {
     file: storage::Store,
     pub(crate) store: Store,
     pub(crate) attached: Vec<(Bytes, LeaseId)>,
+    /// The newest checkpoint, and the one that the last commit has named. A restart uses that one if it fits.
+    checkpoint: Option<Vec<u8>>,
+    durable_checkpoint: Option<Vec<u8>>,
 }
 
 const FILE: &str = "/db";
@@ -22,11 +27,19 @@ impl Fixture {
     pub(crate) fn new() -> Fixture {
         let disk = Arc::new(SimulatedDisk::new());
         let file = storage::Store::create(disk.clone(), Path::new(FILE)).unwrap();
-        Fixture::open(disk, file)
+        Fixture::open(disk, file, None)
     }
 
-    fn open(disk: Arc<SimulatedDisk>, file: storage::Store) -> Fixture {
-        let opened = Store::open(file.committed().clone()).unwrap();
+    fn open(
+        disk: Arc<SimulatedDisk>,
+        file: storage::Store,
+        checkpoint: Option<Vec<u8>>,
+    ) -> Fixture {
+        let decoded = checkpoint
+            .as_deref()
+            .map(|bytes| Checkpoint::decode(bytes).unwrap());
+        let decoded = decoded.filter(|it| it.fits(file.committed()).unwrap());
+        let opened = Store::open_from(file.committed().clone(), decoded).unwrap();
         let mut attached = opened.attached;
         attached.sort();
         Fixture {
@@ -34,7 +47,22 @@ impl Fixture {
             file,
             store: opened.store,
             attached,
+            durable_checkpoint: checkpoint.clone(),
+            checkpoint,
         }
+    }
+
+    /// Writes a checkpoint, which takes effect with the next commit.
+    pub(crate) fn write_checkpoint<'k>(
+        &mut self,
+        attached: impl Iterator<Item = (&'k [u8], LeaseId)>,
+    ) {
+        let mut bytes = Vec::new();
+        self.store
+            .index_snapshot()
+            .encode(attached, |piece| bytes.write_all(piece))
+            .unwrap();
+        self.checkpoint = Some(bytes);
     }
 
     /// Commits the current batch.
@@ -45,6 +73,7 @@ impl Fixture {
     /// Commits the current batch and calls `meanwhile` before the commit ends.
     pub(crate) fn commit_around(&mut self, meanwhile: impl FnOnce(&mut Fixture)) {
         let batch = self.store.take_batch();
+        self.durable_checkpoint.clone_from(&self.checkpoint);
         meanwhile(self);
         let committed = self.file.commit(batch).unwrap();
         self.store.batch_committed(committed).unwrap();
@@ -55,7 +84,7 @@ impl Fixture {
         let disk = Arc::new(self.disk.crash(PowerLoss::NothingKept));
         let file = storage::Store::open(disk.clone(), Path::new(FILE)).unwrap();
         storage::check(file.committed()).unwrap();
-        Fixture::open(disk, file)
+        Fixture::open(disk, file, self.durable_checkpoint)
     }
 
     /// Commits and restarts.

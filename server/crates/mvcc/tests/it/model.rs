@@ -57,6 +57,7 @@ enum Step {
     CommitAround(Vec<Operation>),
     Compact { back: i64 },
     CompactSteps { count: usize, entries: usize },
+    Checkpoint,
     Restart,
     Crash,
 }
@@ -390,6 +391,12 @@ fn run(steps: Vec<Step>) {
                     }
                 }
             }
+            Step::Checkpoint => {
+                let pairs = model.maps[model.revision() as usize].iter();
+                let attached = pairs.filter(|(_, pair)| pair.lease != 0);
+                member
+                    .write_checkpoint(attached.map(|(key, pair)| (&key[..], LeaseId(pair.lease))));
+            }
             Step::Restart => {
                 member = member.restart();
                 durable = model.clone();
@@ -575,6 +582,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (-1..10_i64).prop_map(|back| Step::Compact { back }),
         3 => (1..8_usize, 1..12_usize)
             .prop_map(|(count, entries)| Step::CompactSteps { count, entries }),
+        2 => Just(Step::Checkpoint),
         1 => Just(Step::Restart),
         1 => Just(Step::Crash),
     ]
