@@ -145,7 +145,7 @@ checks! {
         question: "Does the database fit in memory?",
         why: "The database is read through the page cache. What does not fit is read from disk, at the disk's speed.",
         measured: "MemTotal of /proc/meminfo.",
-        threshold: "ok: at least 1.75 GiB, which a machine with 2 GiB reports, and at least the quota plus 1 GiB. Warns below. Fails below half the quota.",
+        threshold: "ok: at least 1.75 GiB, which a machine with 2 GiB reports, and at least the quota plus 1 GiB, or plus an eighth if that is more. Warns below. Fails below half the quota.",
         fix: "Add memory, or lower storage.quota.",
         source: ETCD_HARDWARE,
     }
@@ -323,9 +323,9 @@ checks! {
     Quota {
         name: "quota",
         question: "Does the quota fit memory and disk?",
-        why: "A database larger than memory is slow, one larger than half the disk cannot be copied, and one above 8 GiB is slow to start, to back up and to send to new members.",
+        why: "A database larger than memory is slow, one larger than half the disk cannot be copied, and one above 16 GiB is not tested, and slow to back up and to send to new members.",
         measured: "storage.quota against the memory and the size of the data directory's file system.",
-        threshold: "ok: up to 8 GiB. Warns above. Fails above the size of the memory or half the disk.",
+        threshold: "ok: up to 16 GiB. Warns above. Fails above the size of the memory or half the disk.",
         fix: "Lower storage.quota, or add memory or disk space.",
         source: ETCD_HARDWARE,
     }

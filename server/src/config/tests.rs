@@ -337,11 +337,11 @@ const ACCEPTED: &[Accepted] = &[
     ("quota-backend-bytes", "0x10", |c| {
         c.quota = Quota::Bytes(16);
     }),
-    ("quota-backend-bytes", "8589934593", |c| {
-        c.quota = Quota::Bytes((8 << 30) + 1);
+    ("quota-backend-bytes", "17179869185", |c| {
+        c.quota = Quota::Bytes((16 << 30) + 1);
         c.notes.push(Notice::QuotaAboveMaximum {
-            bytes: (8 << 30) + 1,
-            recommended: 8 << 30,
+            bytes: (16 << 30) + 1,
+            recommended: 16 << 30,
         });
     }),
     ("max-request-bytes", "10485761", |c| {

@@ -26,8 +26,8 @@ use crate::auth::{BCRYPT_COSTS, JwtOptions, TokenSetting};
 
 /// etcd's default quota.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
-/// etcd warns about a larger quota, because a database of that size is slow to copy and to open.
-const QUOTA_BYTES_RECOMMENDED_MAX: u64 = 8 << 30;
+/// The supported size of a database; a larger quota causes a warning. etcd warns above 8 GiB.
+const QUOTA_BYTES_RECOMMENDED_MAX: u64 = 16 << 30;
 /// etcd warns about a larger request limit, because one request of that size blocks all others.
 const REQUEST_BYTES_RECOMMENDED_MAX: u64 = 10 << 20;
 /// The maximum election timeout, as in etcd. With a longer timeout, the loss of a leader would amount to an outage.

@@ -15,7 +15,7 @@ use crate::spec::{ByteSize, CheckId, Spec};
 pub(super) const MEMORY_SPARE: ByteSize = ByteSize::from_gib(1);
 /// A machine with 2 GiB reports less, because the firmware and the kernel reserve some.
 const MEMORY_MIN: ByteSize = ByteSize::from_mib(1792);
-const QUOTA_ADVISED_MAX: ByteSize = ByteSize::from_gib(8);
+const QUOTA_ADVISED_MAX: ByteSize = ByteSize::from_gib(16);
 const NOFILE_OK: u64 = 65_536;
 const NOFILE_MIN: u64 = 4_096;
 /// Governors that keep a CPU slow while work is waiting.
@@ -25,14 +25,18 @@ const KERNEL_MIN: (u32, u32) = (4, 19);
 
 pub(super) fn memory(spec: &Spec, measured: &Measurements) -> Finding {
     let id = CheckId::MemoryTotal;
-    let good = MEMORY_MIN.max(spec.quota.plus(MEMORY_SPARE));
+    // The key index and the buffers grow with the database.
+    let spare = MEMORY_SPARE.max(ByteSize::from_bytes(spec.quota.bytes() / 8));
+    let good = MEMORY_MIN.max(spec.quota.plus(spare));
     let threshold = format!(
         "{} ({}), fails below half the quota",
         good.rounded(),
         if good == MEMORY_MIN {
             "a machine with 2 GiB"
-        } else {
+        } else if spare == MEMORY_SPARE {
             "the quota plus 1 GiB"
+        } else {
+            "the quota plus an eighth"
         }
     );
     let Some(memory) = measured.machine.memory else {
@@ -189,7 +193,7 @@ pub(super) fn ports(measured: &Measurements) -> Finding {
 
 pub(super) fn quota(spec: &Spec, measured: &Measurements) -> Finding {
     let id = CheckId::Quota;
-    let threshold = "at most 8 GiB, the size of memory, and half the disk";
+    let threshold = "at most 16 GiB, the size of memory, and half the disk";
     let quota = spec.quota;
     let disk = measured.space.as_ref().ok().map(|space| space.total);
     let (verdict, advice) = if measured.machine.memory.is_some_and(|memory| quota > memory) {
@@ -205,7 +209,7 @@ pub(super) fn quota(spec: &Spec, measured: &Measurements) -> Finding {
     } else if quota > QUOTA_ADVISED_MAX {
         (
             Verdict::Warn,
-            "lower storage.quota: startup, backups and joining members get slower with size",
+            "lower storage.quota: larger databases are not tested, and backups and joining members get slower with size",
         )
     } else {
         (Verdict::Ok, "")

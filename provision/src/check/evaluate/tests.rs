@@ -371,10 +371,17 @@ fn quota_warns_above_8_gib_and_fails_if_too_large_for_memory_or_disk() {
             measured.machine.memory = Some(ByteSize::from_gib(gib));
         }
     };
-    check_with(&quota("8GiB"), id, Verdict::Ok, with(64));
-    check_with(&quota("9GiB"), id, Verdict::Warn, with(64));
+    check_with(&quota("16GiB"), id, Verdict::Ok, with(64));
+    check_with(&quota("17GiB"), id, Verdict::Warn, with(64));
     check_with(&quota("9GiB"), id, Verdict::Fail, with(8));
     check_with(&quota("51GiB"), id, Verdict::Fail, with(64));
+    check_with(
+        &quota("16GiB"),
+        CheckId::MemoryTotal,
+        Verdict::Warn,
+        with(17),
+    );
+    check_with(&quota("16GiB"), CheckId::MemoryTotal, Verdict::Ok, with(18));
 }
 
 #[test]

@@ -130,7 +130,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the database has used {{ $value | humanize }} % of its quota'
           description: 'At 100 % the alarm NOSPACE is raised and all writes fail.'
-          runbook: 'Find the client that fills the database and delete its unneeded keys; provision defrag --plan shows how much space defragmentation reclaims. To raise the limit (at most 8GiB), set storage.quota in provision.toml, then: provision apply.'
+          runbook: 'Find the client that fills the database and delete its unneeded keys; provision defrag --plan shows how much space defragmentation reclaims. To raise the limit (at most 16GiB), set storage.quota in provision.toml, then: provision apply.'
       - alert: etcdExcessiveDatabaseGrowth
         expr: |-
           predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~"kv-.+"}[4h], 4 * 3600)
@@ -201,12 +201,12 @@ groups:
           description: 'The limit is alerts.database_critical in provision.toml, or a share of the quota.'
           runbook: 'Find the client that writes so much. provision status shows size, use and quota; provision defrag --plan shows how much space defragmentation reclaims.'
       - alert: EtcdQuotaAboveSuggestedMax
-        expr: etcd_server_quota_backend_bytes{job=~"kv-.+"} > 8589934592 or etcd_server_quota_backend_bytes{job=~"kv-.+"} < 0
+        expr: etcd_server_quota_backend_bytes{job=~"kv-.+"} > 17179869184 or etcd_server_quota_backend_bytes{job=~"kv-.+"} < 0
         labels: { severity: warning, env: "prod-eu" }
         annotations:
-          summary: '{{ $labels.instance }}: the quota is above 8 GiB, or there is none'
-          description: 'Large databases are slow to start, to recover and to back up.'
-          runbook: 'Set storage.quota in provision.toml to at most "8GiB", then: provision apply.'
+          summary: '{{ $labels.instance }}: the quota is above 16 GiB, or there is none'
+          description: 'Larger databases are not supported: they take long to back up and to send to new members.'
+          runbook: 'Set storage.quota in provision.toml to at most "16GiB", then: provision apply.'
       - alert: EtcdFragmentation
         expr: |-
           1 - etcd_mvcc_db_total_size_in_use_in_bytes{job=~"kv-.+"} / etcd_mvcc_db_total_size_in_bytes{job=~"kv-.+"} > 0.45
