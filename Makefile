@@ -113,9 +113,9 @@ lint: compiler fmt ## Check formatting, clippy and rustdoc; a warning is an erro
 	@$(TIMED) "rustdoc" $(MAKE) doc
 
 .PHONY: bench
-bench: etcd release ## Benchmark against etcd on this machine; prints the table in docs/reference/performance.md
+bench: etcd release ## Benchmark against etcd on this machine; prints the tables in docs/reference/performance.md
 	@cargo build --release -p holdfast-tests --bin bench
-	@$(CARGO_TARGET_DIR)/release/bench --seconds 3
+	@$(CARGO_TARGET_DIR)/release/bench --seconds 3 --keys 2000000 --value-bytes 3950 --chart $(CARGO_TARGET_DIR)/cpu-chart.svg
 
 ##@ Images, hosts and packages
 
@@ -339,9 +339,9 @@ soak: etcd ## Run the power loss, fault injection and random request tests for S
 	    cargo test -p holdfast-tests --test it -- --nocapture random_requests_match_etcd
 
 .PHONY: bench-all
-bench-all: bench ## Also benchmark failovers, large histories and startup with many keys; takes hours
+bench-all: bench ## Also benchmark failovers, large histories and a cluster with 16 GiB; takes hours, and 55 GB of disk
 	@$(CARGO_TARGET_DIR)/release/bench --housekeeping 1024 --keys 1000000 --revisions 5000000 --updates 3600000 \
-	    --cluster 1024 --only nothing
+	    --cluster 1024 --large 1638,16384 --only nothing
 
 ##@ Dependencies
 

@@ -410,9 +410,21 @@ impl Member {
     /// # Panics
     /// If the member is not running.
     pub fn resident_bytes(&self) -> u64 {
+        self.memory_bytes("VmRSS:")
+    }
+
+    /// The member's resident memory in bytes without mapped files: its heap and stacks.
+    ///
+    /// # Panics
+    /// If the member is not running.
+    pub fn anonymous_bytes(&self) -> u64 {
+        self.memory_bytes("RssAnon:")
+    }
+
+    fn memory_bytes(&self, field: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid()));
         let status = status.expect("a running process has a status");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        let line = status.lines().find_map(|line| line.strip_prefix(field));
         let kibibytes: u64 = line
             .and_then(|line| line.trim().strip_suffix(" kB"))
             .and_then(|number| number.parse().ok())

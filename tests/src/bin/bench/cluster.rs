@@ -1,5 +1,5 @@
-//! Clusters of three: calls through the leader, through followers and through all members; the traffic between members
-//! for each put; the write outage after a leader is killed; the time a new member needs to catch up.
+//! Clusters of three: the traffic between members for each put; the write outage after a leader is killed; the time a new
+//! member needs to catch up.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +7,10 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry};
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::tools::EtcdVersion;
 
-use self::TargetMembers::{All, Followers, Leader};
 use crate::calls::Call;
 use crate::housekeeping::fill;
-use crate::measurement::{self, Measurement};
-use crate::{CONNECTIONS_MAX, Options, connections, verify_writes};
+use crate::{CONNECTIONS_MAX, products};
 
 /// The number of leaders killed one after the other.
 const FAILOVERS: usize = 20;
@@ -23,112 +20,21 @@ const VALUE_BYTES: usize = 64 << 10;
 pub(crate) const DEFAULT_TIMING_FLAGS: [&str; 2] =
     ["--heartbeat-interval=100", "--election-timeout=1000"];
 
-/// The members that callers connect to.
-#[derive(Clone, Copy)]
-enum TargetMembers {
-    Leader,
-    Followers,
-    All,
-}
-
-const PUT_256_B: Call = Call::Put { bytes: 256 };
-const PUT_1_KIB: Call = Call::Put { bytes: 1024 };
-
-const LOADS: [(&str, usize, TargetMembers, Call); 8] = [
-    ("3 members: put, one client", 1, All, PUT_256_B),
-    ("3 members: put, 64 in flight", 64, All, PUT_256_B),
-    ("3 members: put 1 KiB, 512", 512, All, PUT_1_KIB),
-    ("3 members: put 1 KiB, 1000", 1000, All, PUT_1_KIB),
-    ("3 members: get, leader, 64", 64, Leader, Call::Get),
-    ("3 members: get, followers, 64", 64, Followers, Call::Get),
-    (
-        "3 members: serializable get, 64",
-        64,
-        All,
-        Call::SerializableGet,
-    ),
-    ("3 members: update (get, txn), 64", 64, All, Call::Update),
-];
-
-/// Measures both products, in alternation.
-pub(crate) async fn run(options: &Options) {
-    let loads = LOADS
-        .iter()
-        .filter(|(name, ..)| name.contains(&options.only));
-    if loads.clone().next().is_none() {
-        return;
-    }
-    let mut clusters = Vec::new();
-    for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_7)] {
-        clusters.push(start(product, &DEFAULT_TIMING_FLAGS).await);
-    }
-    for (name, in_flight, target, call) in loads {
-        let mut measured = [Measurement::default(), Measurement::default()];
-        for round in 0..options.rounds {
-            for turn in 0..clusters.len() {
-                let which = (turn + round) % clusters.len();
-                let (cluster, load) = (&clusters[which], (*in_flight, *target, *call));
-                measure_once(cluster, load, options.seconds, &mut measured[which]).await;
-            }
-        }
-        measurement::print_load(name, &mut measured);
-    }
-}
-
 /// Measures the traffic between members, failovers, and the catch-up of a new member on `mebibytes` MiB.
 pub(crate) async fn run_failover_and_join(mebibytes: u64) {
-    for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_7)] {
-        let mut cluster = start(product, &[]).await;
+    for product in products() {
+        let mut cluster = start(product).await;
         measure_peer_traffic(&cluster).await;
         failover(&mut cluster).await;
         catch_up(&mut cluster, mebibytes).await;
     }
 }
 
-async fn start(product: Product, times: &[&str]) -> Cluster {
+async fn start(product: Product) -> Cluster {
     let flags = ["--quota-backend-bytes", "8589934592", "--log-level", "warn"];
-    let cluster = Cluster::start(&[product; 3], &[&flags, times].concat()).await;
+    let cluster = Cluster::start(&[product; 3], &flags).await;
     Call::prepare(&cluster.leader().await.client()).await;
     cluster
-}
-
-/// Runs each load once, without measuring it.
-pub(crate) async fn run_pgo_training(seconds: u64) {
-    let cluster = start(Product::subject(), &DEFAULT_TIMING_FLAGS).await;
-    for (_, in_flight, target, call) in LOADS {
-        let load = (in_flight, target, call);
-        measure_once(&cluster, load, seconds, &mut Measurement::default()).await;
-    }
-    for member in cluster.members {
-        member.stop();
-    }
-}
-
-async fn measure_once(
-    cluster: &Cluster,
-    (in_flight, target, call): (usize, TargetMembers, Call),
-    seconds: u64,
-    measured: &mut Measurement,
-) {
-    let leader = cluster.leader_index().await;
-    let members = cluster.members.iter().enumerate();
-    let targets = members.filter(|(index, _)| match target {
-        Leader => *index == leader,
-        Followers => *index != leader,
-        All => true,
-    });
-    // A single client connects to the leader.
-    let addresses = match in_flight {
-        1 => connections(&cluster.members[leader], 1),
-        _ => targets
-            .flat_map(|(_, member)| connections(member, in_flight))
-            .collect(),
-    };
-    let mut written = Vec::new();
-    let calls = async |end| call.repeat(&addresses, in_flight, end, &mut written);
-    measured.add(&cluster.members, seconds, calls).await;
-    let follower = &cluster.members[(leader + 1) % cluster.members.len()];
-    verify_writes::check(&follower.client(), written).await;
 }
 
 fn cpu_time(cluster: &Cluster) -> Duration {

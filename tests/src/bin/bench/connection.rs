@@ -4,10 +4,12 @@
 use std::collections::HashMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use foldhash::fast::RandomState;
+use rustls::ClientConfig;
 
 use crate::tls;
 
@@ -45,13 +47,18 @@ pub(crate) trait Caller: Send {
     fn is_streaming(&self) -> bool {
         false
     }
+
+    /// Whether the caller stops before the end of the run.
+    fn is_done(&self) -> bool {
+        false
+    }
 }
 
 /// Where a server listens.
 #[derive(Clone)]
 pub(crate) enum ServerAddress {
     Plain(String),
-    Encrypted(String),
+    Encrypted(String, Arc<ClientConfig>),
 }
 
 trait Socket: Read + Write {}
@@ -94,7 +101,7 @@ pub(crate) fn run<C: Caller>(
             if call.caller.on_response(&call.response[PREFIX_BYTES..]) {
                 latencies.push(now - call.started);
                 call.started = now;
-                if now >= end {
+                if now >= end || call.caller.is_done() {
                     continue;
                 }
             }
@@ -191,12 +198,12 @@ struct Connection {
 
 impl Connection {
     fn open(address: &ServerAddress) -> Connection {
-        let (ServerAddress::Plain(endpoint) | ServerAddress::Encrypted(endpoint)) = address;
+        let (ServerAddress::Plain(endpoint) | ServerAddress::Encrypted(endpoint, _)) = address;
         let socket = TcpStream::connect(endpoint).expect("a connection");
         socket.set_nodelay(true).expect("an option");
         let socket: Box<dyn Socket> = match address {
             ServerAddress::Plain(_) => Box::new(socket),
-            ServerAddress::Encrypted(_) => Box::new(tls::encrypt(socket)),
+            ServerAddress::Encrypted(_, config) => Box::new(tls::encrypt(socket, config)),
         };
         let mut output = PREFACE.to_vec();
         // INITIAL_WINDOW_SIZE

@@ -1,4 +1,4 @@
-//! The latency of clients during compaction, space reclamation and a backup, and the duration of a start. Each phase
+//! The latency of clients during compaction, space reclamation and a backup. Each phase
 //! runs next to the same small load of puts and gets, which is also measured alone first.
 
 use std::sync::Arc;
@@ -54,13 +54,6 @@ pub(crate) async fn run(mebibytes: u64) {
         flags.extend(extra);
         let member = Member::start_on(product, MemberDir::new(), &flags).await;
         measure_phases(&member, mebibytes, automatic).await;
-    }
-}
-
-/// Starts each server with `keys` small keys.
-pub(crate) async fn run_startup(keys: u64) {
-    for product in [Product::Etcd(EtcdVersion::V3_5), Product::subject()] {
-        measure_startup(product, keys).await;
     }
 }
 
@@ -129,35 +122,6 @@ pub(crate) async fn compact_at(client: &Client, revision: i64) {
 async fn is_small(client: &Client) -> bool {
     let status = client.status().await;
     status.db_size <= status.db_size_in_use * 115 / 100
-}
-
-/// Measures the time from a start to the first linearizable read, and the memory that the server uses then.
-#[expect(clippy::print_stdout, reason = "a program that reports figures")]
-#[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-async fn measure_startup(product: Product, keys: u64) {
-    let member = Member::start_on(product, MemberDir::new(), &FLAGS).await;
-    fill(&member.client(), keys, |number| {
-        (format!("key/{number:09}"), vec![b'v'; 100])
-    })
-    .await;
-    let filled = member.resident_bytes();
-    let size = member.client().status().await.db_size;
-    let dir = member.stop();
-    let start = Instant::now();
-    let member = Member::start_on(product, dir, &FLAGS).await;
-    assert!(
-        member.client().is_serving().await,
-        "a linearizable read succeeds"
-    );
-    let took = start.elapsed();
-    println!(
-        "{:<14} start with {keys} keys: {:.2} s to the first read; resident {} MiB (before the restart {} MiB); file {} MiB",
-        format!("{product:?}"),
-        took.as_secs_f64(),
-        member.resident_bytes() >> 20,
-        filled >> 20,
-        size >> 20,
-    );
 }
 
 /// Puts `keys` pairs and retries rejected puts.

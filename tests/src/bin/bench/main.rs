@@ -6,21 +6,28 @@
 //!     make bench                                      # the table of docs/reference/performance.md
 //!     cargo run --release -p holdfast-tests --bin bench -- --help
 
+mod bulk;
 mod calls;
+mod chart;
 mod cluster;
 mod connection;
+mod deployed;
 mod fan_out;
 mod history;
 mod housekeeping;
+mod large;
 mod measurement;
 mod noisy_neighbour;
 mod prefixes;
 mod slow_disks;
+mod startup;
 mod tls;
 mod verify_writes;
 
+use std::path::PathBuf;
+
 use clap::Parser as _;
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 
@@ -29,6 +36,7 @@ use crate::connection::ServerAddress;
 use crate::fan_out::FanOut;
 use crate::measurement::Measurement;
 use crate::prefixes::WatchLayout;
+use crate::tls::Certificates;
 
 /// Calls share at most this many connections, as in real clients.
 const CONNECTIONS_MAX: usize = 4;
@@ -84,11 +92,7 @@ const LOADS: [Load; 20] = [
     Load::Prefixes(
         "puts to 200 watched prefixes, 64",
         64,
-        WatchLayout {
-            prefixes: 200,
-            streams: 1,
-            value_bytes: 256,
-        },
+        WatchLayout::ONE_PREFIX_EACH,
     ),
 ];
 
@@ -116,6 +120,15 @@ struct Options {
     /// Measure a start with this many keys
     #[arg(long, value_name = "N", default_value_t = 0)]
     keys: u64,
+    /// Size of the values of those keys
+    #[arg(long, value_name = "BYTES", default_value_t = 100)]
+    value_bytes: usize,
+    /// Fill, back up, restart, extend and compact a cluster with a database of this many MiB; needs three times that on disk
+    #[arg(long, value_name = "MIB", value_delimiter = ',')]
+    large: Vec<u64>,
+    /// Draw the CPU time saved on three members to this SVG file
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
     /// Measure the compaction of this many revisions
     #[arg(long, value_name = "N", default_value_t = 0)]
     revisions: u64,
@@ -132,27 +145,50 @@ async fn main() {
     let options = Options::parse();
     if options.rehearse {
         run_pgo_training(options.seconds).await;
-        cluster::run_pgo_training(options.seconds).await;
+        deployed::run_pgo_training(options.seconds).await;
         return;
+    }
+    measurement::print_command();
+    deployed::run(&options).await;
+    if options.keys > 0 {
+        startup::run(options.keys, options.value_bytes).await;
+    }
+    compare_single_members(&options).await;
+    noisy_neighbour::run(&options).await;
+    slow_disks::run(&options).await;
+    for mebibytes in &options.large {
+        large::run(*mebibytes).await;
     }
     if options.housekeeping > 0 {
         housekeeping::run(options.housekeeping).await;
     }
-    if options.keys > 0 {
-        housekeeping::run_startup(options.keys).await;
-    }
     if options.revisions > 0 || options.updates > 0 {
         history::run(options.revisions, options.updates).await;
     }
-    let mut members = Vec::new();
-    for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_7)] {
-        members.push(start(product).await);
+    if options.cluster > 0 {
+        cluster::run_failover_and_join(options.cluster).await;
     }
-    measurement::print_header("etcd 3.7");
-    for load in LOADS
-        .iter()
-        .filter(|load| load.name().contains(&options.only))
-    {
+}
+
+/// The servers that are compared.
+fn products() -> [Product; 2] {
+    [Product::subject(), Product::Etcd(EtcdVersion::V3_7)]
+}
+
+async fn compare_single_members(options: &Options) {
+    let loads = LOADS.iter();
+    let loads: Vec<_> = loads
+        .filter(|load| format!("1 member: {}", load.name()).contains(&options.only))
+        .collect();
+    if loads.is_empty() {
+        return;
+    }
+    let (certificates, mut members) = (Certificates::generate(), Vec::new());
+    for product in products() {
+        members.push(start(product, &certificates).await);
+    }
+    measurement::print_header("1 member");
+    for load in loads {
         let mut measured = [Measurement::default(), Measurement::default()];
         for round in 0..options.rounds {
             for turn in 0..members.len() {
@@ -163,23 +199,13 @@ async fn main() {
         }
         measurement::print_load(load.name(), &mut measured);
     }
-    drop(members);
-    cluster::run(&options).await;
-    noisy_neighbour::run(&options).await;
-    slow_disks::run(&options).await;
-    if options.cluster > 0 {
-        cluster::run_failover_and_join(options.cluster).await;
-    }
 }
 
 /// Starts a member, and returns it with the address of its TLS listener.
-async fn start(product: Product) -> (Member, String) {
+async fn start(product: Product, certificates: &Certificates) -> (Member, ServerAddress) {
     let flags = ["--quota-backend-bytes", "8589934592", "--log-level", "warn"];
-    let mut member = Member::spawn(product, MemberDir::new(), &flags);
-    let encrypted = format!("127.0.0.1:{}", free_port());
-    let both = format!("{},https://{encrypted}", member.url());
-    let flags = member.flags_with(&["--auto-tls", "--listen-client-urls", &both]);
-    member.restart_with(MemberDir::new(), flags);
+    let mut member = Member::start_on(product, MemberDir::new(), &flags).await;
+    let encrypted = certificates.add_listener(&mut member);
     member.wait_until_ready().await;
     Call::prepare(&member.client()).await;
     (member, encrypted)
@@ -187,7 +213,8 @@ async fn start(product: Product) -> (Member, String) {
 
 /// Runs each load once, without measuring it.
 async fn run_pgo_training(seconds: u64) {
-    let subject = start(Product::subject()).await;
+    let certificates = Certificates::generate();
+    let subject = start(Product::subject(), &certificates).await;
     for load in &LOADS {
         run(load, &subject, seconds, &mut Measurement::default()).await;
     }
@@ -208,7 +235,7 @@ impl Load {
 
 async fn run(
     load: &Load,
-    (member, encrypted): &(Member, String),
+    (member, encrypted): &(Member, ServerAddress),
     seconds: u64,
     measured: &mut Measurement,
 ) {
@@ -217,12 +244,12 @@ async fn run(
         Load::Calls(_, in_flight, call) | Load::Encrypted(_, in_flight, call) => {
             let mut addresses = connections(member, in_flight);
             if matches!(load, Load::Encrypted(..)) {
-                addresses.fill(ServerAddress::Encrypted(encrypted.clone()));
+                addresses.fill(encrypted.clone());
             }
             let mut written = Vec::new();
             let calls = async |end| call.repeat(&addresses, in_flight, end, &mut written);
             measured.add(members, seconds, calls).await;
-            verify_writes::check(&member.client(), written).await;
+            verify_writes::check(&member.client(), "", written).await;
         }
         Load::Prefixes(_, in_flight, watched) => {
             let addresses = connections(member, in_flight);

@@ -16,8 +16,6 @@ pub(crate) struct Measurement {
     server_time: Duration,
     /// The CPU time that this client used.
     client_time: Duration,
-    /// The server's resident memory at the end, in bytes.
-    resident: u64,
 }
 
 impl Measurement {
@@ -37,7 +35,6 @@ impl Measurement {
         self.server_time += servers() - servers_before;
         self.client_time += client() - client_before;
         self.latencies.extend(latencies);
-        self.resident = members.iter().map(Member::resident_bytes).sum();
     }
 
     fn rate(&self) -> f64 {
@@ -52,10 +49,6 @@ impl Measurement {
         time.as_secs_f64() * 1e6 / self.latencies.len() as f64
     }
 
-    fn resident_mebibytes(&self) -> f64 {
-        self.resident as f64 / f64::from(1 << 20)
-    }
-
     fn percentile(&self, percent: usize) -> f64 {
         percentile(&self.latencies, percent)
     }
@@ -68,19 +61,21 @@ pub(crate) fn percentile(latencies: &[Duration], percent: usize) -> f64 {
     found.map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
 }
 
-/// Prints the head of a table in Markdown, after the command and the hardware.
+/// Prints the command and the hardware.
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
-pub(crate) fn print_header(etcd: &str) {
+pub(crate) fn print_command() {
     let command: Vec<String> = std::env::args().skip(1).collect();
+    let command = format!("target/release/bench {}", command.join(" "));
+    println!("`{}` on {}:", command.trim_end(), hardware());
+}
+
+/// Prints the head of a table in Markdown.
+#[expect(clippy::print_stdout, reason = "a program that reports figures")]
+pub(crate) fn print_header(title: &str) {
     println!(
-        "`{}` on {}:\n",
-        format!("target/release/bench {}", command.join(" ")).trim_end(),
-        hardware()
+        "\n| {title} | CPU saved | CPU µs/call | etcd | calls/s | etcd | p50 ms | etcd | p99 ms | etcd | client µs |"
     );
-    println!(
-        "| load | calls/s | {etcd} | CPU µs/call | {etcd} | CPU saved | p50 ms | {etcd} | p99 ms | {etcd} | MiB | {etcd} | client µs |"
-    );
-    println!("|---|{}", "--:|".repeat(12));
+    println!("|---|{}", "--:|".repeat(10));
 }
 
 /// Describes the hardware, such as "2 x Intel Xeon, 23 GiB of memory".
@@ -101,26 +96,25 @@ fn hardware() -> String {
     )
 }
 
-/// Prints a table row with holdfast first; the ratio is etcd's CPU time divided by holdfast's.
+/// Prints a table row with holdfast first. Returns etcd's CPU time divided by holdfast's.
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
-pub(crate) fn print_load(name: &str, measured: &mut [Measurement; 2]) {
+pub(crate) fn print_load(name: &str, measured: &mut [Measurement; 2]) -> f64 {
     for server in measured.iter_mut() {
         server.latencies.sort_unstable();
     }
     let [ours, theirs] = measured;
+    let ratio = theirs.server_microseconds() / ours.server_microseconds();
     println!(
-        "| {name} | {:.0} | {:.0} | {:.1} | {:.1} | **{:.1}x** | {:.2} | {:.2} | {:.2} | {:.2} | {:.0} | {:.0} | {:.1} |",
-        ours.rate(),
-        theirs.rate(),
+        "| {name} | **{ratio:.1}x** | {:.1} | {:.1} | {:.0} | {:.0} | {:.2} | {:.2} | {:.2} | {:.2} | {:.1} |",
         ours.server_microseconds(),
         theirs.server_microseconds(),
-        theirs.server_microseconds() / ours.server_microseconds(),
+        ours.rate(),
+        theirs.rate(),
         ours.percentile(50),
         theirs.percentile(50),
         ours.percentile(99),
         theirs.percentile(99),
-        ours.resident_mebibytes(),
-        theirs.resident_mebibytes(),
         ours.microseconds_each(ours.client_time),
     );
+    ratio
 }

@@ -24,6 +24,14 @@ pub(crate) struct WatchLayout {
     pub(crate) value_bytes: usize,
 }
 
+impl WatchLayout {
+    pub(crate) const ONE_PREFIX_EACH: WatchLayout = WatchLayout {
+        prefixes: WATCHES,
+        streams: 1,
+        value_bytes: 256,
+    };
+}
+
 /// Puts with `in_flight` callers until `end`, while the watches are spread over one connection per address. Returns the
 /// latency from the start of each put to each of its events.
 ///

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use proto::etcdserverpb::RangeRequest;
 use proto::mvccpb::KeyValue;
@@ -35,14 +36,15 @@ pub(crate) fn key((prefix, number): (&str, u64)) -> Bytes {
     [prefix.as_bytes(), &digits].concat().into()
 }
 
-/// Reads back the keys of these writes, which were acknowledged with these revisions.
+/// Reads back the keys of these writes, which were acknowledged with these revisions. `token` may be empty.
 ///
 /// # Panics
 /// If a write was lost.
-pub(crate) async fn check(client: &Client, written: Vec<(i64, Write)>) {
+pub(crate) async fn check(client: &Client, token: &str, written: Vec<(i64, Write)>) {
     let mut unverified = UnverifiedWrites::new(written);
     while let Some(request) = unverified.next_page() {
-        unverified.verify_page(&client.range(request).await.expect("a range").kvs);
+        let page = client.kv.clone().range(with_token(request, token)).await;
+        unverified.verify_page(&page.expect("a range").into_inner().kvs);
     }
 }
 
