@@ -100,10 +100,15 @@ test: ready-short ## Run the short tests and a host in a container; lists those 
 	@BRIEF=yes $(TIMED) "a host in a container" provision/tests/prepare-container target/container $(MAKE) BUILD=debug test-host
 	@tests/tools/skip --report
 
+# $(call while-building-suites,COMMAND) uses the time in which tests wait. A failed build is repeated, and reported, before
+# the suites run.
+while-building-suites = nice -n 19 $(MAKE) suites robustness >target/prepare/suites.log 2>&1 & \
+    status=0; $(1) || status=$$?; wait; exit $$status
+
 .PHONY: test-all
 test-all: ready ## Run the remaining tests: long tests, hosts, images, selected etcd and Kubernetes suites
-	@$(TIMED) "long tests" tests/tools/run-tests long
-	@$(TIMED) "images and other hosts" $(MAKE) BUILD=debug test-hosts-and-build-suites
+	@$(call while-building-suites,$(TIMED) "long tests" tests/tools/run-tests long && \
+	    $(TIMED) "images and other hosts" $(MAKE) BUILD=debug test-hosts)
 	@$(TIMED) "suites of etcd and Kubernetes" $(MAKE) test-selected-suites
 	@$(TIMED) "robustness suite of etcd" $(MAKE) test-selected-robustness
 
@@ -181,11 +186,9 @@ test-reproducible: image ## Bake the single-node image and its base again, and c
 test-hosts: deps etcd programs ## Test the single-node image, hosts and clusters in containers, and the packages
 	@$(MAKE) --jobs=3 test-baked test-clusters test-deploy test-adoption test-cuts test-other-host test-deb test-container
 
-# Uses the time in which the host tests wait. A failed build is repeated, and reported, before the suites run.
 .PHONY: test-hosts-and-build-suites
 test-hosts-and-build-suites:
-	@nice -n 19 $(MAKE) suites robustness >target/prepare/suites.log 2>&1 & \
-	    status=0; $(MAKE) test-hosts || status=$$?; wait; exit $$status
+	@$(call while-building-suites,$(MAKE) test-hosts)
 
 .PHONY: test-baked
 test-baked:
