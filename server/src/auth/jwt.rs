@@ -171,6 +171,8 @@ impl JwtTokens {
     fn verify(&self, token: &str) -> Result<Identity, InvalidToken> {
         let mut validation = Validation::new(self.algorithm);
         validation.leeway = 0;
+        // A token expires at `exp`. The library would accept it until the end of that second.
+        validation.reject_tokens_expiring_in_less_than = 1;
         validation.validate_aud = false;
         validation.validate_nbf = true;
         let read = jsonwebtoken::decode::<ReceivedClaims>(token, &self.verifying_key, &validation);
@@ -313,6 +315,7 @@ mod tests {
             json!([1]),
             json!({"username": "u", "revision": 7}),
             json!({"username": "u", "revision": 7, "exp": past}),
+            json!({"username": "u", "revision": 7, "exp": now}),
             json!({"username": "u", "revision": 7, "exp": later, "nbf": later}),
             json!({"username": 1, "revision": 7, "exp": later}),
             json!({"username": "u", "revision": "7", "exp": later}),
