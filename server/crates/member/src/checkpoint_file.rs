@@ -25,7 +25,7 @@ const ID_BYTES: u64 = size_of::<CheckpointId>() as u64;
 #[derive(Debug, thiserror::Error)]
 pub enum UnusableCheckpoint {
     /// The meta page names no checkpoint.
-    #[error("another program has written or replaced the database")]
+    #[error("another program has written the database, or a snapshot has replaced it")]
     NotNamed,
     /// No file ends with the hash in the meta page.
     #[error("it is missing, truncated, or belongs to another database")]

@@ -25,8 +25,8 @@ const ADVICE: &str =
 /// Verify every page, record and checksum of a stopped member's data. Exits with 0 and a summary if there is no damage,
 /// otherwise with 3 and the first damage. It is read-only.
 ///
-/// Values have no checksum in the database file, which has etcd's format. To verify them, compare `holdfast hashkv`
-/// with other members or an earlier result.
+/// Keys and values have no checksum in the database file, which has etcd's format. To verify them, compare
+/// `holdfast hashkv` with other members or an earlier result.
 #[derive(Parser)]
 #[command(name = "holdfast check", disable_version_flag = true)]
 struct Arguments {
