@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use nix::sys::stat::{Mode, umask};
 
 use crate::commands::shared::arguments::{
     ApplyArguments, BootstrapArguments, GlobalArguments, JoinArguments, MembersArguments,
@@ -111,6 +112,23 @@ enum Command {
     Man(host::manual::ManArguments),
 }
 
+impl Command {
+    /// Whether the command's files belong to the caller rather than to the host, so that the caller's umask applies.
+    fn writes_for_caller(&self) -> bool {
+        matches!(
+            self,
+            Command::InitConfig(_)
+                | Command::Deploy(_)
+                | Command::Seeds(_)
+                | Command::Report(_)
+                | Command::Pki(pki::PkiCommand::Issue(_))
+                | Command::Image(_)
+                | Command::Package(_)
+                | Command::Man(_)
+        )
+    }
+}
+
 /// The whole command line, for completions and manual pages.
 pub(crate) fn definition() -> clap::Command {
     CommandLine::command()
@@ -123,6 +141,11 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Ok(line) => line,
         Err(error) => return print_clap_error(&error),
     };
+    if nix::unistd::geteuid().is_root() && !line.command.writes_for_caller() {
+        // The service user must be able to use what root and its child processes create, also on a host with umask 027.
+        // Private files get their mode explicitly.
+        umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    }
     let output = Output::from_process(line.global.json);
     let global = &line.global;
     let result = match &line.command {

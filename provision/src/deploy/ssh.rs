@@ -240,7 +240,7 @@ fn forward_lines(
 fn remote_command(use_sudo: bool, script: &str, arguments: &[&str]) -> String {
     let lines: Vec<&str> = script.lines().map(str::trim).collect();
     let script = format!(
-        "echo; echo {MARKER}; set -eu; cd /; export LC_ALL=C PATH=/usr/sbin:/usr/bin:/sbin:/bin; {}",
+        "echo; echo {MARKER}; set -eu; umask 022; cd /; export LC_ALL=C PATH=/usr/sbin:/usr/bin:/sbin:/bin; {}",
         lines.join(" ")
     );
     let words = ["sh", "-c", &script, "sh"].into_iter();

@@ -2,6 +2,8 @@
 //! version is stored separately, and a drop-in of the unit selects that version. The previous binary therefore stays
 //! available for a rollback, even on hosts with a read-only `/usr`.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::{ChildCommand, HostError, Ownership, file_error, replace_file, sync_parent, systemd};
@@ -68,14 +70,17 @@ impl ServerBinary {
     /// # Errors
     /// When the copy cannot be written or does not run.
     pub(crate) fn store_copy(&self) -> Result<ServerBinary, HostError> {
+        let dir = Path::new(paths::PROGRAMS_DIR);
+        std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
+        // Earlier releases applied the caller's umask, which could lock the service user out.
+        std::fs::set_permissions(dir, Permissions::from_mode(0o755))
+            .map_err(file_error("set the mode of", dir.display()))?;
         let to = self.stored_path();
         if let Ok(kept) = ServerBinary::from_path(&to)
             && kept.hash == self.hash
         {
             return Ok(kept);
         }
-        let dir = Path::new(paths::PROGRAMS_DIR);
-        std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
         let content = std::fs::read(&self.path).map_err(file_error("read", self.path.display()))?;
         let ownership = Ownership {
             ids: Some((0, 0)),
