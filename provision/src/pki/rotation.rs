@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::probe::{self, ProbeError};
 use super::renewal::renew;
 use super::{CertDir, CertificateAuthority, CertificateSpec, PkiError, cert_dir, common_name};
+use crate::member::{MemberAddress, MemberClient, PeerMember};
 use crate::spec::{HttpUrl, LeafRole, Spec, TimeSpan};
 
 /// Validity of a certificate that is only used to test a member.
@@ -103,7 +104,7 @@ pub(crate) fn advance_rotation(
             let (old, new) = (dir.authority()?, dir.authority_named("next")?);
             let both = format!("{}{}", new.pem(), old.pem());
             publish_bundle(dir, &both)?;
-            let pending = failing_members(dir, spec, now, |url, role| {
+            let pending = failing_members(spec, |url, role| {
                 let config = probe_config(&new, role, &both, now)?;
                 probe_version(url, config).map_err(|error| error.to_string())
             })?;
@@ -118,7 +119,7 @@ pub(crate) fn advance_rotation(
         RotationPhase::LeavesReissued => {
             reissue(dir, spec, host, now)?;
             let new = dir.authority()?;
-            let pending = failing_members(dir, spec, now, |url, role| {
+            let pending = failing_members(spec, |url, role| {
                 let config = probe_config(&new, role, new.pem(), now)?;
                 probe_version(url, config).map_err(|error| error.to_string())
             })?;
@@ -136,7 +137,7 @@ pub(crate) fn advance_rotation(
             // interrupted during cleanup.
             if dir.authority_path("old.key").exists() {
                 let old = dir.authority_named("old")?;
-                let pending = failing_members(dir, spec, now, |url, role| {
+                let pending = failing_members(spec, |url, role| {
                     let config = probe_config(&old, role, new.pem(), now)?;
                     match probe_version(url, config) {
                         Err(ProbeError::Refused(_)) => Ok(()),
@@ -226,13 +227,11 @@ fn probe_version(url: &HttpUrl, config: Arc<ClientConfig>) -> Result<(), ProbeEr
 
 /// The members that fail `check` at one of their addresses, with the reason.
 fn failing_members(
-    dir: &CertDir,
     spec: &Spec,
-    now: u64,
     check: impl Fn(&HttpUrl, LeafRole) -> Result<(), String>,
 ) -> Result<Vec<String>, PkiError> {
     let mut failing = Vec::new();
-    for member in members(dir, spec, now)? {
+    for member in members(spec)? {
         let urls = [
             (LeafRole::Client, &member.client_urls),
             (LeafRole::Peer, &member.peer_urls),
@@ -259,37 +258,13 @@ fn failing_members(
     Ok(failing)
 }
 
-/// A member in the response of the JSON gateway.
-#[derive(Debug, Deserialize)]
-struct Member {
-    #[serde(default)]
-    name: String,
-    #[serde(default, rename = "peerURLs")]
-    peer_urls: Vec<String>,
-    #[serde(default, rename = "clientURLs")]
-    client_urls: Vec<String>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Members {
-    members: Vec<Member>,
-}
-
 /// Requests the list of members from this host's member.
-fn members(dir: &CertDir, spec: &Spec, now: u64) -> Result<Vec<Member>, PkiError> {
-    let list_error = |why: String| {
-        PkiError::Refused(format!(
-            "this host's member did not return the list of members: {why}"
-        ))
-    };
-    let bundle = cert_dir::read(&dir.bundle_path())?.unwrap_or_default();
-    let config =
-        probe_config(&dir.authority()?, LeafRole::Client, &bundle, now).map_err(list_error)?;
-    let url = spec.local_client();
-    let request = (&Method::POST, "/v3/cluster/member/list", "{}");
-    let response = probe::send_request(&url, config, request)
-        .map_err(|error| list_error(format!("{url}: {error}")))?;
-    let members: Members =
-        serde_json::from_str(&response).map_err(|error| list_error(format!("{url}: {error}")))?;
-    Ok(members.members)
+fn members(spec: &Spec) -> Result<Vec<PeerMember>, PkiError> {
+    MemberClient::connect(&MemberAddress::local(spec))
+        .and_then(|mut client| client.members())
+        .map_err(|error| {
+            PkiError::Refused(format!(
+                "this host's member did not return the list of members: {error}"
+            ))
+        })
 }
