@@ -204,6 +204,7 @@ struct InitConfig<'a> {
     operations_per_txn_max: u64,
     log_level: String,
     log_format: String,
+    rolling_pause: TimeSpan,
     defrag: &'a Defrag,
     backup: &'a Backup,
     drill: &'a Drill,
@@ -445,7 +446,7 @@ pub(super) fn defrag_service(spec: &Spec) -> Result<String, RenderError> {
 
 /// The time limit for defragmenting all members. A single host defragments them one after the other.
 fn defrag_timeout(spec: &Spec) -> TimeSpan {
-    let each = spec.defrag.timeout.plus(spec.defrag.settle);
+    let each = spec.defrag.timeout.plus(spec.rolling_pause);
     (0..MEMBERS_MAX).fold(UNIT_GRACE, |limit, _| limit.plus(each))
 }
 
@@ -537,6 +538,7 @@ pub(crate) fn init_config(profile: Profile) -> Result<String, RenderError> {
         operations_per_txn_max: spec.operations_per_txn_max,
         log_level: spec.log_level.to_string(),
         log_format: spec.log_format.to_string(),
+        rolling_pause: spec.rolling_pause,
         defrag: &spec.defrag,
         backup: &spec.backup,
         drill: &spec.drill,

@@ -106,6 +106,22 @@ mod tests {
     }
 
     #[test]
+    fn rolling_pause_overrides_defrag_settle_in_any_layer() {
+        let check = |below: &str, above: &str, seconds: u64| {
+            let layers = [layer("below", below), layer("above", above)];
+            let (spec, _) = parse_layers(&layers, None).expect("valid");
+            assert_eq!(spec.rolling_pause.as_duration().as_secs(), seconds);
+        };
+        let (pause, settle) = ("rolling.pause = '2s'", "defrag.settle = '5s'");
+        let generated = crate::render::init_config(Profile::Prod).expect("rendered");
+        check(&generated, "", 36);
+        check(&generated, pause, 2);
+        check(&generated, settle, 5);
+        check(settle, pause, 2);
+        check(pause, settle, 2);
+    }
+
+    #[test]
     fn later_layers_override_keys_and_origins_are_tracked() {
         let layers = [
             layer(

@@ -85,6 +85,8 @@ pub(crate) struct RawSpec {
     #[serde(default)]
     pub(crate) log: RawLog,
     #[serde(default)]
+    pub(crate) rolling: RawRolling,
+    #[serde(default)]
     pub(crate) defrag: RawDefrag,
     #[serde(default)]
     pub(crate) backup: RawBackup,
@@ -167,6 +169,12 @@ pub(crate) struct RawLog {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
+pub(crate) struct RawRolling {
+    pub(crate) pause: Option<TimeSpan>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct RawDefrag {
     pub(crate) enabled: Option<bool>,
     pub(crate) on_calendar: Option<Calendar>,
@@ -176,6 +184,7 @@ pub(crate) struct RawDefrag {
     pub(crate) min_free: Option<ByteSize>,
     pub(crate) min_interval: Option<TimeSpan>,
     pub(crate) max_pause: Option<TimeSpan>,
+    /// The former name of `rolling.pause`.
     pub(crate) settle: Option<TimeSpan>,
     pub(crate) timeout: Option<Spanned<TimeSpan>>,
 }

@@ -97,6 +97,8 @@ pub(crate) struct Spec {
     pub(crate) operations_per_txn_max: u64,
     pub(crate) log_level: LogLevel,
     pub(crate) log_format: LogFormat,
+    /// The pause between two members in a rolling operation.
+    pub(crate) rolling_pause: TimeSpan,
     pub(crate) defrag: Defrag,
     pub(crate) backup: Backup,
     pub(crate) drill: Drill,
@@ -178,8 +180,6 @@ pub(crate) struct Defrag {
     pub(crate) min_interval: TimeSpan,
     /// The timer does not defragment if the server is expected to pause for longer than this.
     pub(crate) max_pause: TimeSpan,
-    /// The delay between defragmenting one member of a cluster and the next.
-    pub(crate) settle: TimeSpan,
     pub(crate) timeout: TimeSpan,
 }
 
@@ -301,6 +301,8 @@ impl Spec {
         let (quota, compaction, snapshot_count) = check_storage(&raw.storage, validator);
         let (heartbeat, election) = check_timing(&raw.timing, validator);
         let (request_max, operations_per_txn_max) = check_limits(&raw.limits, validator);
+        // The new name wins, because files from earlier releases spell out the default under the former one.
+        let rolling_pause = raw.rolling.pause.or(raw.defrag.settle);
         let defrag = check_defrag(&raw.defrag, validator);
         let backup = check_backup(&raw.backup, &data_dir, validator);
         let drill = check_drill(&raw.drill, backup.enabled, validator);
@@ -331,6 +333,7 @@ impl Spec {
             operations_per_txn_max,
             log_level: raw.log.level.unwrap_or(LogLevel::Info),
             log_format: raw.log.format.unwrap_or(LogFormat::Text),
+            rolling_pause: rolling_pause.unwrap_or(TimeSpan::from_secs(36)),
             defrag,
             backup,
             drill,
@@ -666,7 +669,6 @@ fn check_defrag(raw: &RawDefrag, validator: &mut Validator<'_>) -> Defrag {
         min_free: raw.min_free.unwrap_or(ByteSize::from_mib(64)),
         min_interval: raw.min_interval.unwrap_or(TimeSpan::from_hours(6 * 24)),
         max_pause: raw.max_pause.unwrap_or(TimeSpan::from_secs(5)),
-        settle: raw.settle.unwrap_or(TimeSpan::from_secs(36)),
         timeout: at_least_a_second("defrag.timeout", raw.timeout.as_ref(), 600, validator),
     }
 }

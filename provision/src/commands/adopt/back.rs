@@ -82,7 +82,8 @@ pub(crate) fn run(
         output,
     };
     let mut cluster = LiveCluster::new(&spec, &endpoint, &lock, output, &mut work);
-    rolling::restart_or_roll_back(&mut cluster, spec.defrag.settle.as_duration())?;
+    let pause = arguments.pause.unwrap_or(spec.rolling_pause);
+    rolling::restart_or_roll_back(&mut cluster, pause.as_duration())?;
     finish(&rollback, &spec, output)
 }
 
@@ -253,42 +254,25 @@ impl LocalOperation for ReturnToEtcd<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{MemberAddress, holdfast_member, major_minor};
-    use crate::member::test_server::{TestServer, free_ports};
+    use holdfast_tests::fixture::{PRODUCTION, block_on};
+    use holdfast_tests::member::Product;
+    use holdfast_tests::tools::EtcdVersion;
+
+    use super::{holdfast_member, major_minor};
+    use crate::member::test_server::{spec_of, wait_until_healthy};
 
     #[test]
     fn search_for_holdfast_member_finds_it_among_etcd_and_fails_if_it_is_down() {
         prerequisites::require!(prerequisites::Need::Etcd("3.5"));
-        let directory = tempfile::tempdir().expect("temporary directory");
-        let urls = free_ports::<6>().map(|port| format!("http://127.0.0.1:{port}"));
-        let initial = [0, 1, 2].map(|at| format!("n{at}={}", urls[3 + at]));
-        let spec = |at: usize| {
-            let text = format!("schema = 1\n[listen]\nclient = [\"{}\"]\n", urls[at]);
-            crate::spec::parse(&text, None).expect("valid")
-        };
-        let mut members = Vec::from([0, 1, 2].map(|at| {
-            let environment = [
-                ("ETCD_LISTEN_CLIENT_URLS", urls[at].clone()),
-                ("ETCD_ADVERTISE_CLIENT_URLS", urls[at].clone()),
-                ("ETCD_LISTEN_PEER_URLS", urls[3 + at].clone()),
-                ("ETCD_INITIAL_ADVERTISE_PEER_URLS", urls[3 + at].clone()),
-                ("ETCD_INITIAL_CLUSTER", initial.join(",")),
-            ];
-            let start = if at == 2 {
-                TestServer::start
-            } else {
-                TestServer::start_etcd
-            };
-            start(&format!("n{at}"), directory.path(), &environment)
-        }));
-        for (at, member) in members.iter_mut().enumerate() {
-            member.wait_until_healthy(&MemberAddress::local(&spec(at)));
-        }
-        assert_eq!(holdfast_member(&spec(0)), Ok(Some("n2".to_owned())));
+        let etcd = Product::Etcd(EtcdVersion::V3_5);
+        let mut members =
+            block_on(PRODUCTION.cluster(&[etcd, etcd, Product::Holdfast], &[])).members;
+        let spec = spec_of(&members[0]);
+        assert_eq!(holdfast_member(&spec), Ok(Some("n3".to_owned())));
         drop(members.pop());
-        members[0].wait_until_healthy(&MemberAddress::local(&spec(0)));
-        let unknown = Err("member n2 does not respond".to_owned());
-        assert_eq!(holdfast_member(&spec(0)), unknown);
+        wait_until_healthy(&mut members[0], &spec);
+        let unknown = Err("member n3 does not respond".to_owned());
+        assert_eq!(holdfast_member(&spec), unknown);
     }
 
     #[test]

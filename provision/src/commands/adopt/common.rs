@@ -30,6 +30,9 @@ pub(crate) struct AdoptArguments {
     /// How long to wait for this host's turn
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub(super) wait: TimeSpan,
+    /// In a cluster: the pause before the next host gets its turn [default: rolling.pause]
+    #[arg(long, value_name = "TIME")]
+    pub(super) pause: Option<TimeSpan>,
 }
 
 /// The installed server binary or, if the server is not installed yet, the server binary next to this program.

@@ -100,7 +100,10 @@ pub(super) fn run(
         output,
     };
     let mut cluster = LiveCluster::new(spec, endpoint, &lock, output, &mut takeover);
-    rolling::restart_or_roll_back(&mut cluster, spec.defrag.settle.as_duration())?;
+    let pause = arguments
+        .pause
+        .unwrap_or(prepared.configuration.spec.rolling_pause);
+    rolling::restart_or_roll_back(&mut cluster, pause.as_duration())?;
     finish(global, output)
 }
 

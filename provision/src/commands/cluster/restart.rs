@@ -77,7 +77,7 @@ pub(crate) fn run(
         timeout: SERVE_TIMEOUT,
     };
     let mut cluster = LiveCluster::new(&spec, &endpoint, &lock, output, &mut work);
-    let restarted = rolling::restart(&mut cluster, spec.defrag.settle.as_duration())?;
+    let restarted = rolling::restart(&mut cluster, spec.rolling_pause.as_duration())?;
     let text = match &restarted.new_leader {
         Some(name) => format!("leadership moved to {name}; restarted, and all members are healthy"),
         None => "restarted, and all members are healthy".to_owned(),

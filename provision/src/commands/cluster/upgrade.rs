@@ -134,7 +134,7 @@ pub(crate) fn run(
         trial: arguments.trial.as_duration(),
     };
     let mut cluster = LiveCluster::new(&spec, &endpoint, &lock, output, &mut swap);
-    let outcome = rolling::restart_or_roll_back(&mut cluster, spec.defrag.settle.as_duration());
+    let outcome = rolling::restart_or_roll_back(&mut cluster, spec.rolling_pause.as_duration());
     if let Err(RollingError::RolledBack(_)) = &outcome {
         let value =
             serde_json::to_vec(&LockHolder::this_process(PHASE)).expect("strings serialize");

@@ -224,7 +224,7 @@ impl<'a> ClusterDefrag<'a> {
             settle: if self.arguments.recover_space {
                 Duration::ZERO
             } else {
-                self.spec.defrag.settle.as_duration()
+                self.spec.rolling_pause.as_duration()
             },
             allow_quorum_loss: self.is_forced(),
         };

@@ -197,7 +197,13 @@ impl Executor<'_> {
             }
             Action::Adopt => {
                 let unmanaged = arguments.unmanaged.then_some("--unmanaged");
-                as_configured(&["adopt", "--yes", &wait], unmanaged)?;
+                let pause = format!("--pause={}", remote.entry.spec.rolling_pause);
+                let mut line = vec!["adopt", "--yes", &wait];
+                // The host may run an earlier release. One that accepts this key also has the flag.
+                if remote.entry.settings.get("rolling.pause").is_some() {
+                    line.push(&pause);
+                }
+                as_configured(&line, unmanaged)?;
             }
             Action::DiscardCertificates => {
                 remote.script((MOVE_ASIDE, &[tls_dir]), Input::None, progress)?;

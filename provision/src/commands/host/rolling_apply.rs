@@ -168,7 +168,7 @@ impl ReadyPlan {
             output,
             work: &mut work,
         };
-        let result = rolling::restart(&mut cluster, spec.defrag.settle.as_duration());
+        let result = rolling::restart(&mut cluster, spec.rolling_pause.as_duration());
         if let Some(error) = work.failed {
             return Err(error.into());
         }
