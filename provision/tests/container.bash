@@ -1,8 +1,14 @@
 # Shared functions of the container tests, to be sourced: they create trees of Debian and Ubuntu, boot containers with
 # systemd, and check the output of commands. A test with a single host calls it `--`.
+#
+# The hosts are hardened like those in production: every session has umask 027, and the user admin works through sudo.
+
+# For the files that stand for the distribution's.
+umask 022
 
 # The release in the containers: bookworm and trixie are Debian 12 and 13, jammy and noble Ubuntu 22.04 and 24.04. By
 # default that of this host, because binaries built here need its C library or a newer one.
+# shellcheck source=/dev/null
 SUITE=${SUITE:-$(. /etc/os-release && echo "${VERSION_CODENAME:-}")}
 case $SUITE in
 bookworm | trixie | jammy | noble) ;;
@@ -12,10 +18,14 @@ UBUNTU=http://archive.ubuntu.com/ubuntu
 # The package with the keys that sign Ubuntu's releases, and its checksum: Debian 12 has no such package.
 UBUNTU_KEYS=pool/main/u/ubuntu-keyring/ubuntu-keyring_2023.11.28.1_all.deb
 UBUNTU_KEYS_SHA256=36de43b15853ccae0028e9a767613770c704833f82586f28eb262f0311adb8a8
+PACKAGES=systemd,systemd-sysv,dbus,util-linux,sudo,strace
+# These are only downloaded, with their dependencies, so that the other tests show that provision needs none of them.
+OPTIONAL_PACKAGES=(etcd-server openssh-server)
+DOWNLOADS=/usr/share/test-packages
 # Timeouts, many times longer than an idle host needs.
 BOOT_SECONDS=180
-STATE_SECONDS=90
-STOP_SECONDS=30
+STATE_SECONDS=180
+STOP_SECONDS=120
 # The longest commands change three hosts one after the other.
 COMMAND_SECONDS=900
 TREE_SECONDS=1200
@@ -93,7 +103,9 @@ is_selected() {
 # disables `set -e` within the function.
 scenario() {
     if is_selected "$1"; then
+        local scenario_began=$SECONDS
         "$@"
+        echo "passed: $* ($((SECONDS - scenario_began)) s)"
     fi
 }
 
@@ -117,11 +129,10 @@ ubuntu_keyring() {
     echo "$1/ubuntu.gpg"
 }
 
-# make_tar [DIR] [PACKAGES]: a minimal system with systemd and optional packages. Cached in the directory for later
-# tests.
+# make_tar [DIR]: the system of all containers, cached in the directory. Its name changes with the lists of packages.
 make_tar() {
-    local folder=${1:-${XDG_CACHE_HOME:-/var/cache}/holdfast-tests} mirror options=() line
-    TAR=$folder/container-$SUITE${2:+-$2}.tar
+    local folder=${1:-${XDG_CACHE_HOME:-/var/cache}/holdfast-tests} mirror options=() line package
+    TAR=$folder/container-$SUITE-$(sha256sum <<<"$PACKAGES ${OPTIONAL_PACKAGES[*]}" | cut -c -8).tar
     mkdir -p "$folder"
     # The lock makes parallel tests build it only once.
     exec 9>"$TAR.lock"
@@ -144,39 +155,80 @@ make_tar() {
     while read -r line; do
         options+=("--aptopt=$line")
     done < <(apt-config dump | grep -E '^Acquire::(https?::Proxy|Check-)' | grep -v '""' || true)
+    for package in "${OPTIONAL_PACKAGES[@]}"; do
+        options+=("--customize-hook=mkdir -p \"\$1$DOWNLOADS/$package/partial\" && APT_CONFIG=\$MMDEBSTRAP_APT_CONFIG \
+            apt-get install --yes --download-only -o \"Dir::Cache::archives=\$1$DOWNLOADS/$package\" $package")
+    done
     echo "making a container's tree from $mirror (a minute or two)"
     with_timeout "$TREE_SECONDS" mmdebstrap \
-        mmdebstrap --variant=minbase --mode=root --format=tar --include="systemd,systemd-sysv,dbus,util-linux${2:+,$2}" \
+        mmdebstrap --variant=minbase --mode=root --format=tar --include="$PACKAGES" \
         "${options[@]}" "$SUITE" "$TAR.part" "$mirror" >"$TAR.log" 2>&1 ||
         { tail -n 20 "$TAR.log" >&2; fail "mmdebstrap failed"; }
     mv "$TAR.part" "$TAR"
     exec 9>&-
 }
 
+# run_in_memory ARGUMENT...: restarts the script in a mount namespace, in which its work directory is a tmpfs. On a shared
+# disk, the benchmark of each new host takes ten seconds, and stalls the members of all other tests.
+run_in_memory() {
+    require unshare util-linux
+    [ -n "${WORK_IN_MEMORY:-}" ] || WORK_IN_MEMORY=yes exec unshare --mount --propagation private "$0" "$@"
+}
+
 # A temporary directory that is removed after the test.
 make_work_dir() {
     WORK=$(mktemp -d /var/tmp/provision-container.XXXXXX)
     trap clean_up EXIT
+    # The size is only a limit, high enough for the check disk.free.
+    [ -z "${WORK_IN_MEMORY:-}" ] || mount -t tmpfs -o size=64g,mode=0700 tmpfs "$WORK"
 }
 
-# make_tree NAME: the tree of a host in $WORK/NAME.
+# make_template [PACKAGE...]: the tree that all hosts of this test are copies of, with some of OPTIONAL_PACKAGES.
+make_template() {
+    local package
+    TEMPLATE=$WORK/template
+    mkdir "$TEMPLATE"
+    tar -C "$TEMPLATE" --xattrs -xf "$TAR"
+    install -m 0755 <(printf '#!/bin/sh\nexit 101\n') "$TEMPLATE/usr/sbin/policy-rc.d"
+    for package; do
+        in_template sh -c 'dpkg --force-unsafe-io --force-depends --install "$0"/*.deb' "$DOWNLOADS/$package"
+    done
+    rm -f "$TEMPLATE/usr/sbin/policy-rc.d" "$TEMPLATE/etc/resolv.conf"
+    : >"$TEMPLATE/etc/resolv.conf"
+    : >"$TEMPLATE/etc/fstab"
+    : >"$TEMPLATE/etc/machine-id"
+    # Some containers have no network, so this unit would time out.
+    ln -s /dev/null "$TEMPLATE/etc/systemd/system/systemd-networkd-wait-online.service"
+    in_template useradd --create-home --shell /bin/bash --gid users admin
+    echo 'admin ALL=(ALL) NOPASSWD: ALL' >"$TEMPLATE/etc/sudoers.d/admin"
+    # With use_pty, sudo would take over the terminal in which the test runs.
+    echo 'Defaults umask=0027, !use_pty' >"$TEMPLATE/etc/sudoers.d/defaults"
+    echo 'umask 027' >"$TEMPLATE/home/admin/.bashrc"
+}
+
+in_template() {
+    env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive chroot "$TEMPLATE" "$@" \
+        >"$WORK/template.log" 2>&1 || fail "$* failed: $(cat "$WORK/template.log")"
+}
+
+# make_tree NAME: the tree of a host in $WORK/NAME. Files below /usr are hard links: replace them, never edit them.
 make_tree() {
     local tree=$WORK/$1
     mkdir "$tree"
-    tar -C "$tree" --xattrs -xf "$TAR"
-    : >"$tree/etc/fstab"
-    : >"$tree/etc/machine-id"
+    cp --archive --link "$TEMPLATE/usr" "$tree"
+    find "$TEMPLATE" -mindepth 1 -maxdepth 1 -not -name usr -exec cp --archive --target-directory "$tree" {} +
     echo "$1" >"$tree/etc/hostname"
-    # Some containers have no network, so this unit would time out.
-    ln -s /dev/null "$tree/etc/systemd/system/systemd-networkd-wait-online.service"
+    printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$1" >"$tree/etc/hosts"
 }
 
-# make_host [DIR] [PACKAGES]: prepares a test with a single host.
+# make_host DIR [PACKAGE...]: prepares a test with a single host.
 make_host() {
-    require
+    require chroot coreutils
     make_work_dir
-    make_tar "$@"
+    make_tar "$1"
+    make_template "${@:2}"
     make_tree container
+    # shellcheck disable=SC2034 # for the tests
     TREE=$WORK/container
 }
 
@@ -194,7 +246,7 @@ boot() {
         while wait "$nspawn" && status=0 || status=$?; [ "$status" = "$REBOOT_STATUS" ]; do
             run_nspawn "$@" &
             nspawn=$!
-            until LEADER[$node]=$(leader "$nspawn") && connect "$node"; do
+            until find_leader "$node" "$nspawn" && connect "$node"; do
                 kill -0 "$nspawn" || break
                 sleep 0.2
             done
@@ -210,6 +262,7 @@ boot() {
 run_nspawn() {
     local node=$1 group hierarchy
     shift
+    disconnect "$node"
     for hierarchy in systemd unified ''; do
         group=/sys/fs/cgroup/$hierarchy/${WORK##*/}-$node
         [ -e "/sys/fs/cgroup/$hierarchy/cgroup.procs" ] || continue
@@ -243,10 +296,10 @@ current_leader() {
 }
 
 wait_until_running() {
-    local node=$1 deadline=$((SECONDS + BOOT_SECONDS)) COMMAND_SECONDS=$BOOT_SECONDS pid
+    local node=$1 deadline=$((SECONDS + BOOT_SECONDS)) COMMAND_SECONDS=$BOOT_SECONDS
     # Connect the network during the boot, because a booting member waits for the others.
-    until pid=$(leader "${NSPAWN[$node]}") && LEADER[$node]=$pid && connect "$node" 2>/dev/null &&
-        [ "$(on "$node" systemctl is-system-running 2>/dev/null || true)" = running ]; do
+    until find_leader "$node" "${NSPAWN[$node]}" && connect "$node" 2>/dev/null &&
+        [ "$(on "$node" systemctl is-system-running --wait 2>/dev/null || true)" = running ]; do
         kill -0 "${NSPAWN[$node]}" 2>/dev/null || { tail -n 40 "$WORK/$node.console" >&2; fail "container $node ended"; }
         [ "$SECONDS" -lt "$deadline" ] ||
             fail "$node is not running after $BOOT_SECONDS s: $(on "$node" systemctl --no-pager --failed || true)"
@@ -260,11 +313,21 @@ connect() {
     :
 }
 
+disconnect() {
+    :
+}
+
+# find_leader NODE NSPAWN-PID: updates LEADER, if the container has started.
+find_leader() {
+    local pid
+    pid=$(leader "$2") && LEADER[$1]=$pid
+}
+
 # The container's PID 1: the child of nspawn with the name systemd.
 leader() {
-    local pid
+    local pid name
     for pid in $(descendants "$1"); do
-        if [ "$(cat "/proc/$pid/comm" 2>/dev/null)" = systemd ]; then
+        if read -r name 2>/dev/null <"/proc/$pid/comm" && [ "$name" = systemd ]; then
             echo "$pid"
             return
         fi
@@ -272,22 +335,32 @@ leader() {
     return 1
 }
 
+# Uses only builtins, because loops poll it.
 descendants() {
-    local pid
-    for pid in $(cat "/proc/$1/task/"*/children 2>/dev/null); do
-        echo "$pid"
-        descendants "$pid"
+    local file pid children
+    for file in "/proc/$1/task/"*/children; do
+        children=()
+        read -r -a children 2>/dev/null <"$file" || true
+        for pid in "${children[@]}"; do
+            echo "$pid"
+            descendants "$pid"
+        done
     done
 }
 
-# on NODE COMMAND: runs the command in the container as root. The shell that waits for it is outside the container. If
-# nsenter itself waited, both would hang when systemd shuts the container down: systemd first stops all processes with
-# SIGSTOP, and nsenter stops together with its child.
+# on NODE COMMAND: runs the command in the container with umask 027. The user admin runs our programs and dpkg through
+# sudo; other commands prepare or inspect the host, directly as root.
+#
+# The shell that waits for the command is outside the container. If nsenter itself waited, both would hang when systemd
+# shuts the container down: systemd first stops all processes with SIGSTOP, and nsenter stops together with its child.
 on() {
-    local node=${1/#--/container}
+    local node=${1/#--/container} sudo=()
     shift
+    case $1 in
+    provision | holdfast | dpkg) sudo=(setpriv --reuid=admin --regid=users --init-groups sudo --non-interactive) ;;
+    esac
     with_timeout "$COMMAND_SECONDS" "$node: $*" nsenter --target "$(current_leader "$node")" --all --no-fork \
-        sh -c '"$@"; exit $?' sh env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C "$@"
+        sh -c 'umask 027; "$@"; exit $?' sh env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C "${sudo[@]}" "$@"
 }
 
 # in_network NODE COMMAND: runs a program of this host in the container's network.
@@ -301,14 +374,7 @@ inside() {
     on -- "$@"
 }
 
-# Shuts a container down with a signal to systemd, like a power button, and kills it after a time limit.
-stop() {
-    local node=$1
-    power_off "$node"
-    wait_until_stopped "$node" || echo "$node did not power off within $STOP_SECONDS s and is killed" >&2
-    kill_container "$node"
-}
-
+# Shuts a container down with a signal to systemd, like a power button.
 power_off() {
     kill -s SIGRTMIN+4 "$(current_leader "$1")" 2>/dev/null || true
 }
@@ -323,11 +389,20 @@ wait_until_stopped() {
 
 # Kills nspawn and the container's processes, too: they would survive their parents.
 kill_container() {
-    local node=$1 pid
-    for pid in "${NSPAWN[$node]}" $(descendants "${NSPAWN[$node]}"); do
-        kill -9 "$pid" 2>/dev/null || true
+    local node=$1 pids group deadline=$((SECONDS + STOP_SECONDS))
+    # If PID 1 dies first, nspawn cleans up, and the container's CPU time counts towards that of the test.
+    if [ -n "${LEADER[$node]:-}" ] && find_leader "$node" "${NSPAWN[$node]}"; then
+        kill -9 "${LEADER[$node]}" 2>/dev/null || true
+        wait_until_stopped "$node" || true
+    fi
+    mapfile -t pids < <(descendants "${NSPAWN[$node]}")
+    kill -9 "${NSPAWN[$node]}" "${pids[@]}" 2>/dev/null || true
+    # A cgroup can be removed once its processes have exited. From then on nothing writes to the tree.
+    for group in /sys/fs/cgroup/{systemd/,unified/,}"${WORK##*/}-$node"; do
+        while [ -d "$group" ] && [ "$SECONDS" -lt "$deadline" ]; do
+            find "$group" -depth -type d -delete 2>/dev/null || sleep 0.1
+        done
     done
-    rmdir /sys/fs/cgroup/{systemd/,unified/,}"${WORK##*/}-$node" 2>/dev/null || true
     # The pids may be reused.
     unset "LEADER[$node]" "NSPAWN[$node]"
 }
@@ -335,16 +410,10 @@ kill_container() {
 # Runs at every exit: success, failure or signal.
 clean_up() {
     local node
-    for node in "${!LEADER[@]}"; do
-        power_off "$node"
-    done
-    for node in "${!LEADER[@]}"; do
-        stop "$node"
-    done
-    # Containers that never finished booting.
     for node in "${!NSPAWN[@]}"; do
         kill_container "$node"
     done
+    [ -z "${WORK_IN_MEMORY:-}" ] || umount --lazy "$WORK"
     rm -rf "$WORK"
 }
 
@@ -364,13 +433,14 @@ wait_for_state() {
     wait_for "ActiveState=$1" "$2" systemctl show --property=ActiveState "$3"
 }
 
-# wait_for WORDS NODE COMMAND: repeats the command until its output contains the words.
+# wait_for WORDS NODE COMMAND: repeats the command, with backoff, until its output contains the words.
 wait_for() {
     local words=$1 node=${2/#--/container} deadline=$((SECONDS + STATE_SECONDS)) COMMAND_SECONDS=$STATE_SECONDS
+    local tenths=0
     shift 2
     until [[ "$(on "$node" "$@" 2>&1 || true)" == *"$words"* ]]; do
         [ "$SECONDS" -lt "$deadline" ] || fail "$node: $* never said '$words': $(on "$node" "$@" 2>&1 || true)"
-        sleep 0.2
+        sleep 0.$((tenths < 9 ? ++tenths : 9))
     done
     ok "$node: $* says '$words'"
 }

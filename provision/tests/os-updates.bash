@@ -48,13 +48,13 @@ offer_package() {
     build_package "$@"
     list=main/binary-$(dpkg --print-architecture)/Packages
     (
-        cd "$WORK/$1$REPOSITORY"
+        cd "$WORK/$1$REPOSITORY" || exit
         mkdir -p "dists/$suite/${list%/*}"
         for package in "pool/$suite/"*.deb; do
             dpkg-deb --field "$package"
             printf 'Filename: %s\nSize: %s\nSHA256: %s\n\n' "$package" "$(stat -c %s "$package")" "$(sha256_of "$package")"
         done >"dists/$suite/$list"
-        cd "dists/$suite"
+        cd "dists/$suite" || exit
         printf '%s\n' "Label: Test" "Suite: $suite" "Codename: $suite" "Date: $(date -Ru)" "Components: main" \
             "Architectures: $(dpkg --print-architecture)" "SHA256:" " $(sha256_of "$list") $(stat -c %s "$list") $list" >Release
     )
