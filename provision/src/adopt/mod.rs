@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use toml::Value;
 
 use crate::member::{PeerMember, TlsFiles};
-use crate::spec::{API_SERVER_CLIENT, LOG_OUTPUTS, LeafRole, is_unreserved_flag, log_files};
+use crate::spec::{
+    API_SERVER_CLIENT, HttpUrl, LOG_OUTPUTS, LeafRole, is_unreserved_flag, log_files,
+};
 
 #[cfg(test)]
 mod tests;
@@ -90,13 +92,21 @@ impl Settings {
         self.urls("listen-client-urls", "http://localhost:2379")
     }
 
-    /// The URL for queries: the first client URL that etcd listens on.
+    /// The URL for queries: the first client URL that etcd listens on. No certificate is valid for a wildcard address,
+    /// so with TLS the advertised URL replaces it, as it does after the takeover.
     ///
     /// # Errors
-    /// When etcd has no client URL.
-    pub(crate) fn first_client_url(&self) -> Result<String, String> {
-        let first = self.client_urls().into_iter().next();
-        first.ok_or_else(|| "it has no client URL".to_owned())
+    /// When etcd has no valid client URL.
+    pub(crate) fn local_client_url(&self) -> Result<HttpUrl, String> {
+        let listeners = self.client_urls();
+        let first: HttpUrl = listeners.first().ok_or("it has no client URL")?.parse()?;
+        let advertised = self
+            .urls("advertise-client-urls", "")
+            .into_iter()
+            .filter_map(|url| url.parse().ok())
+            .find(HttpUrl::is_https)
+            .filter(|_| first.is_https() && first.is_wildcard());
+        Ok(advertised.unwrap_or(first).for_local_connect())
     }
 
     /// The TLS files with which a client can connect to this etcd's members; `None` without TLS.

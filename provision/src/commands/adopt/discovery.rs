@@ -40,10 +40,8 @@ pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
     let effective = effective.map_err(|error| refused(tool_message(error)))?;
     let ignored = effective.ignored.clone();
     let settings = Settings::new(effective, &etcd.process.folder);
-    let url = settings.first_client_url().map_err(refused)?;
-    let url = url.parse().map_err(refused)?;
     let endpoint = MemberAddress {
-        url,
+        url: settings.local_client_url().map_err(refused)?,
         tls: settings.tls().map_err(refused)?,
     };
     let mut client = MemberClient::connect(&endpoint)?;
