@@ -49,11 +49,11 @@ selected_in() {
 # Returns only in those runs.
 isolate_chains() {
     [ -z "${CHAIN_IS_ISOLATED:-}" ] || return 0
+    [ -z "${CHAIN:-}" ] || CHAIN_IS_ISOLATED=yes exec unshare --net --mount --propagation private "$0" "$@"
     local name names
     for name in "${CHAINS[@]}"; do
         names=$(selected_in "$name")
-        [ -z "$names" ] ||
-            CHAIN=$name SCENARIO=$names CHAIN_IS_ISOLATED=yes unshare --net --mount --propagation private "$0" "$@"
+        [ -z "$names" ] || CHAIN=$name SCENARIO=$names "$0" "$@"
     done
     exit 0
 }
