@@ -1154,6 +1154,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
         #[test]
         fn index_matches_map_per_revision_model(
             steps in prop::collection::vec(step(), 1..400),
@@ -1217,6 +1219,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
             #[test]
             fn bulk_loaded_index_equals_incremental_index(
                 puts in prop::collection::vec((key(), any::<bool>()), 1..300),

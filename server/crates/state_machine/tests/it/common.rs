@@ -1,7 +1,5 @@
 //! Requests and database helpers that the tests share.
 
-#![allow(dead_code, reason = "each test binary uses a part of this module")]
-
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

@@ -2,8 +2,6 @@
 //! number of entries, with that number as its applied index, and replaying the rest of the log must give the same final
 //! state.
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use storage::disk::real::RealDisk;
 use storage::{Batch, Committed, Store, Vacuum, check};
 
 /// The test of this file that runs under memcheck.
-const WORKLOAD: &str = "reader_slices_stay_valid_across_file_changes";
+const WORKLOAD: &str = "memory::reader_slices_stay_valid_across_file_changes";
 /// Exit code of memcheck when it finds an error. A failed test exits with a different code.
 const MEMCHECK_ERROR_CODE: i32 = 99;
 

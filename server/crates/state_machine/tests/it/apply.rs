@@ -1,7 +1,5 @@
 //! Applies log entries and checks their effect on the state.
 
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 

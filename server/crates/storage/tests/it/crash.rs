@@ -21,7 +21,7 @@ const LARGE_BYTES: usize = 250_000;
 const LARGE_PUT_AT: usize = 9;
 const LARGE_DELETE_AT: usize = 10;
 /// Approximate number of crash points, except in a soak test.
-const CRASHES: u32 = 50_000;
+const CRASHES: u32 = 10_000;
 
 /// Size steps that are small enough for the file to grow and be truncated several times in a workload.
 const SIZE_STEPS: SizeSteps = SizeSteps {

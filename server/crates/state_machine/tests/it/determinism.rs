@@ -1,8 +1,6 @@
 //! Several state machines apply the same entries but commit at different times, restart, and receive each other's
 //! state. The results of all entries and the final databases must be equal.
 
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 
