@@ -7,22 +7,32 @@ MAKEFLAGS += --no-print-directory
 CARGO_TARGET_DIR ?= target
 # Tools that could not be installed as packages on this host (packaging/tools/unpack-programs).
 export PATH := $(CURDIR)/target/programs/bin:$(PATH)
-# The binaries for images, packages and host tests: BUILD=release is what ships, BUILD=debug reuses the test build, and
-# BUILD=trial compiles fastest.
+# The binaries for images, packages and host tests: BUILD=release is what ships, and BUILD=debug is the build of the
+# tests, which compiles fastest. BUILD=trial is another name for the latter.
 BUILD ?= release
+ifeq ($(BUILD),trial)
+override BUILD := debug
+endif
 PROGRAMS := $(CARGO_TARGET_DIR)/$(BUILD)
 # The default for the targets with which people try the product out.
-QUICK_BUILD := $(if $(filter file,$(origin BUILD)),trial,$(BUILD))
-# Always selected together: Cargo derives features from the selection, and recompiles dependencies when they differ.
+QUICK_BUILD := $(if $(filter file,$(origin BUILD)),debug,$(BUILD))
+# Cargo derives features from the selected packages, and recompiles dependencies when they differ. So each profile
+# always gets the same selection. There are no examples, but --examples adds the features that the tests need.
 CRATES := -p holdfast -p provision -p provision-image
+TESTED_CRATES := --workspace --exclude test-drivers
+# Without MAKEFLAGS, because Cargo would limit itself to the jobs of `make --jobs=2`.
+CARGO := MAKEFLAGS= cargo
+CARGO_BUILD_release := $(CARGO) build --release $(CRATES)
+CARGO_BUILD_debug := $(CARGO) build --workspace --examples
 PROVISION := $(PROGRAMS)/provision
-IMAGES := target/images$(if $(filter debug,$(BUILD)),-of-tests)$(if $(filter trial,$(BUILD)),-to-try)
+IMAGES := target/images$(if $(filter debug,$(BUILD)),-to-try)
 IMAGE := $(IMAGES)/holdfast-single.qcow2
 CLUSTER_IMAGE := $(IMAGES)/holdfast-cluster.qcow2
 # Fails a test whose host or guest hangs. Container tests also have a timeout for each step.
 WITH_TIMEOUT := tests/tools/with-timeout
-# Records durations; `tests/tools/timed --report` prints them.
-TIMED := tests/tools/timed
+# TESTS="watch:: lease::" selects tests by parts of their names. LIST=yes only prints the names.
+ARTIFACTS := $(CARGO_TARGET_DIR)/test-artifacts.json
+RUNNER = $(CARGO_TARGET_DIR)/debug/test-runner --artifacts $(ARTIFACTS) $(if $(LIST),--list)
 # SIGN=KEY signs images with an OpenSSH key.
 # FORMATS=raw,vmdk,vhdx writes them in these formats too.
 BAKE := --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SIGN)) $(if $(FORMATS),--format $(FORMATS))
@@ -30,23 +40,19 @@ BAKE := --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SI
 PACKAGE := SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)} \
     $(PROVISION) package --holdfast $(PROGRAMS)/holdfast $(if $(filter release,$(BUILD)),--container-limit 15000000)
 
-# Incremental compilation does not help in CI.
-ifdef CI
-export CARGO_INCREMENTAL := 0
-endif
-# If clippy-driver builds the tests, as in .ci/run, no separate clippy run is needed.
-BUILT_BY_CLIPPY := $(filter clippy-driver,$(RUSTC_WORKSPACE_WRAPPER))
+# In .ci/run, the build itself runs clippy and rustdoc.
+BUILD_HAS_LINTS := $(filter %/rustc-with-lints,$(RUSTC_WORKSPACE_WRAPPER))
 
 ##@ Main targets
 
 .PHONY: run
 run: ## Start a development member with etcd's defaults
-	cargo build --profile $(QUICK_BUILD:debug=dev) $(CRATES) --bin holdfast
+	$(CARGO_BUILD_$(QUICK_BUILD)) --bin holdfast
 	$(CARGO_TARGET_DIR)/$(QUICK_BUILD)/holdfast
 
 .PHONY: release
 release: ## Build the release binaries: target/release
-	MAKEFLAGS= cargo build --release $(CRATES) $(if $(PGO),--bin provision --bin provision-image)
+	$(CARGO_BUILD_release) $(if $(PGO),--bin provision --bin provision-image)
 	$(if $(PGO),packaging/tools/build-server)
 
 .PHONY: deb
@@ -91,35 +97,25 @@ booted-cluster: image-cluster
 cluster-stop: ## Stop the three VMs and keep their disks
 	@$(call stop-guests,stop-cluster,cluster)
 
-# Compile everything first: the tests are sensitive to timing.
+# tests/jobs.toml defines the three tiers.
 .PHONY: test
-test: export TEST_SKIPS := $(CURDIR)/target/skipped
-test: ready-short ## Run the short tests and a host in a container; lists those that this machine cannot run
-	@rm -f "$$TEST_SKIPS"
-	@$(TIMED) "short tests" tests/tools/run-tests short
-	@BRIEF=yes $(TIMED) "a host in a container" provision/tests/prepare-container target/container $(MAKE) BUILD=debug test-host
-	@tests/tools/skip --report
-
-# $(call while-building-suites,COMMAND) uses the time in which tests wait. A failed build is repeated, and reported, before
-# the suites run.
-while-building-suites = nice -n 19 $(MAKE) suites robustness >target/prepare/suites.log 2>&1 & \
-    status=0; $(1) || status=$$?; wait; exit $$status
+test: binaries ## Run the quick tests; they need only Rust and a C compiler
+	@$(RUNNER) quick $(TESTS)
 
 .PHONY: test-all
-test-all: ready ## Run the remaining tests: long tests, hosts, images, selected etcd and Kubernetes suites
-	@$(call while-building-suites,$(TIMED) "long tests" tests/tools/run-tests long && \
-	    $(TIMED) "images and other hosts" $(MAKE) BUILD=debug test-hosts)
-	@$(TIMED) "suites of etcd and Kubernetes" $(MAKE) test-selected-suites
-	@$(TIMED) "robustness suite of etcd" $(MAKE) test-selected-robustness
+test-all: $(if $(LIST),binaries,ready) ## Also run the long tests, comparisons with etcd, hosts in containers, an image and selected suites
+	@$(RUNNER) all $(TESTS)
+
+.PHONY: test-release
+test-release: $(if $(LIST),binaries,ready) ## Run all other tests and the commands of the README; takes hours, and resumes
+	@$(RUNNER) release $(TESTS)
 
 .PHONY: lint
-lint: compiler fmt ## Check formatting, clippy and rustdoc; a warning is an error
-	@$(TIMED) "clippy" $(MAKE) clippy
-	@$(TIMED) "rustdoc" $(MAKE) doc
+lint: compiler fmt shellcheck $(if $(BUILD_HAS_LINTS),all-binaries,clippy doc) ## Check formatting, clippy, rustdoc and shellcheck; a warning is an error
 
 .PHONY: bench
-bench: etcd release ## Benchmark against etcd on this machine; prints the tables in docs/reference/performance.md
-	@cargo build --release -p holdfast-tests --bin bench
+bench: etcd-stable release ## Benchmark against etcd on this machine; prints the tables in docs/reference/performance.md
+	@cargo build --release -p test-drivers --bin bench
 	@$(CARGO_TARGET_DIR)/release/bench --seconds 3 --keys 2000000 --value-bytes 3950 --chart $(CARGO_TARGET_DIR)/cpu-chart.svg
 
 ##@ Images, hosts and packages
@@ -181,21 +177,17 @@ test-reproducible: image ## Bake the single-node image and its base again, and c
 	@$(PROVISION) image diff $(IMAGES)/debian-12-base.qcow2 target/reproducible/debian-12-base.qcow2
 	@$(PROVISION) image diff $(IMAGE) target/reproducible/holdfast-single.qcow2
 
-# The emulated guest uses one CPU; the containers mostly wait. The longest jobs start first.
 .PHONY: test-hosts
-test-hosts: deps etcd programs ## Test the single-node image, hosts and clusters in containers, and the packages
+test-hosts: deps etcd-stable programs ## Test the single-node image, hosts and clusters in containers, and the packages
 	@$(MAKE) --jobs=3 test-baked test-clusters test-deploy test-adoption test-cuts test-other-host test-deb test-container
 
 .PHONY: test-hosts-and-build-suites
-test-hosts-and-build-suites:
-	@$(call while-building-suites,$(MAKE) test-hosts)
+test-hosts-and-build-suites: test-hosts suites robustness
 
 .PHONY: test-baked
-test-baked:
-	@$(TIMED) "image build" $(MAKE) image
-	@$(TIMED) "image test" $(MAKE) test-image test-image-raw
-	@SCENARIO=bond_from_cloud_localds $(TIMED) "image with a seed" \
-	    $(WITH_TIMEOUT) 20m provision/tests/boot-on-platforms $(IMAGE) target/image-platforms
+test-baked: image
+	@$(MAKE) test-image test-image-raw
+	@SCENARIO=bond_from_cloud_localds $(WITH_TIMEOUT) 20m provision/tests/boot-on-platforms $(IMAGE) target/image-platforms
 
 .PHONY: test-host
 test-host: programs ## Set up a host in a container with systemd: SUITE=bookworm, trixie, jammy or noble
@@ -206,36 +198,36 @@ test-bootstrap: test-other-host test-clusters test-deploy test-adoption test-cut
 
 .PHONY: test-other-host
 test-other-host: programs ## Like `make test-host`, on another release (default: trixie)
-	@SUITE=$${SUITE:-trixie} $(TIMED) "a host" $(MAKE) test-host
+	@SUITE=$${SUITE:-trixie} $(MAKE) test-host
 
 .PHONY: test-clusters
-test-clusters: programs etcd ## Set up clusters in containers, and adopt an etcd cluster
-	@$(TIMED) "clusters of hosts" $(WITH_TIMEOUT) 60m provision/tests/cluster-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
+test-clusters: programs etcd-stable ## Set up clusters in containers, and adopt an etcd cluster
+	@$(WITH_TIMEOUT) 60m provision/tests/cluster-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
 
 .PHONY: test-deploy
-test-deploy: programs etcd ## Deploy, change and repair a cluster over ssh, in containers
-	@$(TIMED) "deploy" $(WITH_TIMEOUT) 60m provision/tests/deploy-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
+test-deploy: programs etcd-stable ## Deploy, change and repair a cluster over ssh, in containers
+	@$(WITH_TIMEOUT) 60m provision/tests/deploy-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
 
 .PHONY: test-adoption
-test-adoption: programs etcd ## Adopt common etcd installations, and hand them back
-	@$(TIMED) "adoption" $(WITH_TIMEOUT) 60m provision/tests/adopt-in-container $(PROVISION) $(PROGRAMS)/holdfast target/etcd target/container
+test-adoption: programs etcd-stable ## Adopt common etcd installations, and hand them back
+	@$(WITH_TIMEOUT) 60m provision/tests/adopt-in-container $(PROVISION) $(PROGRAMS)/holdfast target/etcd target/container
 
 .PHONY: test-cuts
 test-cuts: programs ## Kill provision commands at random system calls, and check that they resume
-	@$(TIMED) "interrupted commands" $(WITH_TIMEOUT) 60m provision/tests/interrupt-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
+	@$(WITH_TIMEOUT) 60m provision/tests/interrupt-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 .PHONY: test-deb
 test-deb: programs ## Install, upgrade, remove and purge the packages in a container with systemd
-	@$(TIMED) "the Debian package" $(WITH_TIMEOUT) 60m provision/tests/package-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
+	@$(WITH_TIMEOUT) 60m provision/tests/package-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 .PHONY: test-container
-test-container: programs etcd kubeadm ## Build a release's files, and run its container image with podman: alone, as three, as kubeadm's pod
-	@$(TIMED) "the container image" $(WITH_TIMEOUT) 30m provision/tests/image-in-podman $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcdctl
+test-container: programs etcd-stable kubeadm ## Build a release's files, and run its container image with podman: alone, as three, as kubeadm's pod
+	@$(WITH_TIMEOUT) 30m provision/tests/image-in-podman $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcdctl
 
 ##@ Code
 
 .PHONY: programs
-programs: $(if $(filter debug,$(BUILD)),binaries,$(BUILD))
+programs: $(BUILD)
 
 # The base system needs only the small image builder, so it is built while the other binaries compile. It needs
 # root; the password is asked for first, because the compiler's output would hide the prompt.
@@ -245,51 +237,68 @@ programs-and-base: builder
 	@CARGO_TERM_PROGRESS_WHEN=never $(MAKE) --jobs=2 --assume-old=builder programs image-base
 
 .PHONY: builder
-builder: $(if $(filter debug,$(BUILD)),binaries)
-	$(if $(filter debug,$(BUILD)),,cargo build --profile $(BUILD) $(CRATES) --bin provision-image)
+builder:
+	$(CARGO_BUILD_$(BUILD)) --bin provision-image
 
-.PHONY: trial
-trial:
-	MAKEFLAGS= cargo build --profile trial $(CRATES)
+.PHONY: debug trial
+debug:
+	$(CARGO_BUILD_debug) --bin holdfast --bin provision --bin provision-image
+trial: debug
 
-# Reuses the test build: `cargo build` selects other features and would recompile everything.
-# Without MAKEFLAGS, because Cargo would limit itself to the jobs of `make --jobs=2`.
+# The tests and the programs that they run.
 .PHONY: binaries
-binaries:
-	@MAKEFLAGS= cargo test --workspace --no-run
+binaries: compiler
+	@mkdir -p $(CARGO_TARGET_DIR)
+	@$(CARGO) build $(TESTED_CRATES) --tests --message-format=json-render-diagnostics >$(ARTIFACTS)
+
+# Also the benchmark and the drivers of the suites.
+.PHONY: all-binaries
+all-binaries: binaries
+	@$(CARGO) build --workspace --tests --bins
+
+.PHONY: drivers
+drivers:
+	$(CARGO_BUILD_debug) --bin holdfast --bin suites --bin kubernetes
 
 .PHONY: fmt
 fmt: ## Check the formatting of the code
 	cargo fmt --all --check
 
 .PHONY: clippy
-clippy: $(if $(BUILT_BY_CLIPPY),ready) ## Check the code with clippy; a warning is an error
-	$(if $(BUILT_BY_CLIPPY),,cargo clippy --workspace --all-targets -- -D warnings)
+clippy: ## Check the code with clippy; a warning is an error
+	cargo clippy --workspace --all-targets -- -D warnings
 
 .PHONY: doc
 doc: ## Build the API documentation, private items included; a warning is an error
 	RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --no-deps --document-private-items
 
+.PHONY: shellcheck
+shellcheck: ## Check all shell scripts
+	@command -v shellcheck >/dev/null || packaging/tools/install-packages lint
+	{ git grep --untracked -lE '^#!/(usr/)?bin/(env )?(ba)?sh' -- ':!*.*'; git ls-files '*.bash' '*.sh' .ci; } | xargs shellcheck -x
+
+.PHONY: durations
+durations: binaries ## Copy the times of the last test runs to tests/durations.tsv
+	@$(RUNNER) all --update-durations
+
 .PHONY: manual
 manual: binaries ## Regenerate the reference of flags and settings in docs/reference
 	UPDATE_GOLDEN=1 cargo test --workspace --test it -- generated_reference_pages_are_current
 
-# Many tests wait for servers, so run-tests uses one more thread than there are CPUs.
 .PHONY: test-code
 test-code: ready ## Run all Rust tests, short and long: unit, property, crash, interoperability with etcd, golden files
-	tests/tools/run-tests all
+	@$(RUNNER) release --rust-only $(TESTS)
 
 SUITES ?= common,e2e,kubernetes
 comma := ,
 
 .PHONY: test-suites
-test-suites: etcd binaries suites ## Run the etcd and Kubernetes suites against holdfast: SUITES=common,e2e,kubernetes TESTS=Lease
+test-suites: etcd-stable drivers suites ## Run the etcd and Kubernetes suites against holdfast: SUITES=common,e2e,kubernetes TESTS=Lease
 	$(CARGO_TARGET_DIR)/debug/suites --suites $(SUITES) $(TESTS)
 
-# The selection fits into 15 minutes on two CPUs, including the build of the suites.
 .PHONY: test-selected-suites
-test-selected-suites: etcd binaries suites ## Run only the tests listed in tests/suites/selection
-	$(CARGO_TARGET_DIR)/debug/suites --suites $(SUITES) --selection tests/suites/selection --limit 120 --limit-of-all 600
+test-selected-suites: etcd-stable drivers suites ## Run only the tests listed in tests/suites/selection
+	$(CARGO_TARGET_DIR)/debug/suites --suites $(SUITES) --selection tests/suites/selection --limit 300 --limit-of-all 1800
 
 .PHONY: suites
 suites:
@@ -298,12 +307,12 @@ suites:
 ROBUSTNESS := tests/tools/run-robustness $(or $(HOLDFAST_BIN),$(CARGO_TARGET_DIR)/debug/holdfast)
 
 .PHONY: test-robustness
-test-robustness: etcd binaries robustness ## Run etcd's robustness suite, one scenario for each fault: FAULTS=Kill ROUNDS=5 SEED=1
+test-robustness: etcd-stable drivers robustness ## Run etcd's robustness suite, one scenario for each fault: FAULTS=Kill ROUNDS=5 SEED=1
 	$(ROBUSTNESS) -mixed -faults '$(FAULTS)' -rounds $(or $(ROUNDS),1) -seed $(or $(SEED),$$RANDOM)
 
 .PHONY: test-selected-robustness
-test-selected-robustness: etcd binaries robustness
-	$(WITH_TIMEOUT) 10m $(ROBUSTNESS) -faults '^(Grow|GrowAndShrink|KillLeader|KillAll)$$' -light
+test-selected-robustness: etcd-stable drivers robustness
+	$(WITH_TIMEOUT) 20m $(ROBUSTNESS) -faults '^(Grow|GrowAndShrink|KillLeader|KillAll)$$' -light
 
 .PHONY: robustness
 robustness:
@@ -313,12 +322,12 @@ robustness:
 KUBERNETES ?= 1.37.3,1.36.8
 
 .PHONY: test-kubernetes
-test-kubernetes: etcd binaries ## Run kube-apiserver on one and three members under faults; its first build is slow
+test-kubernetes: etcd-stable drivers ## Run kube-apiserver on one and three members under faults; its first build is slow
 	@for release in $(subst $(comma), ,$(KUBERNETES)); do tests/tools/build-kubernetes $$release; done
 	$(CARGO_TARGET_DIR)/debug/kubernetes --releases $(KUBERNETES)
 
 .PHONY: bench-kubernetes
-bench-kubernetes: etcd binaries release ## Compare CPU time with etcd's under the newest kube-apiserver
+bench-kubernetes: etcd-stable drivers release ## Compare CPU time with etcd's under the newest kube-apiserver
 	@tests/tools/build-kubernetes $(firstword $(subst $(comma), ,$(KUBERNETES)))
 	HOLDFAST_BIN=$(abspath $(CARGO_TARGET_DIR)/release/holdfast) $(CARGO_TARGET_DIR)/debug/kubernetes \
 	    --releases $(firstword $(subst $(comma), ,$(KUBERNETES))) --seconds 20 --compare 3
@@ -328,13 +337,13 @@ fuzz: ## Feed random bytes to every decoder, for FUZZ_SECONDS (default 600)
 	FUZZ_SECONDS=$${FUZZ_SECONDS:-600} FUZZ_SEED=$${FUZZ_SEED:-$$RANDOM} cargo test --release -p holdfast --test fuzz
 
 .PHONY: soak
-soak: etcd ## Run the power loss, fault injection and random request tests for SOAK_SECONDS each (default 3600)
+soak: etcd-stable ## Run the power loss, fault injection and random request tests for SOAK_SECONDS each (default 3600)
 	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test --release -p storage --test crash -- --nocapture a_crash_at_any_call
+	    cargo test --release -p storage --test it -- --nocapture a_crash_at_any_call
 	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
 	    cargo test --release -p storage --lib -- --nocapture synced_records_survive_a_crash
 	SOAK_SECONDS=$${SOAK_SECONDS:-3600} SOAK_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test --release -p holdfast-tests --test sim -- --nocapture invariants_hold_under_random_faults
+	    cargo test --release -p simulator -- --nocapture invariants_hold_under_random_faults
 	cargo test --workspace --no-run
 	TROUBLE_SECONDS=$${SOAK_SECONDS:-3600} TEST_SEED=$${SOAK_SEED:-$$RANDOM} \
 	    cargo test -p holdfast-tests --test it -- --nocapture _consistent_under_
@@ -351,13 +360,13 @@ bench-all: bench ## Also benchmark failovers, large histories and a cluster with
 # Compile while the downloads leave the CPUs idle.
 .PHONY: ready ready-short
 ready: compiler
-	@$(TIMED) "build and test dependencies" $(MAKE) --jobs=2 binaries prepare-all
-ready-short: compiler
-	@$(TIMED) "build and test dependencies" $(MAKE) --jobs=2 binaries prepare-short
+	@$(MAKE) --jobs=2 all-binaries prepare-all
+ready-short: binaries
 
 .PHONY: compiler prepare-short prepare-all
-compiler prepare-short prepare-all:
+compiler prepare-all:
 	@tests/tools/prepare $(@:prepare-%=%)
+prepare-short: compiler
 
 .PHONY: deps
 deps: ## Install the Debian packages that building, baking and testing need
@@ -370,6 +379,11 @@ deps-bake:
 .PHONY: etcd
 etcd: ## Fetch or build real etcd and etcdctl, 3.4 to 3.8, for tests and comparisons: target/etcd
 	@tests/tools/install-etcd
+
+# Without the pre-release, which only `make test-release` needs.
+.PHONY: etcd-stable
+etcd-stable:
+	@tests/tools/install-etcd 3.4 3.5 3.6 3.7
 
 # The client for the appliance's smoke test.
 .PHONY: etcdctl

@@ -4,12 +4,18 @@
 use std::time::Duration;
 
 use holdfast_tests::curl::try_curl;
-use holdfast_tests::member::{Member, Product, free_port, subject_and};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::{Member, Product, subject_and};
 use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::{Need, require};
 
 use crate::tls::Certificates;
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("a listener does not depend on other members")
+    .plaintext("the tests configure TLS themselves");
 
 /// The clients, by the name of their certificate.
 const CLIENTS: [Option<&str>; 3] = [None, Some("stranger"), Some("client")];
@@ -150,7 +156,7 @@ async fn etcd_sample_config_admits_same_clients_as_etcd() {
             std::fs::write(&file, sample(*version, &dir, port, tls)).expect("written");
             let file = file.to_str().expect("text").to_owned();
             ConfiguredServer {
-                member: Member::spawn(product, dir, &["--config-file", &file]),
+                member: FIXTURE.spawn(product, dir, &["--config-file", &file]),
                 port,
                 scheme: if tls.is_empty() { "http" } else { "https" },
             }
@@ -206,7 +212,7 @@ async fn kubeadm_flags_admit_same_clients_as_etcd() {
             flags.extend(own.map(str::to_owned));
             let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
             ConfiguredServer {
-                member: Member::spawn(product, MemberDir::new(), &flags),
+                member: FIXTURE.spawn(product, MemberDir::new(), &flags),
                 port,
                 scheme: "https",
             }
@@ -257,7 +263,7 @@ async fn chef_cookbook_flags_admit_same_clients_as_etcd() {
             }
             let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
             ConfiguredServer {
-                member: Member::spawn(product, MemberDir::new(), &flags),
+                member: FIXTURE.spawn(product, MemberDir::new(), &flags),
                 port,
                 scheme: "https",
             }

@@ -7,6 +7,7 @@ use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::curl::curl;
 use holdfast_tests::etcdctl::etcdctl;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
@@ -29,6 +30,10 @@ use proto::etcdserverpb::{
 };
 use proto::v3lockpb::LockRequest;
 use tonic::{Request, Status};
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("permissions.rs and followers.rs cover clusters")
+    .plaintext("the tests enable authentication, also for the gateway");
 
 const DENIED: &str = "PermissionDenied: etcdserver: permission denied";
 const USER_EMPTY: &str = "InvalidArgument: etcdserver: user name is empty";
@@ -395,7 +400,7 @@ async fn expect_responses(
 const MIN_BCRYPT_COST: [&str; 2] = ["--bcrypt-cost", "4"];
 
 async fn start(product: Product) -> (Member, Client) {
-    let member = Member::start_with(product, &MIN_BCRYPT_COST).await;
+    let member = FIXTURE.start_with(product, &MIN_BCRYPT_COST).await;
     let client = member.client();
     (member, client)
 }
@@ -845,7 +850,7 @@ async fn leases_expire_after_restore_with_auth_enabled() {
     let data = dir.data();
     let data = data.to_str().expect("temporary paths are text");
     run(["snapshot", "restore", backup, "--data-dir", data]).success();
-    let restored = Member::start_on(ours, dir, &MIN_BCRYPT_COST).await;
+    let restored = FIXTURE.start_on(ours, dir, &MIN_BCRYPT_COST).await;
     let client = restored.client();
     let root = authenticate(&client, "root", "rootpw").await;
     let root = root.expect("a token");
@@ -880,7 +885,7 @@ async fn users_survive_migration_to_and_from_etcd() {
             .set_level(EtcdVersion::V3_5, &["--user", "root:rootpw"])
             .await;
         let dir = member.stop();
-        let member = Member::start_on(to, dir, &MIN_BCRYPT_COST).await;
+        let member = FIXTURE.start_on(to, dir, &MIN_BCRYPT_COST).await;
         let client = member.client();
         let list = vec![(AuthCall::Put("a"), INVALID_TOKEN)];
         expect_responses(to, &client, &root, list).await;
@@ -1041,7 +1046,7 @@ async fn jwt_is_valid_until_auth_revision_changes() {
                 "--auth-token",
                 &setting,
             ];
-            let member = Member::start_with(product, &flags).await;
+            let member = FIXTURE.start_with(product, &flags).await;
             let client = member.client();
             enable_auth(product, &client, "pw").await;
             let token = authenticate(&client, "root", "pw").await.expect("a token");
@@ -1058,7 +1063,7 @@ async fn jwt_is_valid_until_auth_revision_changes() {
             // The token is still valid after a restart, because it is not stored anywhere.
             let token = authenticate(&client, "root", "pw").await.expect("a token");
             let dir = member.stop();
-            let member = Member::start_on(product, dir, &flags).await;
+            let member = FIXTURE.start_on(product, dir, &flags).await;
             let list = vec![(AuthCall::Put("a"), "ok")];
             expect_responses(product, &member.client(), &token, list).await;
         }
@@ -1094,7 +1099,7 @@ async fn jwt_private_key_alone_signs_and_verifies() {
         };
         for product in products {
             let flags = [MIN_BCRYPT_COST[0], MIN_BCRYPT_COST[1], &setting];
-            let member = Member::start_with(product, &flags).await;
+            let member = FIXTURE.start_with(product, &flags).await;
             let client = member.client();
             let list = vec![
                 (AuthCall::UserAdd("root", "pw"), "ok"),
@@ -1147,7 +1152,7 @@ async fn login_fails_without_signing_key_or_token_provider() {
         for product in products {
             let setting = format!("--auth-token={setting}");
             let flags = [MIN_BCRYPT_COST[0], MIN_BCRYPT_COST[1], &setting];
-            let member = Member::start_with(product, &flags).await;
+            let member = FIXTURE.start_with(product, &flags).await;
             let client = member.client();
             let off = "FailedPrecondition: etcdserver: authentication is not enabled";
             let refused = authenticate(&client, "root", "pw").await;
@@ -1177,7 +1182,7 @@ async fn passwords_and_tokens_never_leak() {
     for tokens in ["simple", &signed] {
         let flags = ["--log-level", "debug", "--auth-token", tokens];
         let flags = [&MIN_BCRYPT_COST[..], &flags].concat();
-        let member = Member::start_with(Product::Holdfast, &flags).await;
+        let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
         let captured = capture_auth_output(&member).await;
         let mut secrets = captured.tokens.clone();
         secrets.push("very-secret".to_owned());

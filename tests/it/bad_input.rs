@@ -7,9 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_tests::curl::curl;
 use holdfast_tests::dynamic_client::framed;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::requests;
 use prerequisites::require;
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("a listener does not depend on other members")
+    .plaintext("the tests write to raw sockets");
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Allowed growth of the server's memory use.
@@ -65,7 +70,7 @@ async fn call(member: &Member, path: &str, body: &[u8], header: (&str, &str)) ->
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_calls_return_a_clear_status() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let plain = ("x-nothing", "1");
         let put = "/etcdserverpb.KV/Put";
         let unknown = call(&member, "/etcdserverpb.KV/Nonsense", &framed(0, b""), plain).await;
@@ -91,7 +96,7 @@ async fn malformed_calls_return_a_clear_status() {
 /// [GR-3], [GR-4], [GR-8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_and_garbage_connections_do_not_affect_others() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     member.client().put("a", "1").await.expect("a put");
     let before = member.resident_bytes();
     let mut held = Vec::new();
@@ -121,7 +126,7 @@ async fn idle_and_garbage_connections_do_not_affect_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn header_and_byte_floods_are_rejected() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     member.client().put("a", "1").await.expect("a put");
     let before = member.resident_bytes();
     for _ in 0..20 {
@@ -157,7 +162,7 @@ async fn header_and_byte_floods_are_rejected() {
 /// [KV-45]: the request is a transaction filled with ranges, none of which is executed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_of_very_many_ranges_is_refused() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     let range = requests::op_range("a", "");
     let request = |count: usize| requests::txn(vec![range.clone(); count]);
@@ -179,7 +184,7 @@ async fn a_transaction_of_very_many_ranges_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_rejects_malformed_json() {
     require!("curl");
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let url = format!("{}/v3/kv/txn", member.url());
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     let deep = format!(
@@ -206,7 +211,7 @@ async fn gateway_rejects_malformed_json() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grpc_calls_require_post_and_grpc_content_type() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let connection = tokio::net::TcpStream::connect(member.endpoint()).await;
         let handshake = h2::client::handshake(connection.expect("the server listens")).await;
         let (client, connection) = handshake.expect("the server speaks HTTP/2");

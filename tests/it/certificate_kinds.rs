@@ -3,12 +3,18 @@
 use std::fs;
 
 use holdfast_tests::curl::try_curl;
-use holdfast_tests::member::{Member, Product, both_products, free_port};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 
 use crate::tls::{Certificates, P256, TlsMember};
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("a listener does not depend on other members")
+    .plaintext("the tests configure TLS themselves");
 
 /// A self-signed certificate with `CA:TRUE`, as created by `openssl req -x509`.
 pub(crate) fn self_signed(certificates: &Certificates, name: &str, key: &str) {
@@ -165,12 +171,12 @@ async fn etcd_auto_tls_certificate_is_reused() {
         }
         panic!("no response: {}", member.log());
     };
-    let etcd = Member::spawn(Product::Etcd(EtcdVersion::V3_5), MemberDir::new(), &flags);
+    let etcd = FIXTURE.spawn(Product::Etcd(EtcdVersion::V3_5), MemberDir::new(), &flags);
     wait_until_serving(&etcd).await;
     let dir = etcd.stop();
     let made = dir.data().join("fixtures/client/cert.pem");
     let before = fs::read(&made).expect("a certificate");
-    let ours = Member::spawn(Product::subject(), dir, &flags);
+    let ours = FIXTURE.spawn(Product::subject(), dir, &flags);
     wait_until_serving(&ours).await;
     assert_eq!(fs::read(&made).expect("a certificate"), before);
 }

@@ -6,7 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::clocks::FakeClocks;
-use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
+use holdfast_tests::cluster::{ClusterOptions, retry};
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::run;
 use holdfast_tests::tools::EtcdVersion;
@@ -54,11 +55,11 @@ async fn revision_timestamps_and_cluster_incarnation_id_survive_replacing_all_me
         "--snapshot-catchup-entries=1",
         "--strict-reconfig-check=false",
     ];
-    let mut cluster = Cluster::start(&[Product::Holdfast; 2], &flags).await;
+    let mut cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &flags).await;
     let before = incarnation(cluster.members[0].client()).await;
     let (second, revision) = write_and_wait(&cluster.members[0]).await;
     write_and_wait(&cluster.members[0]).await;
-    for index in 0..2 {
+    for index in 0..3 {
         cluster.replace(index, ClusterOptions::default()).await;
         let member = &cluster.members[index];
         member.wait_for_log_line("applied snapshot", 0).await;
@@ -86,13 +87,18 @@ async fn revision_timestamps_and_cluster_incarnation_id_survive_replacing_all_me
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn change_times_have_a_gap_after_running_etcd_or_forcing_a_new_cluster() {
     require!(EtcdVersion::V3_7);
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION
+        .single_member("the products take turns on one directory")
+        .start(Product::Holdfast)
+        .await;
     let first = incarnation(member.client()).await;
     let (before, revision) = write_and_wait(&member).await;
     write_and_wait(&member).await;
-    let etcd = Member::start_on(ETCD, member.stop(), &[]).await;
+    let etcd = PRODUCTION.start_on(ETCD, member.stop(), &[]).await;
     let (during, _) = write_and_wait(&etcd).await;
-    let member = Member::start_on(Product::Holdfast, etcd.stop(), &[]).await;
+    let member = PRODUCTION
+        .start_on(Product::Holdfast, etcd.stop(), &[])
+        .await;
     assert_eq!(revision_at(&member, before).await, Ok(revision));
     assert_eq!(revision_at(&member, during).await, Err(PastUnknown::Gap));
     assert_eq!(incarnation(member.client()).await, first);
@@ -100,11 +106,15 @@ async fn change_times_have_a_gap_after_running_etcd_or_forcing_a_new_cluster() {
     // After `--force-new-cluster`, the revision at this time is unknown: other members may have acknowledged writes
     // around then.
     let (unseen, _) = write_and_wait(&member).await;
-    let forced = Member::start_on(Product::Holdfast, member.kill(), &["--force-new-cluster"]).await;
+    let forced = PRODUCTION
+        .start_on(Product::Holdfast, member.kill(), &["--force-new-cluster"])
+        .await;
     let second = incarnation(forced.client()).await;
     assert!(second != 0 && second != first);
     assert_eq!(revision_at(&forced, unseen).await, Err(PastUnknown::Gap));
-    let member = Member::start_on(Product::Holdfast, forced.kill(), &[]).await;
+    let member = PRODUCTION
+        .start_on(Product::Holdfast, forced.kill(), &[])
+        .await;
     assert_eq!(incarnation(member.client()).await, second);
 }
 
@@ -112,7 +122,9 @@ async fn change_times_have_a_gap_after_running_etcd_or_forcing_a_new_cluster() {
 async fn revision_at_time_under_etcd_leader_comes_from_most_up_to_date_member() {
     require!(EtcdVersion::V3_7);
     let flags = ["--election-timeout=5000", "--heartbeat-interval=100"];
-    let mut cluster = Cluster::start(&[Product::Holdfast, Product::Holdfast, ETCD], &flags).await;
+    let mut cluster = PRODUCTION
+        .cluster(&[Product::Holdfast, Product::Holdfast, ETCD], &flags)
+        .await;
     cluster.make_leader(2).await;
     write_and_wait(&cluster.members[0]).await;
     cluster.members[1].signal(Signal::SIGSTOP);
@@ -134,7 +146,10 @@ async fn revision_lookup_by_time_fails_only_for_times_when_the_clock_was_wrong()
         clocks: Some(&clocks),
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_in(&[Product::Holdfast], &[], options).await;
+    let cluster = PRODUCTION
+        .single_member("a majority would correct the clock")
+        .cluster_in(&[Product::Holdfast], &[], options)
+        .await;
     let member = &cluster.members[0];
     let (before, revision) = write_and_wait(member).await;
     write_and_wait(member).await;
@@ -174,7 +189,10 @@ async fn leader_with_wrong_clock_uses_majority_time_for_timestamps() {
         ..ClusterOptions::default()
     };
     // The etcd member also applies the no-op entries that mark the clock steps.
-    let mut cluster = Cluster::start_in(&[Product::Holdfast; 2], &[], options).await;
+    let mut cluster = PRODUCTION
+        .with_size(2, "etcd joins as the third")
+        .cluster_in(&[Product::Holdfast; 2], &[], options)
+        .await;
     cluster.join(ETCD).await;
     cluster.make_leader(0).await;
     clocks.set(0, 1);

@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{CORRUPTION_CHECKS, Cluster, ClusterOptions, retry};
+use holdfast_tests::cluster::{CORRUPTION_CHECKS, ClusterOptions, retry};
+use holdfast_tests::fixture::{FAST_ELECTIONS, PRODUCTION};
 use holdfast_tests::history::{self, Action, Call, Change, History, Keys};
 use holdfast_tests::linearizable::{is_linearizable, operations};
 use holdfast_tests::member::Product;
@@ -28,8 +29,7 @@ use holdfast_tests::rng;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::has;
 use proto::etcdserverpb::{
-    AuthDisableRequest, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    AuthenticateRequest, LeaseLeasesRequest,
+    AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, LeaseLeasesRequest,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -42,8 +42,8 @@ const HOLDFAST: Product = Product::Holdfast;
 const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
 const ETCD_3_6: Product = Product::Etcd(EtcdVersion::V3_6);
 const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
-/// The default duration of a test, which is enough for a dozen faults. `make soak` runs longer.
-const SECONDS_DEFAULT: u64 = 45;
+/// The default duration of a test, which is enough for about five faults. `make test-release` runs longer.
+const SECONDS_DEFAULT: u64 = 20;
 const USERS: u64 = 6;
 /// The number of calls for each key that are also checked by a search for a linearizable order.
 const LINEARIZABILITY_CHECK_CALLS: usize = 80;
@@ -56,7 +56,7 @@ const SMALL_LOG: [&str; 4] = [
     "--experimental-snapshot-catchup-entries",
     "50",
 ];
-const ROOT: &str = "root";
+const USER: &str = "chaos";
 /// The lifetime of tokens, longer than any test.
 const TOKEN_LIFE: &str = "1000h";
 
@@ -74,8 +74,8 @@ struct ChaosPlan<'p> {
     concurrent_faults: usize,
     /// Whether members are connected through a slow proxy.
     wan_links: bool,
-    /// Whether authentication is enabled.
-    auth_enabled: bool,
+    /// Whether clients log in with a password, instead of their certificate.
+    uses_token: bool,
 }
 
 /// One member failure at a time, chosen at random. Each test sets its own products and seed.
@@ -87,7 +87,7 @@ const DEFAULT_PLAN: ChaosPlan<'static> = ChaosPlan {
     in_order: false,
     concurrent_faults: 1,
     wan_links: false,
-    auth_enabled: false,
+    uses_token: false,
 };
 
 #[test]
@@ -95,7 +95,7 @@ fn three_members_stay_consistent_under_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, HOLDFAST, HOLDFAST],
         seed: 1,
-        auth_enabled: true,
+        uses_token: true,
         ..DEFAULT_PLAN
     });
 }
@@ -212,19 +212,22 @@ async fn run_chaos(plan: &ChaosPlan<'_>, seed: u64, network: &Network) {
     let flags = [
         &SMALL_LOG[..],
         &CORRUPTION_CHECKS,
+        &FAST_ELECTIONS,
         &["--auth-token", &tokens],
     ]
     .concat();
-    let mut cluster = Cluster::start_in(plan.products, &flags, options).await;
+    let cluster = PRODUCTION
+        .with_size(plan.products.len(), "two faults at once need five members")
+        .cluster_in(plan.products, &flags, options)
+        .await;
     if let Some(release) = plan.other {
         cluster.members[0].set_level(release, &[]).await;
     }
-    let token = if plan.auth_enabled {
-        enable_auth(&cluster.members[0].client()).await
+    let token = if plan.uses_token {
+        log_in(&cluster.members[0].client()).await
     } else {
         String::new()
     };
-    cluster.token = token.clone();
     let urls: Vec<String> = cluster.members.iter().map(|member| member.url()).collect();
     let start = Instant::now();
     let stop = Arc::new(AtomicBool::new(false));
@@ -265,11 +268,6 @@ async fn run_chaos(plan: &ChaosPlan<'_>, seed: u64, network: &Network) {
         seen.push(checker.expect("a watcher catches up").expect("no panic"));
     }
     calls.extend(seen.iter_mut().flat_map(|checker| checker.calls.drain(..)));
-    if plan.auth_enabled {
-        let disable = with_token(AuthDisableRequest {}, &token);
-        let disabled = client.auth.clone().auth_disable(disable).await;
-        disabled.expect("root may do that");
-    }
     cluster.wait_for_same_hash().await;
     cluster.assert_no_alarm().await;
 
@@ -369,22 +367,24 @@ fn token_flag(dir: &std::path::Path) -> String {
     )
 }
 
-/// Enables authentication and returns root's token.
-async fn enable_auth(client: &Client) -> String {
+/// Adds a user with root's role, and returns its token.
+async fn log_in(client: &Client) -> String {
     let mut auth = client.auth.clone();
-    let (name, password) = (ROOT.to_owned(), ROOT.to_owned());
+    let (name, password) = (USER.to_owned(), USER.to_owned());
     let add = AuthUserAddRequest {
         name: name.clone(),
         password: password.clone(),
         ..AuthUserAddRequest::default()
     };
-    auth.user_add(add).await.expect("a user");
-    let (user, role) = (name.clone(), name.clone());
+    retry(async || match auth.user_add(add.clone()).await {
+        // An election may have lost the response to an earlier attempt.
+        Err(status) if status.message().ends_with("already exists") => Ok(()),
+        added => added.map(drop),
+    })
+    .await;
+    let (user, role) = (name.clone(), "root".to_owned());
     let grant = AuthUserGrantRoleRequest { user, role };
-    auth.user_grant_role(grant).await.expect("a role");
-    auth.auth_enable(AuthEnableRequest {})
-        .await
-        .expect("enabled");
+    retry(async || auth.user_grant_role(grant.clone()).await).await;
     let authenticate = AuthenticateRequest { name, password };
     let response = retry(async || auth.clone().authenticate(authenticate.clone()).await).await;
     response.into_inner().token

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{Cluster, SMALL_LOG, retry};
+use holdfast_tests::cluster::{SMALL_LOG, retry};
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::{offline_tool, requests};
 use prerequisites::available;
@@ -19,8 +19,6 @@ use tonic::Status;
 const LOADED: &str = "loaded the index checkpoint";
 const DISCARDED: &str = "discarded the index checkpoint";
 const LEASE: i64 = 7;
-/// Disks that are shared with other tests may take long for the large values.
-const FLAGS: [&str; 1] = ["--election-timeout=1000"];
 
 /// Everything that depends on the index: the pairs, the keys of the lease, and the hash of the history.
 #[derive(Debug, PartialEq)]
@@ -111,7 +109,10 @@ async fn start(member: &mut Member, expected: &str) {
 }
 
 async fn filled_member() -> (Member, Vec<u8>) {
-    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &FLAGS).await;
+    let member = PRODUCTION
+        .single_member("the tests exchange and damage one member's files")
+        .start(Product::Holdfast)
+        .await;
     fill(&member.client()).await;
     let checkpoint = next_checkpoint(&member, &[]).await;
     (member, checkpoint)
@@ -227,8 +228,9 @@ async fn member_that_finds_damage_after_a_fast_start_refuses_the_next_start() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_replaces_its_checkpoint_after_a_snapshot_from_the_leader() {
-    let mut cluster =
-        Cluster::start(&[Product::Holdfast; 3], &[&FLAGS[..], &SMALL_LOG].concat()).await;
+    let mut cluster = PRODUCTION
+        .cluster(&[Product::Holdfast; 3], &SMALL_LOG)
+        .await;
     cluster.make_leader(0).await;
     let client = cluster.members[0].client();
     fill(&client).await;

@@ -2,12 +2,17 @@
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use holdfast_tests::etcdctl::etcdctl;
+use holdfast_tests::cluster::retry;
+use holdfast_tests::etcdctl::{EtcdctlProcess, etcdctl};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::tools::{EtcdVersion, checkout, etcd_program};
 use prerequisites::{Need, require};
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("the output of both products is compared")
+    .plaintext("the clients' test programs take no certificates");
 
 /// Runs etcdctl and returns its output, whether it succeeds or not.
 fn run_etcdctl(version: EtcdVersion, endpoint: &str, line: &str, input: &str) -> String {
@@ -81,9 +86,9 @@ async fn etcdctl_output_matches_etcd() {
     require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
     for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
         let cheap = ["--bcrypt-cost", "4"];
-        let ours = Member::start_with(Product::subject(), &cheap).await;
+        let ours = FIXTURE.start_with(Product::subject(), &cheap).await;
         let theirs = Product::Etcd(EtcdVersion::V3_5);
-        let theirs = Member::start_with(theirs, &cheap).await;
+        let theirs = FIXTURE.start_with(theirs, &cheap).await;
         let lines = [
             "put a 1",
             "put a 2 --prev-kv",
@@ -162,60 +167,46 @@ async fn etcdctl_output_matches_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_long_running_commands_work() {
     require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
-    let member = Member::start(Product::subject()).await;
-    let other = Member::start(Product::Etcd(EtcdVersion::V3_5)).await;
+    let member = FIXTURE.start(Product::subject()).await;
+    let other = FIXTURE.start(Product::Etcd(EtcdVersion::V3_5)).await;
     let endpoint = member.endpoint();
     for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
         let start = |arguments: &[&str]| {
-            Command::new(etcd_program(version, "etcdctl"))
-                .env("ETCDCTL_API", "3")
-                .args(["--endpoints", &endpoint])
-                .args(arguments)
-                .stdout(Stdio::piped())
-                .spawn()
-                .expect("etcdctl can be run")
+            EtcdctlProcess::etcdctl(version, &endpoint, arguments.iter().copied())
         };
-        let mut watch = start(&["watch", "m/", "--prefix"]);
-        // A killed candidate remains the leader until its lease expires, so each version has its own election.
+        // A killed candidate remains the leader until its lease expires, so each version has its own names.
         let election = format!("{version:?}");
+        let key = format!("m/{election}");
+        let mut watch = start(&["watch", &key, "--rev=1"]);
         let mut elect = start(&["elect", &election, "me"]);
-        let mut mirror = start(&["make-mirror", &other.endpoint(), "--prefix", "m/"]);
+        let _mirror = start(&["make-mirror", &other.endpoint(), "--prefix", "m/"]);
         let locked = etcdctl(version, &endpoint, ["lock", "l", "echo", "held"]);
         assert_eq!(locked.trim(), "held", "{version:?}");
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        etcdctl(version, &endpoint, ["put", "m/key", "mirrored"]);
-        etcdctl(version, &endpoint, ["del", "m/key"]);
-        etcdctl(version, &endpoint, ["put", "m/key", "again"]);
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        for child in [&mut watch, &mut elect, &mut mirror] {
-            child.kill().expect("it runs");
+        for value in ["mirrored", "again"] {
+            etcdctl(version, &endpoint, ["del", &key]);
+            etcdctl(version, &endpoint, ["put", &key, value]);
+            retry(async || {
+                let found = other.client().value_of(&key).await;
+                found
+                    .filter(|found| found == value)
+                    .ok_or(tonic::Status::not_found(value))
+            })
+            .await;
         }
-        let events = watch.wait_with_output().expect("ended").stdout;
-        let events = String::from_utf8_lossy(&events).into_owned();
-        assert_eq!(
-            events, "PUT\nm/key\nmirrored\nDELETE\nm/key\n\nPUT\nm/key\nagain\n",
-            "{version:?}"
-        );
-        let elected = elect.wait_with_output().expect("ended").stdout;
-        let elected = String::from_utf8_lossy(&elected).into_owned();
-        assert!(
-            elected.starts_with(&election) && elected.contains("\nme\n"),
-            "{elected}"
-        );
-        mirror.wait().expect("ended");
-        let mirrored = etcdctl(
-            version,
-            &other.endpoint(),
-            ["get", "m/key", "--print-value-only"],
-        );
-        assert_eq!(mirrored, "again\n", "{version:?}");
+        for line in [
+            "PUT", &key, "mirrored", "DELETE", &key, "", "PUT", &key, "again",
+        ] {
+            assert_eq!(watch.line(), line, "{version:?}");
+        }
+        assert!(elect.line().starts_with(&election));
+        assert_eq!(elect.line(), "me");
     }
 }
 
 /// Runs a program from `tests/clients`, which prints `ok` at its end.
 async fn run_client_script(program: PathBuf, name: &str) {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let output = Command::new(&program)
             .arg(checkout().join("tests/clients").join(name))
             .arg(member.endpoint())
@@ -262,7 +253,7 @@ async fn node_client_works() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promtool_accepts_the_metrics() {
     require!("promtool");
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     member.client().put("a", "1").await.expect("a put");
     let page = holdfast_tests::http::request("GET", &member.endpoint(), "/metrics").body;
     let mut child = Command::new("promtool")

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
-use holdfast_tests::cluster::{Cluster, retry};
+use holdfast_tests::cluster::retry;
 use holdfast_tests::etcdctl::{EtcdctlProcess, etcdctl};
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
@@ -23,15 +24,15 @@ const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_can_be_renewed_through_every_member() {
     for products in available([[OURS, OURS, OURS], [OURS, ETCD, OURS]]) {
-        let cluster = Cluster::start(&products, &[]).await;
+        let cluster = PRODUCTION.cluster(&products, &[]).await;
         let clients = cluster.clients();
-        clients[0].grant_lease(77, 3).await.expect("a lease");
+        clients[0].grant_lease(77, 5).await.expect("a lease");
         clients[1]
             .put_with_lease("leased", "", 77)
             .await
             .expect("a put");
         // Keep renewing the lease for longer than its TTL.
-        for round in 0..8 {
+        for round in 0..12 {
             let client = &clients[round % 3];
             let renewals = tokio_stream::iter([LeaseKeepAliveRequest { id: 77 }]);
             let responses = client.lease.clone().lease_keep_alive(renewals).await;
@@ -41,14 +42,14 @@ async fn leases_can_be_renewed_through_every_member() {
                 .await
                 .expect("no error")
                 .expect("a response");
-            assert_eq!(response.ttl, 3, "through {products:?} {}", round % 3);
+            assert_eq!(response.ttl, 5, "through {products:?} {}", round % 3);
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         for client in &clients {
             let request = LeaseTimeToLiveRequest { id: 77, keys: true };
             let left = client.lease.clone().lease_time_to_live(request).await;
             let left = left.expect("an existing lease").into_inner();
-            assert!(left.ttl >= 1 && left.granted_ttl == 3, "{left:?}");
+            assert!(left.ttl >= 1 && left.granted_ttl == 5, "{left:?}");
             assert_eq!(left.keys, ["leased"]);
             let unknown = LeaseTimeToLiveRequest {
                 id: 78,
@@ -76,7 +77,7 @@ async fn leases_can_be_renewed_through_every_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_cluster_commands_work() {
     require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
-    let mut cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
+    let mut cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster
         .members
         .iter()
@@ -151,7 +152,7 @@ async fn etcdctl_cluster_commands_work() {
         };
         let added = run(&format!("member add n9 --learner --peer-urls {url}"));
         assert!(
-            added.contains(&format!("n9={url}")) && added.contains("n3=http://"),
+            added.contains(&format!("n9={url}")) && added.contains("n3=https://"),
             "{added}"
         );
         let listed = list();
@@ -178,7 +179,7 @@ async fn etcdctl_cluster_commands_work() {
 async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
     const VERSION: EtcdVersion = EtcdVersion::V3_5;
     require!(EtcdVersion::V3_5);
-    let cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
+    let cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster.members.iter().map(Member::endpoint).collect();
     let client = cluster.members[0].client();
 
@@ -208,7 +209,11 @@ async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
     elected.interrupt();
 
     // 3. A mirror receives existing and new keys.
-    let other = Member::start(OURS).await;
+    let other = PRODUCTION
+        .single_member("the target of the mirror")
+        .plaintext("make-mirror has separate flags for its target")
+        .start(OURS)
+        .await;
     client.put("m/before", "1").await.expect("a put");
     let to = other.endpoint();
     let _mirrors =
@@ -227,7 +232,7 @@ async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_check_perf_runs_and_cleans_up() {
     require!(EtcdVersion::V3_5);
-    let cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
+    let cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster.members.iter().map(Member::endpoint).collect();
     let arguments = [
         "check",
@@ -253,7 +258,7 @@ async fn etcdctl_check_perf_runs_and_cleans_up() {
 /// [KV-47], [KV-48]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_time_out_without_a_quorum() {
-    let mut cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
+    let mut cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;
     let client = cluster.members[0].client();
     client.put("k", "v").await.expect("a put");
     for index in [1, 2] {

@@ -8,6 +8,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::clocks::FakeClocks;
 use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
 use holdfast_tests::file_system::FileSystem;
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use proto::etcdserverpb::{LeaseTimeToLiveRequest, MoveLeaderRequest};
 
@@ -48,7 +49,7 @@ async fn check_full_disk(leader: usize) {
         data: std::slice::from_ref(&data),
         ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start_in(&THREE, &[], options).await;
+    let mut cluster = PRODUCTION.cluster_in(&THREE, &[], options).await;
     make_leader(&cluster, leader).await;
     wait_for_next_segment(&data.join("member/wal")).await;
     let filler = disk.fill_up_to(FREE_BYTES);
@@ -106,7 +107,7 @@ async fn wall_clock_jumps_do_not_affect_leases_or_leader() {
     };
     // The election timeout is longer than the pauses of a loaded machine, so that such a pause causes no election.
     let long_timeouts = ["--heartbeat-interval", "100", "--election-timeout", "5000"];
-    let cluster = Cluster::start_in(&THREE, &long_timeouts, options).await;
+    let cluster = PRODUCTION.cluster_in(&THREE, &long_timeouts, options).await;
     let clients = cluster.clients();
     let leader = cluster.leader_index().await;
     let term = clients[leader].status().await.raft_term;

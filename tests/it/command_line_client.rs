@@ -13,9 +13,12 @@ use std::thread;
 use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
-use holdfast_tests::cluster::{Cluster, retry};
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::cluster::retry;
+use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::member::Product;
 use holdfast_tests::offline_tool::{CommandOutput, command, output, run};
+use holdfast_tests::pki;
+use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::{EtcdVersion, etcd_program, holdfast};
 use nix::sys::signal::Signal;
 use prerequisites::require;
@@ -39,7 +42,7 @@ fn ours(endpoints: &str, line: impl AsRef<[u8]>) -> Command {
 
 fn theirs(endpoints: &str, line: impl AsRef<[u8]>) -> Command {
     let mut command = Command::new(etcd_program(EtcdVersion::V3_7, "etcdctl"));
-    command.env_clear().args(["--endpoints", endpoints]);
+    pki::add_credentials(command.env_clear().args(["--endpoints", endpoints]));
     command.args(words(line.as_ref()));
     command
 }
@@ -109,7 +112,7 @@ impl Watch {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn output_equals_that_of_etcdctl() {
     require!(EtcdVersion::V3_7);
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let (at, api) = (&member.endpoint(), member.client());
     api.grant_lease(0x1f, 600).await.expect("a lease");
     let fill = async || {
@@ -206,7 +209,7 @@ async fn output_equals_that_of_etcdctl() {
         assert_eq!(ours, theirs, "{line}");
     }
 
-    let twice = &format!("{at},http://{at}");
+    let twice = &format!("{},{at}", member.address());
     for flags in ["-w simple", "-w json", "-w table", "--cluster"] {
         // The size changes when the member commits or reclaims space.
         let is_equal = |_| {
@@ -229,7 +232,7 @@ async fn output_equals_that_of_etcdctl() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn errors_name_the_next_step() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let at = &member.endpoint();
     for (line, code, expected) in [
         (
@@ -273,7 +276,10 @@ async fn errors_name_the_next_step() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_with_lost_response_is_not_repeated() {
     const VALUE: &str = "sent-only-once";
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION
+        .plaintext("the proxy reads the request")
+        .start(Product::Holdfast)
+        .await;
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let (proxy, target) = (
         listener.local_addr().expect("an address"),
@@ -309,7 +315,7 @@ async fn write_with_lost_response_is_not_repeated() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_and_watches_survive_failing_members() {
-    let mut cluster = Cluster::start(&[Product::Holdfast; 3], &[]).await;
+    let mut cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &[]).await;
     let leader = cluster.leader_index().await;
     let [paused, other] = [(leader + 1) % 3, (leader + 2) % 3];
     let endpoints = [paused, leader, other].map(|index| cluster.members[index].endpoint());
@@ -349,7 +355,10 @@ async fn commands_and_watches_survive_failing_members() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_fails_if_it_cannot_resume_without_a_gap() {
-    let mut member = Member::start(Product::Holdfast).await;
+    let mut member = PRODUCTION
+        .single_member("the test deletes the data of the whole cluster")
+        .start(Product::Holdfast)
+        .await;
     let at = &member.endpoint();
     client(at, "put k 1").success();
     let [compacted, replaced] = [(); 2].map(|()| Watch::start(ours(at, "watch k --rev 1")));
@@ -376,7 +385,10 @@ async fn watch_fails_if_it_cannot_resume_without_a_gap() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_fails_after_a_restore_that_has_passed_its_revision() {
-    let mut member = Member::start(Product::Holdfast).await;
+    let mut member = PRODUCTION
+        .single_member("the test restores the whole cluster")
+        .start(Product::Holdfast)
+        .await;
     let at = &member.endpoint();
     let backup = member.dir().sibling_path("backup").display().to_string();
     client(at, &format!("snapshot save {backup}")).success();
@@ -409,7 +421,7 @@ async fn watch_fails_after_a_restore_that_has_passed_its_revision() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn range_deletion_warns_first_and_can_be_interrupted() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let at = &member.endpoint();
     client(at, "put b 1").success();
     let child = ours(at, "del a --prev-kv false")
@@ -432,7 +444,7 @@ async fn range_deletion_warns_first_and_can_be_interrupted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn incident_tools_skip_a_paused_member() {
-    let mut cluster = Cluster::start(&[Product::Holdfast; 3], &[]).await;
+    let mut cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &[]).await;
     let leader = cluster.leader_index().await;
     let [paused, other] = [(leader + 1) % 3, (leader + 2) % 3];
     let [silent, healthy] = &[paused, leader].map(|index| cluster.members[index].endpoint());
@@ -467,7 +479,7 @@ async fn incident_tools_skip_a_paused_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_that_are_not_utf8_can_be_examined_and_undone() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let at = &member.endpoint();
     printed(ours(at, b"put k\xff' old"));
     printed(ours(at, b"del k\xff'"));
@@ -657,7 +669,7 @@ fn unreadable_key_suggests_sudo() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_tool_prints_json() {
-    let mut member = Member::start(Product::Holdfast).await;
+    let mut member = PRODUCTION.start(Product::Holdfast).await;
     let at = member.endpoint();
     client(&at, "put k 1").success();
     let path = |name| member.dir().sibling_path(name).display().to_string();
@@ -721,7 +733,9 @@ async fn every_tool_prints_json() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_fails_if_any_endpoint_is_down_or_has_an_alarm() {
-    let member = Member::start_with(Product::Holdfast, &["--quota-backend-bytes=1048576"]).await;
+    let member = PRODUCTION
+        .start_with(Product::Holdfast, &["--quota-backend-bytes=1048576"])
+        .await;
     let url = member.url();
     let healthy = printed(ours(&url, "endpoint health"));
     assert_contains(&healthy, &format!("{url} is healthy"));

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
-use holdfast_tests::member::{Member, Product, both_products};
+use holdfast_tests::cluster::retry;
+use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::member::{Product, both_products};
 use holdfast_tests::requests;
 use holdfast_tests::rng::Rng;
 use holdfast_tests::watch_session::{WatchSession, watch};
@@ -28,6 +30,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn grant(client: &Client, id: i64) {
     client.grant_lease(id, 600).await.expect("granted");
+}
+
+/// Waits until a candidate has joined the queue.
+async fn wait_for_key(client: &Client, key: &str) {
+    retry(async || client.value_of(key).await.ok_or(Status::not_found(key))).await;
 }
 
 async fn lock(client: &Client, name: &str, lease: i64) -> Result<LockResponse, Status> {
@@ -101,7 +108,11 @@ fn assert_unknown<T: std::fmt::Debug>(result: Result<T, Status>, text: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_is_granted_in_fifo_order() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let fixture = match product {
+            Product::Holdfast => PRODUCTION,
+            Product::Etcd(_) => PRODUCTION.without_auth("etcd would keep a cancelled call's key"),
+        };
+        let member = fixture.start(product).await;
         let client = member.client();
         for lease in [0x1f, 0x2f, 0x3f, -0x4f] {
             grant(&client, lease).await;
@@ -117,10 +128,16 @@ async fn lock_is_granted_in_fifo_order() {
             let client = member.client();
             async move { lock(&client, "l", 0x2f).await }
         });
-        tokio::time::sleep(BLOCKED_AFTER).await;
+        wait_for_key(&client, "l/2f").await;
         // A client that cancels its call leaves the queue.
-        let cancelled = timeout(BLOCKED_AFTER, lock(&client, "l", -0x4f)).await;
-        assert!(cancelled.is_err(), "{product:?}");
+        tokio::select! {
+            response = lock(&client, "l", -0x4f) => panic!("{product:?}: {response:?}"),
+            () = async {
+                wait_for_key(&client, "l/-4f").await;
+                // etcd deletes the key only if the call has begun to wait.
+                tokio::time::sleep(BLOCKED_AFTER).await;
+            } => {}
+        }
         let left = timeout(TIMEOUT, async {
             while client.all_keys().await.kvs.len() > 2 {
                 tokio::time::sleep(BLOCKED_AFTER / 10).await;
@@ -171,7 +188,7 @@ async fn lock_is_granted_in_fifo_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiter_with_deleted_key_does_not_get_the_lock() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         grant(&client, 1).await;
         grant(&client, 2).await;
@@ -180,7 +197,7 @@ async fn waiter_with_deleted_key_does_not_get_the_lock() {
             let client = member.client();
             async move { lock(&client, "l", 2).await }
         });
-        tokio::time::sleep(BLOCKED_AFTER).await;
+        wait_for_key(&client, "l/2").await;
         unlock(&client, "l/2".into()).await;
         unlock(&client, first.key).await;
         let lost = second.await.expect("no panic");
@@ -192,7 +209,7 @@ async fn waiter_with_deleted_key_does_not_get_the_lock() {
 /// replace the deleted key. etcd would grant both locks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_waiter_whose_key_was_deleted_fails_even_if_the_key_is_recreated() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let client = member.client();
     for lease in [1, 2, 3] {
         grant(&client, lease).await;
@@ -260,7 +277,7 @@ fn owner_at(owners: &Owners, revision: i64) -> Option<&Bytes> {
 async fn fenced_write_succeeds_only_for_the_lock_holder() {
     const CLIENTS: i64 = 8;
     const ROUNDS: i64 = 6;
-    let member = Member::start(Product::subject()).await;
+    let member = PRODUCTION.start(Product::subject()).await;
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
         let client = member.client();
@@ -343,7 +360,7 @@ async fn write_if_lock_held(client: &Client, key: &Bytes) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_has_one_leader_at_a_time() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         grant(&client, 0x1f).await;
         grant(&client, 0x2f).await;
@@ -373,7 +390,7 @@ async fn an_election_has_one_leader_at_a_time() {
             let client = member.client();
             async move { campaign(&client, 0x2f, "two").await }
         });
-        tokio::time::sleep(BLOCKED_AFTER).await;
+        wait_for_key(&client, "e/2f").await;
         assert!(!second.is_finished(), "{product:?}");
         assert_eq!(
             proclaim(&client, Some(own.clone()), "still")
@@ -416,7 +433,7 @@ async fn an_election_has_one_leader_at_a_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_observer_sees_every_leader() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         grant(&client, 1).await;
         grant(&client, 2).await;

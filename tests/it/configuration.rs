@@ -5,8 +5,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::member::{Product, free_port};
+use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{CORRUPTION_CHECKS, Cluster, retry};
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::member::Product;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, MemberListRequest, MemberUpdateRequest,
@@ -18,7 +19,7 @@ const OURS: Product = Product::Holdfast;
 /// Starts three members, writes some keys, and flips a bit in a follower's data where no checksum covers it. Returns
 /// the cluster, and that follower's index and id.
 async fn start_with_corrupt_follower(flags: &[&str]) -> (Cluster, usize, u64) {
-    let mut cluster = Cluster::start(&[OURS, OURS, OURS], flags).await;
+    let mut cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], flags).await;
     let client = cluster.members[0].client();
     for number in 0..100 {
         let value = format!("the value with number {number:08}");
@@ -82,7 +83,7 @@ async fn periodic_check_raises_alarm_for_corrupt_member() {
     let damaged = cluster.members.remove(index);
     let flags = damaged.flags_with(&["--experimental-initial-corrupt-check"]);
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let mut restarted = Member::spawn(OURS, damaged.into_dir(), &flags);
+    let mut restarted = PRODUCTION.spawn(OURS, damaged.into_dir(), &flags);
     assert_eq!(restarted.wait_for_exit(30).code(), Some(3));
     let log = restarted.log();
     assert_contains(&log, "one of the two is corrupted");
@@ -113,12 +114,17 @@ async fn compaction_hash_check_finds_corrupt_member() {
 /// [D20] If another cluster now listens at a member's address, its different data is not corruption.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_cluster_at_peer_url_raises_no_alarm() {
-    let other = Cluster::start(&[OURS], &[]).await;
+    let other = PRODUCTION
+        .single_member("only its peer URL is used")
+        .cluster(&[OURS], &[])
+        .await;
     let other = other.members[0].client();
     for number in 0..200 {
         other.put(format!("{number}"), "x").await.expect("a put");
     }
-    let mut cluster = Cluster::start(&[OURS, OURS, OURS], &CORRUPTION_CHECKS).await;
+    let mut cluster = PRODUCTION
+        .cluster(&[OURS, OURS, OURS], &CORRUPTION_CHECKS)
+        .await;
     let index = (cluster.leader_index().await + 1) % 3;
     let gone = cluster.members[index].client().status().await;
     cluster.members[index].terminate();

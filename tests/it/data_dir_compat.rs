@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use holdfast_tests::client::Client;
 use holdfast_tests::etcdctl::{etcdctl, etcdutl, snapshot_status};
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::requests;
 use holdfast_tests::rng::Rng;
@@ -14,6 +15,8 @@ use proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 use storage::disk::real::RealDisk;
 use storage::open_read_only;
+
+const FIXTURE: Fixture = PRODUCTION.single_member("the tests work on one member's data directory");
 
 const WRITES: usize = 400;
 const ROUNDS: usize = 6;
@@ -87,7 +90,9 @@ async fn data_dir_survives_alternating_servers() {
             ETCD_3_5
         };
         // The snapshot count is low enough that a raft snapshot is taken in every second round.
-        let member = Member::start_on(product, dir, &["--snapshot-count", "500"]).await;
+        let member = FIXTURE
+            .start_on(product, dir, &["--snapshot-count", "500"])
+            .await;
         member.lower_for_etcd_3_5().await;
         let client = member.client();
         if let Some(before) = before {
@@ -121,7 +126,7 @@ async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
             "--experimental-compaction-sleep-interval=250ms",
         ];
         let flags = [&RARE_COMMIT_FLAGS[..], &slowly].concat();
-        let writer = Member::start_with(from, &flags).await;
+        let writer = FIXTURE.start_with(from, &flags).await;
         writer.lower_for_etcd_3_5().await;
         let client = writer.client();
         write(&client, &mut Rng::new(6)).await;
@@ -136,7 +141,7 @@ async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
             "{from:?}: {interrupted:?}"
         );
 
-        let reader = Member::start_on(to, dir, &[]).await;
+        let reader = FIXTURE.start_on(to, dir, &[]).await;
         let client = reader.client();
         assert_eq!(
             StoreState::capture(&client).await,
@@ -178,7 +183,7 @@ impl CompactionState {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_tools_read_our_database_file() {
     require!(EtcdVersion::V3_5);
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     write(&client, &mut Rng::new(4)).await;
     let state = StoreState::capture(&client).await;
@@ -192,7 +197,7 @@ async fn etcd_tools_read_our_database_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdutl_restores_our_snapshot() {
     require!(EtcdVersion::V3_5);
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     member.lower_for_etcd_3_5().await;
     let client = member.client();
     write(&client, &mut Rng::new(5)).await;
@@ -216,7 +221,7 @@ async fn etcdutl_restores_our_snapshot() {
         data.to_str().expect("text"),
     ]);
     // The restored directory belongs to a new cluster, with etcdutl's default names.
-    let etcd = Member::start_on(ETCD_3_5, restored, &[]).await;
+    let etcd = FIXTURE.start_on(ETCD_3_5, restored, &[]).await;
     assert_eq!(StoreState::capture(&etcd.client()).await, state);
 }
 
@@ -226,7 +231,7 @@ const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
 
 /// One server writes and exits; the other starts on a copy of its data.
 async fn check_handover(from: Product, to: Product, end: Shutdown) {
-    let writer = Member::start_with(from, &RARE_COMMIT_FLAGS).await;
+    let writer = FIXTURE.start_with(from, &RARE_COMMIT_FLAGS).await;
     if to == ETCD_3_5 {
         writer.lower_for_etcd_3_5().await;
     }
@@ -241,7 +246,7 @@ async fn check_handover(from: Product, to: Product, end: Shutdown) {
     let database = snapshot_status(&dir.database());
     let is_behind = database.revision < before.revision;
     assert_eq!(is_behind, matches!(end, Shutdown::Killed), "{database:?}");
-    let reader = Member::start_on(to, dir.copy(), &[]).await;
+    let reader = FIXTURE.start_on(to, dir.copy(), &[]).await;
     let client = reader.client();
     assert_eq!(
         StoreState::capture(&client).await,
@@ -252,7 +257,7 @@ async fn check_handover(from: Product, to: Product, end: Shutdown) {
     write(&client, &mut Rng::new(2)).await;
     let after = StoreState::capture(&client).await;
     assert!(after.revision > before.revision);
-    let again = Member::start_on(to, reader.kill(), &[]).await;
+    let again = FIXTURE.start_on(to, reader.kill(), &[]).await;
     assert_eq!(
         StoreState::capture(&again.client()).await,
         after,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_tests::calls::{call, with_token};
 use holdfast_tests::client::Client;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
@@ -21,6 +22,10 @@ use proto::etcdserverpb::{
 use proto::mvccpb::KeyValue;
 use serde_json::Value;
 use tonic::Status;
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("followers.rs sends these requests to a cluster")
+    .plaintext("etcd grants leases to a certificate without a user, and Holdfast does not");
 
 /// A request that is sent to both the server under test and etcd.
 #[derive(Clone, Debug, PartialEq)]
@@ -129,9 +134,9 @@ impl ServerPair {
     pub(crate) async fn start_with_release(release: EtcdVersion) -> ServerPair {
         // These tests have no power loss, so they skip slow syncs; a low cost speeds up password hashing.
         let flags = ["--unsafe-no-fsync", "--bcrypt-cost", "4"];
-        let ours = Member::start_with(Product::subject(), &flags).await;
+        let ours = FIXTURE.start_with(Product::subject(), &flags).await;
         let theirs = Product::Etcd(release);
-        let theirs = Member::start_with(theirs, &flags).await;
+        let theirs = FIXTURE.start_with(theirs, &flags).await;
         ServerPair {
             our_client: ours.client(),
             their_client: theirs.client(),

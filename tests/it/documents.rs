@@ -10,11 +10,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::markdown::{Page, commands, simple_commands};
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::Product;
 use holdfast_tests::offline_tool;
 use holdfast_tests::tools::{self, EtcdVersion, checkout, etcd_program};
 use prerequisites::require;
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("as `make run` starts it")
+    .plaintext("as `make run` starts it");
 
 /// Commands that are executed on a running member, in this order, each with a part of its output. `undo` gets `--yes`.
 const ONLINE_COMMANDS: &[(&str, &str)] = &[
@@ -165,7 +170,7 @@ async fn documented_commands_work() {
     for (name, program) in programs {
         std::os::unix::fs::symlink(program, work_dir.path().join(name)).expect("a link");
     }
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let url = member.url();
     let run = |command: &str, data: &Path| {
         let here = command
@@ -264,7 +269,7 @@ impl HelpCache {
         let Some((program, arguments)) = words[variables.len()..].split_first() else {
             return Ok(());
         };
-        let program = program.strip_prefix("target/trial/").unwrap_or(program);
+        let program = program.strip_prefix("target/debug/").unwrap_or(program);
         match program {
             "make" => check_make(arguments),
             "cargo" => check_cargo(arguments),

@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use holdfast_tests::acknowledged::{WriteLedger, Writers, compact_until_failure};
 use holdfast_tests::cluster::retry;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::Product;
 use holdfast_tests::rng::{self, Rng};
+
+const FIXTURE: Fixture = PRODUCTION.single_member("no other member may supply a lost write");
 
 const KILLS: u64 = 25;
 /// The maximum number of acknowledged writes before a kill; the actual number is random.
@@ -25,7 +28,7 @@ async fn every_acknowledged_write_survives_kill_9() {
         "--backend-batch-interval",
         "30ms",
     ];
-    let mut member = Member::start_with(Product::subject(), &flags).await;
+    let mut member = FIXTURE.start_with(Product::subject(), &flags).await;
     let mut ledger = WriteLedger::default();
     for round in 0..KILLS {
         let writers = Writers::start(&member, &format!("{round:02}"), VALUE_BYTES_MAX);
@@ -56,7 +59,9 @@ async fn every_acknowledged_write_survives_kill_9() {
 /// the member's own database.
 #[tokio::test]
 async fn stale_snapshot_databases_are_removed_at_runtime() {
-    let member = Member::start_with(Product::Holdfast, &["--snapshot-count", "20"]).await;
+    let member = FIXTURE
+        .start_with(Product::Holdfast, &["--snapshot-count", "20"])
+        .await;
     let dir = member.dir().data().join("member/snap");
     let [stale, future] =
         ["0000000000000003.snap.db", "00000000000fffff.snap.db"].map(|name| dir.join(name));

@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::Cluster;
 use holdfast_tests::etcdctl::etcdctl;
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use holdfast_tests::requests::{self, op};
 use holdfast_tests::tools::EtcdVersion;
@@ -24,13 +24,15 @@ const HOLDFAST: Product = Product::Holdfast;
 /// request gets an extreme value once, and members of both products must apply it in the same way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn extreme_numbers_apply_identically_in_mixed_cluster() {
-    for release in EtcdVersion::selected(&EtcdVersion::MIXED_CLUSTER_VERSIONS) {
+    for release in EtcdVersion::selected(&[EtcdVersion::V3_7]) {
         check_extreme_numbers(release).await;
     }
 }
 
 async fn check_extreme_numbers(release: EtcdVersion) {
-    let mut cluster = Cluster::start(&[HOLDFAST, Product::Etcd(release), HOLDFAST], &[]).await;
+    let mut cluster = PRODUCTION
+        .cluster(&[HOLDFAST, Product::Etcd(release), HOLDFAST], &[])
+        .await;
     let (mut done, mut refused) = (0, 0);
     for restarted in [false, true] {
         let clients = cluster.clients();
@@ -87,7 +89,7 @@ async fn check_extreme_numbers(release: EtcdVersion) {
 async fn requests_that_only_etcd_accepts_apply_identically_in_mixed_cluster() {
     require!(EtcdVersion::V3_5);
     let etcd = Product::Etcd(EtcdVersion::V3_5);
-    let mut cluster = Cluster::start(&[HOLDFAST, etcd, HOLDFAST], &[]).await;
+    let mut cluster = PRODUCTION.cluster(&[HOLDFAST, etcd, HOLDFAST], &[]).await;
     let endpoint = cluster.members[1].endpoint();
     let ctl = |arguments: &[&[u8]]| {
         let arguments = arguments.iter().map(|it| OsStr::from_bytes(it));

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::Cluster;
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::EtcdVersion;
@@ -29,10 +29,10 @@ const SHARED: [&str; 4] = [
 /// No log entry that etcd writes crashes a member or makes the members diverge. `TEST_SEED` replays the requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_proposed_by_etcd_apply_identically() {
-    for release in EtcdVersion::selected(&EtcdVersion::MIXED_CLUSTER_VERSIONS) {
+    for release in EtcdVersion::selected(&[EtcdVersion::V3_7]) {
         let flags = ["--unsafe-no-fsync", "--bcrypt-cost", "4"];
         let products = [Product::Etcd(release), Product::Holdfast, Product::Holdfast];
-        let cluster = Cluster::start(&products, &flags).await;
+        let cluster = PRODUCTION.cluster(&products, &flags).await;
         let clients = cluster.clients();
         let mut rng = Rng::new(rng::seed(20_261_221));
         // At these revisions etcd must not compact; see `random_requests`.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::raw_grpc::{DATA, HEADERS, RawGrpc};
 use holdfast_tests::requests::{self, get};
@@ -13,6 +14,10 @@ use proto::etcdserverpb::{
     WatchRequest,
 };
 
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("the tests exhaust the resources of one process")
+    .plaintext("the tests write to raw sockets");
+
 const MIB: usize = 1 << 20;
 /// A flow-control window that no response fills.
 const LARGE_WINDOW: u32 = 1 << 30;
@@ -20,7 +25,7 @@ const LARGE_WINDOW: u32 = 1 << 30;
 /// A member with keys below `k/`.
 async fn member_with(keys: usize, value_bytes: usize, flags: &[&str]) -> (Member, Client) {
     let flags = [flags, &["--max-txn-ops=5000"]].concat();
-    let member = Member::start_with(Product::Holdfast, &flags).await;
+    let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
     let client = member.client();
     let value = Bytes::from(vec![b'v'; value_bytes]);
     let numbers: Vec<usize> = (0..keys).collect();

@@ -10,6 +10,7 @@ use holdfast_tests::acknowledged::{WriteLedger, Writers, compact_until_failure};
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::file_system::FileSystem;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::lossy_disk::Loss;
 use holdfast_tests::lossy_file_system::LossyFileSystem;
 use holdfast_tests::member::{Member, Product};
@@ -19,6 +20,8 @@ use holdfast_tests::rng::{self, Rng};
 use prerequisites::require;
 use proto::etcdserverpb::HashRequest;
 use tonic::Code;
+
+const FIXTURE: Fixture = PRODUCTION.single_member("no other member may supply a lost write");
 
 /// The exit code after a disk failure; a service manager does not restart the member.
 pub(crate) const EXIT_STORAGE: i32 = 3;
@@ -39,7 +42,7 @@ async fn full_database_disk_stops_member_without_data_loss() {
     };
     let dir = MemberDir::with_data_at(disk.path().join("data"));
     let database = dir.database();
-    let mut fixture = Fixture::start(dir, &[]).await;
+    let mut fixture = LoadedMember::start(dir, &[]).await;
 
     // The remaining space is enough for the database to grow a few times, but not for a segment of the log.
     wait_for_next_segment(&fixture.wal).await;
@@ -60,7 +63,7 @@ async fn full_wal_disk_stops_member_without_data_loss() {
         return;
     };
     let wal = disk.path().join("wal");
-    let mut fixture = Fixture::start(MemberDir::new(), &["--wal-dir", text(&wal)]).await;
+    let mut fixture = LoadedMember::start(MemberDir::new(), &["--wal-dir", text(&wal)]).await;
 
     let last = fixture.write_until_exit("filling").await;
     assert!(last.contains(text(&wal)), "{last}");
@@ -79,7 +82,7 @@ async fn failed_wal_sync_stops_member_without_data_loss() {
         return;
     };
     let wal = disk.path().join("wal");
-    let mut fixture = Fixture::start(MemberDir::new(), &["--wal-dir", text(&wal)]).await;
+    let mut fixture = LoadedMember::start(MemberDir::new(), &["--wal-dir", text(&wal)]).await;
     let last = fixture.write_until_exit("failing").await;
     assert!(reports_io_failure(&last, &wal), "{last}");
     repair_disk(&backing, &mut disk);
@@ -94,7 +97,7 @@ async fn failed_database_sync_stops_member_without_data_loss() {
     };
     let dir = MemberDir::with_data_at(disk.path().join("data"));
     let (database, wal) = (dir.database(), dir.sibling_path("wal"));
-    let mut fixture = Fixture::start(dir, &["--wal-dir", text(&wal)]).await;
+    let mut fixture = LoadedMember::start(dir, &["--wal-dir", text(&wal)]).await;
     let last = fixture.write_until_exit("failing").await;
     assert!(reports_io_failure(&last, &database), "{last}");
     repair_disk(&backing, &mut disk);
@@ -105,7 +108,7 @@ async fn failed_database_sync_stops_member_without_data_loss() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_page_stops_member_and_logs_the_file() {
     const VALUE: &[u8] = b"the value that will be damaged";
-    let mut member = Member::start(Product::subject()).await;
+    let mut member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     for number in 0..60 {
         let value = if number == 30 { VALUE } else { &[b'v'; 600] };
@@ -151,7 +154,7 @@ async fn every_acknowledged_write_survives_a_power_loss() {
     let dir = MemberDir::with_data_at(disk.path().join("data"));
     // Small enough for several raft snapshots, which create new files.
     let flags = ["--snapshot-count", "300"];
-    let mut fixture = Fixture::start(dir, &flags).await;
+    let mut fixture = LoadedMember::start(dir, &flags).await;
     for round in 0..ROUNDS {
         let writers = Writers::start(&fixture.member, &format!("{round}"), SMALL_VALUES);
         let compactor = tokio::spawn(compact_until_failure(fixture.member.client()));
@@ -190,7 +193,7 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
         "--backend-batch-interval",
         "20ms",
     ];
-    let mut fixture = Fixture::start(dir, &flags).await;
+    let mut fixture = LoadedMember::start(dir, &flags).await;
     let mut pages_lost = 0;
     for round in 0..ROUNDS {
         let writers = Writers::start(&fixture.member, &format!("{round}"), SMALL_VALUES);
@@ -229,7 +232,8 @@ async fn acknowledged_writes_survive_kill_9_during_defrag() {
     const GARBAGE: i64 = 40;
     let seed = rng::seed(3);
     let mut rng = Rng::new(seed);
-    let mut fixture = Fixture::start(MemberDir::new(), &["--backend-batch-interval", "20ms"]).await;
+    let mut fixture =
+        LoadedMember::start(MemberDir::new(), &["--backend-batch-interval", "20ms"]).await;
     let mut defragmented = 0;
     for round in 0..KILLS {
         let client = fixture.member.client();
@@ -262,22 +266,22 @@ async fn acknowledged_writes_survive_kill_9_during_defrag() {
 }
 
 /// A member that is subjected to a fault, and the writes that it acknowledged before the fault.
-struct Fixture {
+struct LoadedMember {
     member: Member,
     ledger: WriteLedger,
     data: PathBuf,
     wal: PathBuf,
 }
 
-impl Fixture {
-    async fn start(dir: MemberDir, flags: &[&str]) -> Fixture {
+impl LoadedMember {
+    async fn start(dir: MemberDir, flags: &[&str]) -> LoadedMember {
         let data = dir.data();
         let wal = match flags {
             ["--wal-dir", wal] => PathBuf::from(wal),
             _ => data.join("member/wal"),
         };
-        Fixture {
-            member: Member::start_on(Product::Holdfast, dir, flags).await,
+        LoadedMember {
+            member: FIXTURE.start_on(Product::Holdfast, dir, flags).await,
             ledger: WriteLedger::default(),
             data,
             wal,

@@ -7,8 +7,9 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::Product;
 use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
@@ -24,6 +25,9 @@ use crate::differential::{CallResponse, Request, normalize};
 use crate::random_requests::{
     any_auth_call, any_key, any_lease_call, any_request, contains_delete, encoded, revision_of,
 };
+
+const FIXTURE: Fixture = PRODUCTION
+    .plaintext("etcd grants leases to a certificate without a user, and Holdfast does not");
 
 const REQUESTS: usize = 3_000;
 const AUTHENTICATE: &str = "etcdserverpb.Auth/Authenticate";
@@ -204,8 +208,10 @@ async fn round_robin_requests_to_three_members_match_etcd() {
     ];
     let products = [Product::subject(); 3];
     let (cluster, etcd) = tokio::join!(
-        Cluster::start(&products, &flags),
-        Member::start_with(Product::Etcd(EtcdVersion::V3_7), &flags)
+        FIXTURE.cluster(&products, &flags),
+        FIXTURE
+            .single_member("the reference")
+            .start_with(Product::Etcd(EtcdVersion::V3_7), &flags)
     );
     let mut servers = Servers {
         clients: cluster.clients(),

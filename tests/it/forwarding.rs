@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
+use holdfast_tests::cluster::{ClusterOptions, retry};
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
@@ -49,7 +50,10 @@ async fn renew_through_a_follower(https: bool) {
         ..ClusterOptions::default()
     };
     let flags = ["--peer-auto-tls"];
-    let mut cluster = Cluster::start_in(&[OURS, OURS, ETCD], &flags, options).await;
+    let mut cluster = PRODUCTION
+        .plaintext("the test runs with and without peer TLS")
+        .cluster_in(&[OURS, OURS, ETCD], &flags, options)
+        .await;
     let follower = cluster.members[0].client();
     grant(&follower, 7, 600).await.expect("granted");
     grant(&follower, 8, 800).await.expect("granted");
@@ -75,18 +79,18 @@ async fn renew_through_a_follower(https: bool) {
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batched_lease_renewals_are_served_only_by_the_leader() {
-    let cluster = Cluster::start(&[OURS; 2], &["--election-timeout=1000"]).await;
+    let cluster = PRODUCTION.cluster(&[OURS; 3], &[]).await;
     grant(&cluster.members[0].client(), 7, 100)
         .await
         .expect("granted");
     let batch = [7i64, 8].map(i64::to_be_bytes).concat();
-    let post =
-        |member: &Member| http::post(&member.dir().peer_endpoint(), "/leases/batch", &[], &batch);
+    let post = |member: &Member| http::post(&member.peer_endpoint(), "/leases/batch", &[], &batch);
     let ttls = retry(async || {
         let leader = cluster.leader_index().await;
         // Waits until the leader has applied the grant.
         renew(&cluster.members[leader].client(), &[7]).await?;
-        let [renewed, refused] = [leader, 1 - leader].map(|index| post(&cluster.members[index]));
+        let [renewed, refused] =
+            [leader, (leader + 1) % 3].map(|index| post(&cluster.members[index]));
         match (renewed.status, refused.status) {
             (200, 500) => Ok(renewed.body),
             other => Err(Status::unknown(format!("{other:?}"))),
@@ -99,8 +103,8 @@ async fn batched_lease_renewals_are_served_only_by_the_leader() {
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn time_to_live_returns_large_key_list_through_every_member() {
-    let flags = ["--election-timeout=1000", "--answer-memory-bytes=16777216"];
-    let cluster = Cluster::start(&[OURS; 3], &flags).await;
+    let flags = ["--answer-memory-bytes=16777216"];
+    let cluster = PRODUCTION.cluster(&[OURS; 3], &flags).await;
     let leader = cluster.leader().await.client();
     grant(&leader, 7, 600).await.expect("granted");
     let keys: Vec<String> = (0..200).map(|n| format!("{n:03}").repeat(8_000)).collect();
@@ -117,7 +121,10 @@ async fn time_to_live_returns_large_key_list_through_every_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promote_response_from_follower_lists_the_new_voter() {
-    let mut cluster = Cluster::start(&[OURS; 2], &[]).await;
+    let mut cluster = PRODUCTION
+        .with_size(2, "the learner becomes the third")
+        .cluster(&[OURS; 2], &[])
+        .await;
     let (_learner, id) = cluster.join_as_learner(OURS).await;
     let mut follower = cluster.members[1 - cluster.leader_index().await].client();
     let members = retry(async || {
@@ -140,7 +147,7 @@ async fn promote_response_from_follower_lists_the_new_voter() {
 /// [LE-8] The calls wait in the socket of a paused leader, which then still believes that it leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deposed_leader_forwards_lease_calls() {
-    let cluster = Cluster::start(&[OURS; 3], &[]).await;
+    let cluster = PRODUCTION.cluster(&[OURS; 3], &[]).await;
     let index = cluster.leader_index().await;
     let deposed = &cluster.members[index];
     let (client, other) = (deposed.client(), cluster.members[(index + 1) % 3].client());
@@ -167,7 +174,9 @@ async fn a_deposed_leader_forwards_lease_calls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_shutdown_deletes_keys_of_pending_lock_calls() {
-    let mut cluster = Cluster::start(&[OURS; 3], &["--election-timeout=2000"]).await;
+    let mut cluster = PRODUCTION
+        .cluster(&[OURS; 3], &["--election-timeout=2000"])
+        .await;
     let index = (cluster.leader_index().await + 1) % 3;
     let (client, mut waiter) = (
         cluster.leader().await.client(),

@@ -5,10 +5,16 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use holdfast_tests::curl::{CurlResponse, curl};
-use holdfast_tests::member::{Member, Product, free_port, subject_and};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::{Member, Product, subject_and};
+use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 use serde_json::{Value, json};
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("a listener does not depend on other members")
+    .plaintext("the gateway does not authenticate by certificate");
 
 /// Older releases have a different gateway.
 const ETCD: EtcdVersion = EtcdVersion::V3_7;
@@ -49,8 +55,8 @@ fn comparable(mut response: Value) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_responses_match_etcd() {
     require!(EtcdVersion::V3_7, "curl");
-    let ours = Member::start(Product::subject()).await;
-    let theirs = Member::start(Product::Etcd(ETCD)).await;
+    let ours = FIXTURE.start(Product::subject()).await;
+    let theirs = FIXTURE.start(Product::Etcd(ETCD)).await;
     let requests = [
         ("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#),
         (
@@ -176,7 +182,7 @@ async fn gateway_responses_match_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_paths_and_methods_return_json_errors() {
     require!("curl");
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let response = post(&member, "/v3/kv/nonsense", "{}");
     assert_eq!(
         (response.status, response.text()),
@@ -186,7 +192,7 @@ async fn unknown_paths_and_methods_return_json_errors() {
     let expected = r#"{"code":12,"message":"Method Not Allowed"}"#;
     assert_eq!((response.status, response.text()), (501, expected));
     let off = ["--enable-grpc-gateway=false"];
-    let member = Member::start_with(Product::Holdfast, &off).await;
+    let member = FIXTURE.start_with(Product::Holdfast, &off).await;
     let response = post(&member, "/v3/kv/range", "{}");
     assert_eq!(
         (response.status, response.text()),
@@ -241,7 +247,7 @@ impl StreamingResponse {
 async fn streams_are_newline_delimited_json() {
     require!("curl");
     for product in subject_and(ETCD) {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let create = r#"{"create_request":{"key":"Zm9v"}}"#;
         let mut watch = StreamingResponse::open(&member, "/v3/watch", create);
         let created = comparable(watch.next());
@@ -279,7 +285,7 @@ async fn gateway_supports_token_authentication() {
     require!("curl");
     for product in subject_and(ETCD) {
         let cheap = ["--bcrypt-cost", "4"];
-        let member = Member::start_with(product, &cheap).await;
+        let member = FIXTURE.start_with(product, &cheap).await;
         post(
             &member,
             "/v3/auth/user/add",
@@ -335,7 +341,7 @@ async fn watch_works_over_websocket() {
     use futures_util::{SinkExt, StreamExt};
     use tokio_tungstenite::tungstenite::Message;
     for product in subject_and(ETCD) {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let url = format!("ws://{}/v3/watch", member.endpoint());
         let stream = tokio::net::TcpStream::connect(member.endpoint())
             .await
@@ -368,7 +374,7 @@ async fn unary_call_works_over_websocket() {
     require!("curl");
     use futures_util::{SinkExt, StreamExt};
     use tokio_tungstenite::tungstenite::Message;
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     post(&member, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
     let url = format!("ws://{}/v3/kv/range", member.endpoint());
     let stream = tokio::net::TcpStream::connect(member.endpoint()).await;
@@ -393,7 +399,7 @@ async fn host_whitelist_and_cors_are_enforced() {
     require!("curl");
     for product in subject_and(ETCD) {
         let flags = ["--host-whitelist", "good", "--cors", "http://friend:80"];
-        let member = Member::start_with(product, &flags).await;
+        let member = FIXTURE.start_with(product, &flags).await;
         let url = format!("{}/version", member.url());
         let good = ["--header", "Host: good:1234"];
         let bad = curl(&["--header", "Host: evil", &url]);
@@ -455,7 +461,7 @@ async fn host_whitelist_and_cors_are_enforced() {
 async fn debug_vars_reports_process_variables() {
     require!("curl");
     for product in subject_and(ETCD) {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let response = curl(&[&format!("{}/debug/vars", member.url())]);
         assert_eq!(response.status, 200, "{product:?}");
         assert_eq!(
@@ -486,9 +492,9 @@ async fn debug_vars_reports_process_variables() {
 async fn http_can_use_a_separate_listener() {
     require!("curl");
     for product in subject_and(ETCD) {
-        let http = format!("http://127.0.0.1:{}", holdfast_tests::member::free_port());
+        let http = format!("http://127.0.0.1:{}", holdfast_tests::ports::free_port());
         let flags = ["--listen-client-http-urls", &http];
-        let member = Member::start_with(product, &flags).await;
+        let member = FIXTURE.start_with(product, &flags).await;
         member.client().put("a", "1").await.expect("a put");
         assert_eq!(
             curl(&[&format!("{http}/version")]).status,
@@ -518,7 +524,7 @@ async fn half_closed_requests_get_their_response() {
         format!("--listen-metrics-urls=http://{metrics}"),
     ];
     let flags = flags.each_ref().map(String::as_str);
-    let member = Member::start_with(Product::Holdfast, &flags).await;
+    let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
     let client = member.endpoint();
     let put = "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
     let requests = [
@@ -544,7 +550,7 @@ async fn half_closed_requests_get_their_response() {
 #[tokio::test]
 async fn blocked_requests_end_on_client_disconnect() {
     require!("curl");
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let client = member.client();
     assert_eq!(
         post(&member, "/v3/lock/lock", r#"{"name":"bA=="}"#).status,
@@ -571,7 +577,7 @@ async fn blocked_requests_end_on_client_disconnect() {
 #[tokio::test]
 async fn unclean_paths_are_redirected() {
     require!("curl");
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let check = |path: &str, expected: Option<&str>| {
         let response = curl(&["--path-as-is", &format!("{}{path}", member.url())]);
         assert_eq!(response.header("location"), expected, "{path}");

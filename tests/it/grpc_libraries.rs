@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::retry;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests::{self, range};
@@ -31,6 +32,10 @@ use proto::v3lockpb::LockRequest;
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, Status};
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("leaks are measured on one process")
+    .plaintext("the libraries' test programs take no certificates");
 
 const PUT: &str = "/etcdserverpb.KV/Put unary";
 const RANGE: &str = "/etcdserverpb.KV/Range unary";
@@ -68,7 +73,7 @@ async fn aborted_grpc_python_calls_leak_nothing() {
 
 /// [ERR-2]
 async fn check(program: Command) {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     let (unary, endless) = (unary_calls(), endless_calls(&client).await);
     let mut caller = ClientDriver::start(program, single_connection_proxy(&member).await);

@@ -1,8 +1,8 @@
 //! Protocol behaviour that gRPC libraries expect from a server, beyond the etcd API.
 
-use holdfast_tests::cluster::Cluster;
 use holdfast_tests::dynamic_client::{DynamicClient, framed};
-use holdfast_tests::member::{Member, Product, subject_and};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::{Product, subject_and};
 use holdfast_tests::raw_grpc::{DATA, HEADERS, RawGrpc};
 use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
@@ -11,6 +11,10 @@ use prost::Message;
 use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, StatusRequest};
 use proto::holdfastpb::PastLogRequest;
 use tonic::codec::CompressionEncoding::Gzip;
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("a listener does not depend on other members")
+    .plaintext("the tests write to raw sockets");
 
 fn put(value_bytes: usize) -> PutRequest {
     requests::put("k", vec![b'v'; value_bytes])
@@ -40,7 +44,7 @@ async fn call_with(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_authority_is_accepted_and_calls_need_no_half_close() {
     for product in subject_and(EtcdVersion::V3_7) {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         for authority in [
             "127.0.0.1:1,127.0.0.1:2",
             "run%2Fetcd.sock",
@@ -61,7 +65,10 @@ async fn any_authority_is_accepted_and_calls_need_no_half_close() {
 /// [GR-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_end_at_their_deadline() {
-    let cluster = Cluster::start(&[Product::Holdfast; 2], &[]).await;
+    let cluster = FIXTURE
+        .with_size(2, "pausing one member ends the quorum")
+        .cluster(&[Product::Holdfast; 2], &[])
+        .await;
     let (member, timeout) = (&cluster.members[0], ("grpc-timeout", "50m"));
     member
         .client()
@@ -106,7 +113,7 @@ async fn calls_end_at_their_deadline() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_or_expired_timeout_is_rejected() {
     for product in subject_and(EtcdVersion::V3_7) {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let connection = DynamicClient::connect(&member.endpoint()).await;
         for (timeout, http, grpc) in [
             ("1x", 400, "13"),
@@ -130,7 +137,7 @@ async fn malformed_or_expired_timeout_is_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_are_compressed_if_the_request_is() {
     for product in subject_and(EtcdVersion::V3_7) {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let client = member.client();
         client.kv.clone().put(put(1 << 20)).await.expect("a put");
         let mut accepting = client.kv.accept_compressed(Gzip);
@@ -174,7 +181,7 @@ async fn responses_are_compressed_if_the_request_is() {
 /// [X6]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_metadata_fails_only_its_own_call() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let connection = DynamicClient::connect(&member.endpoint()).await;
     let large = "~".repeat(100_000);
     let response = call_with(
@@ -198,7 +205,7 @@ async fn oversized_metadata_fails_only_its_own_call() {
 /// [X6]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raft_log_stream_starting_after_index_u64_max_does_not_panic() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let connection = DynamicClient::connect(&member.endpoint()).await;
     let request = PastLogRequest {
         after_index: u64::MAX,

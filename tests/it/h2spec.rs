@@ -4,9 +4,14 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use holdfast_tests::assertions::assert_contains;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::grpc_client;
 use prerequisites::{Need, require};
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("a listener does not depend on other members")
+    .plaintext("the tests write to raw sockets");
 
 /// This case is expected to fail, because the same port also serves HTTP/1: any connection without the HTTP/2 preface
 /// is handled as HTTP/1.
@@ -18,7 +23,7 @@ const RUNS_MAX: usize = 10;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_cases_pass_except_invalid_preface() {
     require!(Need::GrpcClients);
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let mut failed = failures(&member);
     for _ in 1..RUNS_MAX {
         if failed.len() > 1 {

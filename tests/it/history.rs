@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::Cluster;
 use holdfast_tests::etcdctl::etcdctl;
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::tools::EtcdVersion;
@@ -38,7 +38,7 @@ pub(super) async fn delete(client: &Client, key: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_lists_all_changes_and_compaction_point() {
     for product in available(PRODUCTS) {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         client.put("a", "one").await.expect("a put");
         client.put("ab", "other").await.expect("a put");
@@ -56,8 +56,11 @@ async fn history_lists_all_changes_and_compaction_point() {
             if product == Product::Holdfast { 4 } else { 0 },
             "{output}"
         );
+        assert_eq!(output.matches("by root").count(), times, "{output}");
         let without = |line: &str| {
-            let words = line.split("  ").filter(|word| !is_time(word));
+            let words = line
+                .split("  ")
+                .filter(|word| !is_time(word) && *word != "by root");
             format!("{}\n", words.collect::<Vec<_>>().join("  "))
         };
         let output: String = output.lines().map(without).collect();
@@ -94,7 +97,7 @@ async fn history_lists_all_changes_and_compaction_point() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn du_sizes_are_exact_across_pagination() {
     for product in available(PRODUCTS) {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         // The first page of results is not representative: many small keys come before the large ones.
         for number in 0..400 {
@@ -142,7 +145,7 @@ async fn du_sizes_are_exact_across_pagination() {
         };
         assert_contains(&output, line);
     }
-    let empty = Member::start(Product::subject()).await;
+    let empty = PRODUCTION.start(Product::subject()).await;
     let output = run_tool(&empty, &["du"]).success();
     assert_contains(
         &output,
@@ -153,7 +156,7 @@ async fn du_sizes_are_exact_across_pagination() {
 /// Space usage by prefix also appears in the metrics, after the first scrape.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_report_prefix_sizes() {
-    let member = Member::start(Product::subject()).await;
+    let member = PRODUCTION.start(Product::subject()).await;
     let client = member.client();
     for (key, value) in [
         ("/app/config/a", "1"),
@@ -190,7 +193,10 @@ async fn metrics_report_prefix_sizes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_diff_and_undo_show_the_author() {
     require!(EtcdVersion::V3_7);
-    let mut cluster = Cluster::start(&[Product::Holdfast; 2], &["--bcrypt-cost", "4"]).await;
+    let mut cluster = PRODUCTION
+        .without_auth("the first write has no author")
+        .cluster(&[Product::Holdfast; 3], &["--bcrypt-cost", "4"])
+        .await;
     let endpoint = cluster.members[0].endpoint();
     let ctl = |line: &str| etcdctl(EtcdVersion::V3_7, &endpoint, line.split(' '));
     for line in [

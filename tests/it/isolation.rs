@@ -6,11 +6,17 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http;
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::ports::free_port;
 
 use crate::configuration::Server;
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("the tests exhaust the resources of one process")
+    .plaintext("the tests write to raw sockets");
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -29,7 +35,7 @@ async fn health_probes_are_not_blocked_by_queued_client_requests() {
     ];
     let flags = flags.each_ref().map(String::as_str);
     let one_worker = [("TOKIO_WORKER_THREADS", "1")];
-    let mut member = Member::spawn_in(Product::Holdfast, MemberDir::new(), &flags, &one_worker);
+    let mut member = FIXTURE.spawn_in(Product::Holdfast, MemberDir::new(), &flags, &one_worker);
     member.wait_until_ready().await;
 
     // The only worker thread needs much longer to parse all these requests than the probes take in total.

@@ -2,7 +2,8 @@
 //! expected errors must have etcd's text.
 
 use bytes::Bytes;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::member::Product;
 use holdfast_tests::requests::{self, op_delete, op_put, op_range};
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
@@ -65,7 +66,7 @@ async fn kv_responses_match_etcd() {
 /// so the process exits. etcd then exits again at every start, because the request is in the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn txn_ignore_value_after_delete_fails_without_crash() {
-    let member = Member::start(Product::Holdfast).await;
+    let mut member = PRODUCTION.start(Product::Holdfast).await;
     let client = member.client();
     client.put("a", "1").await.expect("a put");
     let keep = Operation::RequestPut(PutRequest {
@@ -94,14 +95,14 @@ async fn txn_ignore_value_after_delete_fails_without_crash() {
         .expect("the key exists when its value is kept");
     client.put("a", "3").await.expect("the member is running");
     let before = client.all_keys().await.kvs;
-    let again = Member::start_on(Product::Holdfast, member.kill(), &[]).await;
-    assert_eq!(again.client().all_keys().await.kvs, before);
+    member.restart().await;
+    assert_eq!(member.client().all_keys().await.kvs, before);
 }
 
 /// etcd 3.5 loses a key that one transaction deleted and put again, and exits when the key is read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_deleted_and_put_in_one_txn_survives_compaction() {
-    let member = Member::start(Product::Holdfast).await;
+    let mut member = PRODUCTION.start(Product::Holdfast).await;
     let client = member.client();
     client.put("a", "1").await.expect("a put");
     let success = vec![op_delete("a", "\0"), op_put("a", "2"), op_put("b", "3")];
@@ -114,9 +115,10 @@ async fn key_deleted_and_put_in_one_txn_survives_compaction() {
     let values: Vec<&[u8]> = before.iter().map(|pair| &pair.value[..]).collect();
     assert_eq!(values, [b"2", b"4"]);
     let hash = client.hash_kv(0).await.hash;
-    let again = Member::start_on(Product::Holdfast, member.stop(), &[]).await;
-    assert_eq!(again.client().all_keys().await.kvs, before);
-    assert_eq!(again.client().hash_kv(0).await.hash, hash);
+    assert!(member.terminate().success());
+    member.restart().await;
+    assert_eq!(member.client().all_keys().await.kvs, before);
+    assert_eq!(member.client().hash_kv(0).await.hash, hash);
 }
 
 /// KV-37 and KV-41. This needs its own pair of servers: etcd caches the hash of a compaction at revision 0, and then
@@ -157,7 +159,7 @@ async fn negative_revisions_return_compacted_error_on_a_fresh_store() {
 /// KV-8. etcd 3.5 accepts any number as a sort order; 3.6 and later reject unknown ones, as holdfast does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_sort_order_or_target_is_rejected() {
-    let member = Member::start(Product::subject()).await;
+    let member = PRODUCTION.start(Product::subject()).await;
     let refuses = member.product() == Product::Holdfast;
     for (sort_order, sort_target) in [(3, 0), (-1, 0), (0, 5), (1, -1), (7, 7)] {
         let key = Bytes::from_static(b"a");

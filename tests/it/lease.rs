@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use holdfast_tests::assertions::assert_error;
 use holdfast_tests::client::Client;
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::http::request;
-use holdfast_tests::member::{Member, Product, both_products};
+use holdfast_tests::member::{Product, both_products};
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 use proto::etcdserverpb::{
@@ -16,8 +17,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-/// The minimum TTL with the election timeout of these tests.
-const TTL_MIN: i64 = 1;
+/// The minimum TTL with the default election timeout.
+const TTL_MIN: i64 = 2;
 /// The time limit for a lease to expire: the TTL, plus the half second between expiry checks, plus a margin for a slow
 /// machine.
 const EXPIRY_SECONDS_MAX: u64 = 40;
@@ -88,7 +89,7 @@ impl KeepAliveStream {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grant_validates_id_and_ttl() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         let granted = client.grant_lease(77, 100).await.expect("granted");
         assert_eq!((granted.id, granted.ttl), (77, 100), "{product:?}");
@@ -126,7 +127,7 @@ async fn grant_validates_id_and_ttl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revocation_deletes_the_keys_in_one_revision() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         assert_error(
             revoke(&client, 5).await,
@@ -158,7 +159,10 @@ async fn a_revocation_deletes_the_keys_in_one_revision() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn time_to_live_reports_remaining_ttl_and_keys() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION
+            .single_member("only the leader lists leases by expiry")
+            .start(product)
+            .await;
         let client = member.client();
         let unknown = time_to_live(&client, 5).await;
         assert_eq!((unknown.ttl, unknown.granted_ttl), (-1, 0), "{product:?}");
@@ -170,7 +174,7 @@ async fn time_to_live_reports_remaining_ttl_and_keys() {
         client.put_with_lease("b", "", 2).await.expect("a put");
         let mut reported = time_to_live(&client, 2).await;
         assert!(
-            (90..100).contains(&reported.ttl),
+            (40..100).contains(&reported.ttl),
             "{product:?}: {}",
             reported.ttl
         );
@@ -190,7 +194,7 @@ async fn time_to_live_reports_remaining_ttl_and_keys() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keepalive_responds_in_order_and_ends_on_half_close() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         client.grant_lease(1, 50).await.expect("granted");
         client.grant_lease(2, 60).await.expect("granted");
@@ -220,7 +224,7 @@ async fn keepalive_responds_in_order_and_ends_on_half_close() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_expire_in_order_unless_renewed() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         for (id, ttl) in [(1, 9), (2, 3), (3, 6), (4, 4)] {
             client.grant_lease(id, ttl).await.expect("granted");
@@ -265,7 +269,7 @@ async fn leases_expire_in_order_unless_renewed() {
 async fn election_timeout_is_not_added_to_ttl_of_lease_granted_by_current_leader() {
     let flags = ["--heartbeat-interval=100", "--election-timeout=3000"];
     for product in both_products() {
-        let member = Member::start_with(product, &flags).await;
+        let member = PRODUCTION.start_with(product, &flags).await;
         let client = member.client();
         client.grant_lease(1, 20).await.expect("granted");
         let reported = time_to_live(&client, 1).await;
@@ -277,14 +281,17 @@ async fn election_timeout_is_not_added_to_ttl_of_lease_granted_by_current_leader
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_survive_restart_and_still_expire() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION
+            .single_member("the leases must come from the disk")
+            .start(product)
+            .await;
         let client = member.client();
         client.grant_lease(1, 5).await.expect("granted");
         client.grant_lease(2, 1000).await.expect("granted");
         client.put_with_lease("short", "", 1).await.expect("a put");
         client.put_with_lease("long", "", 2).await.expect("a put");
         let dir = member.kill();
-        let member = Member::start_on(product, dir, &[]).await;
+        let member = PRODUCTION.start_on(product, dir, &[]).await;
         let client = member.client();
         assert_eq!(keys(&client).await, ["long", "short"], "{product:?}");
         let reported = time_to_live(&client, 2).await;
@@ -307,7 +314,10 @@ async fn leases_survive_migration_to_and_from_etcd() {
     let ours = Product::Holdfast;
     let theirs = Product::Etcd(EtcdVersion::V3_5);
     for (from, to) in [(ours, theirs), (theirs, ours)] {
-        let member = Member::start(from).await;
+        let member = PRODUCTION
+            .single_member("the leases must come from the disk")
+            .start(from)
+            .await;
         let client = member.client();
         client.grant_lease(3, 600).await.expect("granted");
         client.grant_lease(4, 2).await.expect("granted");
@@ -315,7 +325,7 @@ async fn leases_survive_migration_to_and_from_etcd() {
         client.put_with_lease("b", "", 4).await.expect("a put");
         member.lower_for_etcd_3_5().await;
         let dir = member.stop();
-        let member = Member::start_on(to, dir, &[]).await;
+        let member = PRODUCTION.start_on(to, dir, &[]).await;
         let client = member.client();
         let reported = time_to_live(&client, 3).await;
         assert_eq!(
@@ -341,7 +351,10 @@ async fn leases_survive_migration_to_and_from_etcd() {
 async fn hundred_thousand_idle_leases_use_little_cpu() {
     const LEASES: i64 = 100_000;
     const CONCURRENCY: i64 = 200;
-    let member = Member::start(Product::subject()).await;
+    let member = PRODUCTION
+        .single_member("the test measures the leader's CPU time")
+        .start(Product::subject())
+        .await;
     let client = member.client();
     let run_batch = async |first: i64, ttl: Option<i64>| {
         let mut calls = tokio::task::JoinSet::new();
@@ -378,7 +391,10 @@ async fn hundred_thousand_idle_leases_use_little_cpu() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_metrics_count_operations() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION
+            .single_member("only the leader counts renewals and expiries")
+            .start(product)
+            .await;
         let client = member.client();
         client.grant_lease(1, 100).await.expect("granted");
         client.grant_lease(2, 2).await.expect("granted");

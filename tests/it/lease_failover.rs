@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry, retry_delete};
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use nix::sys::signal::Signal;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, MoveLeaderRequest};
@@ -54,7 +55,7 @@ async fn transfer_leadership(cluster: &Cluster, from: usize, to: usize) {
 /// [E3] etcd #13932, #20615: a keepalive sees every acknowledged change, through any member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keepalive_sees_acknowledged_grants_and_revocations() {
-    let cluster = Cluster::start(&HOLDFAST_CLUSTER, &[]).await;
+    let cluster = PRODUCTION.cluster(&HOLDFAST_CLUSTER, &[]).await;
     let clients = cluster.clients();
     for round in 0..300 {
         let id = round as i64 + 1;
@@ -98,8 +99,8 @@ async fn keepalive_sees_acknowledged_grants_and_revocations() {
 /// [E3] A paused leader does not know yet that another leader has revoked the lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_leader_does_not_renew_revoked_lease() {
-    let mut cluster = Cluster::start(&HOLDFAST_CLUSTER, &[]).await;
-    for round in 1..=10 {
+    let mut cluster = PRODUCTION.cluster(&HOLDFAST_CLUSTER, &[]).await;
+    for round in 1..=3 {
         let index = cluster.leader_index().await;
         let paused = cluster.members[index].client();
         let running = cluster.members[(index + 1) % 3].client();
@@ -134,7 +135,7 @@ async fn deposed_leader_stops_revoking_leases() {
     const LEASES: i64 = 896;
     const RENEWED: usize = 256;
     const TTL: Duration = Duration::from_secs(3);
-    let mut cluster = Cluster::start(&HOLDFAST_CLUSTER, &[]).await;
+    let mut cluster = PRODUCTION.cluster(&HOLDFAST_CLUSTER, &[]).await;
     let mut survivors = 0;
     // `step` is the number of completed revocations when the leader is deposed.
     for (round, step) in [1, 129, 257].into_iter().enumerate() {

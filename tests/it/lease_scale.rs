@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{Cluster, retry};
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::cluster::retry;
+use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::member::Product;
 use holdfast_tests::requests;
 use nix::sys::signal::Signal;
 use prost::Message;
@@ -55,7 +56,10 @@ async fn grant_all(client: &Client, count: i64, ttl: i64) -> Result<(), Status> 
 async fn new_leader_does_not_extend_ttls_of_many_leases() {
     const LEASES: i64 = 1_600;
     let flags = ["--unsafe-no-fsync"];
-    let mut member = Member::start_with(Product::Holdfast, &flags).await;
+    let mut member = PRODUCTION
+        .single_member("the test restarts or observes the leader")
+        .start_with(Product::Holdfast, &flags)
+        .await;
     grant_all(&member.client(), LEASES, 600)
         .await
         .expect("granted");
@@ -79,14 +83,17 @@ async fn thousands_of_expired_leases_are_revoked_within_a_few_seconds() {
     const LEASES: i64 = 6_000;
     const NEW: i64 = LEASES + 1;
     let flags = ["--unsafe-no-fsync"];
-    let member = Member::start_with(Product::Holdfast, &flags).await;
+    let member = PRODUCTION
+        .single_member("the test restarts or observes the leader")
+        .start_with(Product::Holdfast, &flags)
+        .await;
     let client = member.client();
-    let mut ttl = 2;
+    let mut ttl = 5;
     retry(async || {
         while !leases(&client).await.is_empty() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        ttl += 1;
+        ttl *= 2;
         grant_all(&client, LEASES, ttl).await?;
         if leases(&client).await.len() < LEASES as usize {
             return Err(Status::unknown("some expired before all were granted"));
@@ -155,8 +162,8 @@ fn leases_and_roles_do_not_keep_log_entries_in_memory() {
 /// [E3]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keepalive_waits_for_pending_revocation_but_not_for_slow_entry() {
-    let flags = ["--unsafe-no-fsync", "--election-timeout=1000"];
-    let cluster = Cluster::start(&[Product::Holdfast; 2], &flags).await;
+    let flags = ["--unsafe-no-fsync"];
+    let cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &flags).await;
     let client = cluster.leader().await.client();
     for batch in 0..40 {
         let txn = requests::txn(
@@ -175,7 +182,7 @@ async fn keepalive_waits_for_pending_revocation_but_not_for_slow_entry() {
         range_end: "k0".into(),
     };
     let long = TxnRequest {
-        compare: vec![compare; 128],
+        compare: vec![compare; 32],
         success: vec![requests::op_put("done", "")],
         failure: Vec::new(),
     };
@@ -183,7 +190,7 @@ async fn keepalive_waits_for_pending_revocation_but_not_for_slow_entry() {
     let mut id = 0;
     retry(async || {
         let client = cluster.leader().await.client();
-        let follower = cluster.members[1 - cluster.leader_index().await].client();
+        let follower = cluster.members[(cluster.leader_index().await + 1) % 3].client();
         let (kept, revoked) = (id + 1, id + 2);
         id += 2;
         grant(&client, kept, 600).await?;

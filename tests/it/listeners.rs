@@ -10,13 +10,19 @@ use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::curl::try_curl;
-use holdfast_tests::member::{Member, Product, both_products, free_port};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::network::Network;
+use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use prerequisites::{Need, require};
 
 use crate::tls::Certificates;
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("a listener does not depend on other members")
+    .plaintext("the tests choose their own URLs");
 
 /// The number of attempts to reach a starting server, which can be slow on a loaded machine.
 const START_TRIES_MAX: u32 = 1_200;
@@ -267,7 +273,7 @@ fn http_get(stream: &mut TcpStream, path: &str) -> std::io::Result<String> {
 #[tokio::test]
 async fn idle_http1_connection_stays_open() {
     const SILENCE: Duration = Duration::from_secs(12);
-    let spawn = |product| Member::spawn(product, MemberDir::new(), &[]);
+    let spawn = |product| FIXTURE.spawn(product, MemberDir::new(), &[]);
     let members: Vec<Member> = both_products().into_iter().map(spawn).collect();
     let mut connections = Vec::new();
     for mut member in members {
@@ -381,7 +387,7 @@ fn wildcard_listener_advertises_the_host_address() {
 #[tokio::test]
 async fn members_bootstrap_through_discovery() {
     require!(EtcdVersion::V3_5);
-    let registry = Member::start(Product::Etcd(EtcdVersion::V3_5)).await;
+    let registry = FIXTURE.start(Product::Etcd(EtcdVersion::V3_5)).await;
     let put = |key: &str, value: &str| {
         let (key, value) = (format!("/_etcd/registry/t/{key}"), value.to_owned());
         let client = registry.client();

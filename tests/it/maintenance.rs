@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use holdfast_tests::calls::call;
 use holdfast_tests::client::Client;
-use holdfast_tests::member::{Member, Product, both_products};
+use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::member::{Product, both_products};
 use holdfast_tests::requests;
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -84,7 +85,7 @@ async fn alarms_block_requests_until_cleared() {
     let no_lease = "etcdserver: requested lease not found";
     let future = "etcdserver: mvcc: required revision is a future revision";
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         let expect = async |refused: &[(&str, &str)]| {
             for (what, response) in try_all_requests(&client).await {
@@ -166,7 +167,10 @@ async fn alarms_block_requests_until_cleared() {
 async fn reaching_quota_raises_nospace_alarm() {
     for product in both_products() {
         let quota = ["--quota-backend-bytes", "1000000"];
-        let member = Member::start_with(product, &quota).await;
+        let member = PRODUCTION
+            .single_member("each member has its own file and alarm")
+            .start_with(product, &quota)
+            .await;
         let client = member.client();
         let mut writes = 0;
         let refused = loop {
@@ -202,7 +206,10 @@ async fn small_quota_allows_puts_after_defrag() {
     let quota = (13 * 4096).to_string();
     let flags = ["--quota-backend-bytes", quota.as_str()];
     for product in both_products() {
-        let member = Member::start_with(product, &flags).await;
+        let member = PRODUCTION
+            .single_member("each member has its own file and alarm")
+            .start_with(product, &flags)
+            .await;
         let client = member.client();
         for round in 0..5 {
             let refused = loop {
@@ -227,7 +234,10 @@ async fn small_quota_allows_puts_after_defrag() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_reports_member_state() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION
+            .single_member("the test expects a leader in its first term")
+            .start(product)
+            .await;
         let client = member.client();
         client.put("a", "1").await.expect("a put");
         let status = client.status().await;
@@ -275,7 +285,7 @@ async fn status_reports_member_state() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn response_headers_carry_the_revision() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         let revision = async |path: &str, message: Vec<u8>| {
             let response = call(&client, path, message.into(), "").await;
@@ -356,7 +366,7 @@ async fn response_headers_carry_the_revision() {
 async fn health_service_rejects_named_services() {
     use proto::grpc::health::v1::HealthCheckRequest;
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         let check_health = async |service: &str| {
             let service = service.to_owned();
@@ -381,7 +391,7 @@ async fn health_service_rejects_named_services() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_snapshots_are_limited() {
     const CONCURRENT_MAX: usize = 4;
-    let member = Member::start(Product::subject()).await;
+    let member = PRODUCTION.start(Product::subject()).await;
     for number in 0..16 {
         let client = member.client();
         let put = client.put(format!("k{number}"), vec![b'v'; 1 << 20]);

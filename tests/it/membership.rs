@@ -6,9 +6,10 @@ use consensus::{ConfigurationChange, ConfigurationChangeKind, NodeId};
 use futures_util::future::join_all;
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{Cluster, SMALL_LOG, retry, retry_delete};
+use holdfast_tests::cluster::{SMALL_LOG, retry, retry_delete};
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::http::request;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::Product;
 use holdfast_tests::raft_proposal::propose_change;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::WatchSession;
@@ -36,7 +37,9 @@ async fn add(client: &Client, url: &str, is_learner: bool) -> Result<MemberAddRe
 /// learner that has not caught up with the leader. [CL-6], [CL-7]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_is_promoted_only_when_in_sync() {
-    let mut cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
+    let mut cluster = PRODUCTION
+        .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &[])
+        .await;
     for number in 0..50 {
         let client = cluster.members[0].client();
         client.put(format!("{number}"), "x").await.expect("a put");
@@ -86,7 +89,7 @@ async fn learner_is_promoted_only_when_in_sync() {
 async fn recently_reconnected_member_cannot_be_removed() {
     for product in available([HOLDFAST, Product::Etcd(EtcdVersion::V3_7)]) {
         loop {
-            let mut cluster = Cluster::start(&[product; 3], &[]).await;
+            let mut cluster = PRODUCTION.cluster(&[product; 3], &[]).await;
             let leader = cluster.leader_index().await;
             let index = (leader + 1) % 3;
             let id = cluster.members[index].id().await;
@@ -123,7 +126,7 @@ async fn recently_reconnected_member_cannot_be_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_status_reports_is_learner() {
     require!(EtcdVersion::V3_5);
-    let mut cluster = Cluster::start(&[HOLDFAST, ETCD, HOLDFAST], &[]).await;
+    let mut cluster = PRODUCTION.cluster(&[HOLDFAST, ETCD, HOLDFAST], &[]).await;
     let (learner, _) = cluster.join_as_learner(HOLDFAST).await;
     let reports_learner = async || match learner.client().try_status().await? {
         status if status.is_learner => Ok(()),
@@ -140,7 +143,10 @@ async fn learner_status_reports_is_learner() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_voter_cannot_be_removed() {
     let flags = ["--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start(&[HOLDFAST], &flags).await;
+    let mut cluster = PRODUCTION
+        .single_member("the test adds the other members")
+        .cluster(&[HOLDFAST], &flags)
+        .await;
     let own = cluster.members[0].id().await;
     let client = cluster.members[0].client();
     add(&client, "http://127.0.0.1:1", true)
@@ -176,7 +182,10 @@ async fn last_voter_cannot_be_removed() {
 /// In etcd, the second of two concurrent membership changes is dropped, and its client keeps waiting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_membership_changes_fail_with_unavailable() {
-    let cluster = Cluster::start(&[HOLDFAST], &["--max-learners", "1000"]).await;
+    let cluster = PRODUCTION
+        .single_member("the test adds the other members")
+        .cluster(&[HOLDFAST], &["--max-learners", "1000"])
+        .await;
     let client = cluster.members[0].client();
     let mut refused = 0;
     for round in 0.. {
@@ -198,13 +207,17 @@ async fn concurrent_membership_changes_fail_with_unavailable() {
 /// [M3] Each of the members can continue alone, as the only member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn force_new_cluster_leaves_a_single_member() {
-    let mut cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
+    let mut cluster = PRODUCTION
+        .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &[])
+        .await;
     let client = cluster.leader().await.client();
     client.put("k", "v").await.expect("a put");
     retry(async || add(&client, "http://127.0.0.1:1", true).await).await;
     cluster.wait_for_same_hash().await;
     for member in std::mem::take(&mut cluster.members) {
-        let mut alone = Member::start_on(HOLDFAST, member.kill(), &["--force-new-cluster"]).await;
+        let mut alone = PRODUCTION
+            .start_on(HOLDFAST, member.kill(), &["--force-new-cluster"])
+            .await;
         let client = alone.client();
         assert_eq!(client.value_of("k").await, Some("v".into()));
         let listed = client.members().await.expect("a list");
@@ -212,7 +225,7 @@ async fn force_new_cluster_leaves_a_single_member() {
         client.put("k", "alone").await.expect("a put");
         // The member is still the only member after a restart.
         alone.terminate();
-        let alone = Member::start_on(HOLDFAST, alone.into_dir(), &[]).await;
+        let alone = PRODUCTION.start_on(HOLDFAST, alone.into_dir(), &[]).await;
         assert_eq!(alone.client().value_of("k").await, Some("alone".into()));
     }
 }
@@ -221,7 +234,7 @@ async fn force_new_cluster_leaves_a_single_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_member_cannot_rejoin_with_old_data() {
     for products in available([[HOLDFAST, HOLDFAST, HOLDFAST], [ETCD, ETCD, HOLDFAST]]) {
-        let mut cluster = Cluster::start(&products, &[]).await;
+        let mut cluster = PRODUCTION.cluster(&products, &[]).await;
         let removed = cluster.members[2].id().await;
         cluster.members[2].kill_process();
         let client = cluster.members[0].client();
@@ -244,7 +257,9 @@ async fn removed_member_cannot_rejoin_with_old_data() {
 async fn watchers_miss_no_events_across_snapshot_install() {
     // More entries than the leader sends without an acknowledgement, and more than it keeps in memory.
     const PUTS: i64 = 1200;
-    let cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG).await;
+    let cluster = PRODUCTION
+        .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG)
+        .await;
     let index = cluster.leader_index().await;
     let lagging = &cluster.members[(index + 1) % 3];
     let client = cluster.members[index].client();
@@ -318,7 +333,9 @@ async fn defrag_during_snapshot_install_loses_no_data() {
     const PUTS: usize = 1200;
     // More entries than between two raft snapshots.
     const PUTS_AFTER: usize = 120;
-    let mut cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG).await;
+    let mut cluster = PRODUCTION
+        .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG)
+        .await;
     for round in 0..4 {
         let leader = cluster.leader_index().await;
         let lagging = (leader + 1) % 3;
@@ -386,9 +403,8 @@ async fn defragment_forever(client: Client) {
     let mut maintenance = client.maintenance;
     loop {
         // The member may be down or busy, so errors are ignored.
-        if maintenance.defragment(DefragmentRequest {}).await.is_err() {
-            tokio::task::yield_now().await;
-        }
+        let _ = maintenance.defragment(DefragmentRequest {}).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -396,10 +412,12 @@ async fn defragment_forever(client: Client) {
 /// leader does when it resumes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_leader_does_not_revoke_live_leases() {
-    let cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
+    let cluster = PRODUCTION
+        .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &[])
+        .await;
     let index = cluster.leader_index().await;
     let other = cluster.members[(index + 1) % 3].client();
-    other.grant_lease(5, 2).await.expect("a lease");
+    other.grant_lease(5, 4).await.expect("a lease");
     other.put_with_lease("leased", "", 5).await.expect("a put");
     cluster.members[index].signal(Signal::SIGSTOP);
     for _ in 0..10 {
@@ -409,7 +427,7 @@ async fn paused_leader_does_not_revoke_live_leases() {
             responses.into_inner().message().await
         };
         let response = retry(renew).await.expect("a response");
-        assert_eq!(response.ttl, 2);
+        assert_eq!(response.ttl, 4);
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     cluster.members[index].signal(Signal::SIGCONT);

@@ -6,6 +6,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{
     CORRUPTION_CHECKS, Cluster, ClusterOptions, SMALL_LOG, retry, retry_delete,
 };
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
@@ -23,10 +24,11 @@ fn etcd_releases() -> impl Iterator<Item = Product> {
         .map(Product::Etcd)
 }
 
-/// The supported releases, plus the first version of the upcoming one.
-fn etcd_releases_and_next() -> impl Iterator<Item = Product> {
-    let next = EtcdVersion::selected(&[EtcdVersion::V3_8]);
-    etcd_releases().chain(next.into_iter().map(Product::Etcd))
+/// For the longest tests. `make test-release` runs them with the other releases, and with the upcoming one.
+fn newest_etcd_release() -> impl Iterator<Item = Product> {
+    EtcdVersion::selected(&[EtcdVersion::V3_7])
+        .into_iter()
+        .map(Product::Etcd)
 }
 
 /// [KV-50]
@@ -50,7 +52,7 @@ async fn one_holdfast_two_etcd_stay_consistent() {
 }
 
 async fn check_consistency(products: [Product; 3]) {
-    let mut cluster = Cluster::start(&products, &CORRUPTION_CHECKS).await;
+    let mut cluster = PRODUCTION.cluster(&products, &CORRUPTION_CHECKS).await;
     // 1. Every member immediately returns a write that any member accepted.
     for (number, client) in cluster.clients().iter().enumerate() {
         for round in 0..10 {
@@ -111,13 +113,15 @@ async fn check_consistency(products: [Product; 3]) {
 /// were lost. Here each member switches to the other product.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn membership_changes_survive_switching_members_between_etcd_and_holdfast() {
-    for etcd in etcd_releases_and_next() {
+    for etcd in newest_etcd_release() {
         switch_each_member(etcd).await;
     }
 }
 
 async fn switch_each_member(etcd: Product) {
-    let mut cluster = Cluster::start(&[HOLDFAST, etcd, HOLDFAST], &SMALL_LOG).await;
+    let mut cluster = PRODUCTION
+        .cluster(&[HOLDFAST, etcd, HOLDFAST], &SMALL_LOG)
+        .await;
     cluster.join(etcd).await;
     cluster.replace(0, ClusterOptions::default()).await;
     let client = cluster.members[0].client();
@@ -156,10 +160,10 @@ async fn members(client: &Client) -> Vec<wire::Member> {
 /// [M5] Members that repeatedly need a snapshot from the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_member_catches_up_from_snapshot() {
-    let mixes = etcd_releases_and_next()
-        .flat_map(|etcd| [[etcd, etcd, HOLDFAST], [HOLDFAST, HOLDFAST, etcd]]);
+    let mixes =
+        newest_etcd_release().flat_map(|etcd| [[etcd, etcd, HOLDFAST], [HOLDFAST, HOLDFAST, etcd]]);
     for products in [[HOLDFAST, HOLDFAST, HOLDFAST]].into_iter().chain(mixes) {
-        let mut cluster = Cluster::start(&products, &SMALL_LOG).await;
+        let mut cluster = PRODUCTION.cluster(&products, &SMALL_LOG).await;
         for round in 0..3 {
             let lagging = 2;
             cluster.members[lagging].kill_process();
@@ -190,7 +194,7 @@ async fn rolling_replacement_from_etcd_and_back() {
 }
 
 async fn replace_all_members_and_back(etcd: Product) {
-    let mut cluster = Cluster::start(&[etcd, etcd, etcd], &SMALL_LOG).await;
+    let mut cluster = PRODUCTION.cluster(&[etcd, etcd, etcd], &SMALL_LOG).await;
     for number in 0..200 {
         let client = cluster.leader().await.client();
         client
@@ -215,7 +219,7 @@ async fn replace_all_members_and_back(etcd: Product) {
 async fn upgrade_3_5_to_3_7_and_downgrade_to_3_6_lose_nothing() {
     let [etcd_3_5, etcd_3_6, etcd_3_7] = EtcdVersion::MIXED_CLUSTER_VERSIONS;
     require!(etcd_3_5, etcd_3_6, etcd_3_7);
-    let mut cluster = Cluster::start(&[Product::Etcd(etcd_3_5); 3], &[]).await;
+    let mut cluster = PRODUCTION.cluster(&[Product::Etcd(etcd_3_5); 3], &[]).await;
     let mut written = 0;
     for (release, product) in [
         (None, HOLDFAST),

@@ -6,13 +6,19 @@ use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::cluster::retry;
 use holdfast_tests::dynamic_client::{Call, DynamicClient};
 use holdfast_tests::etcdctl::etcdctl;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http::request;
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::{available, require};
 use serde_json::{Map, Value, json};
 use tonic::Status;
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("the tests compare exact values of metrics")
+    .plaintext("the expected log lines and metrics are those without TLS and users");
 
 const BOTH_PRODUCTS: [Product; 2] = [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)];
 
@@ -103,7 +109,7 @@ async fn calls_of_every_service_are_counted() {
         ("etcdserverpb.KV/RangeStream", json!({"key": "aw=="})),
     ];
     for product in available(BOTH_PRODUCTS) {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let connection = DynamicClient::connect(&member.endpoint()).await;
         for (path, request) in &calls {
             let clients = |scrape: &Scrape| scrape.sum("etcd_server_client_requests_total", &[]);
@@ -144,7 +150,7 @@ async fn slow_request_logs_match_etcd() {
     ];
     let mut logged = Vec::new();
     for product in BOTH_PRODUCTS {
-        let member = Member::start_with(product, &flags).await;
+        let member = FIXTURE.start_with(product, &flags).await;
         for (method, request) in &calls {
             call_ok(&member, method, request.clone()).await;
         }
@@ -194,7 +200,7 @@ fn normalize(value: &Value) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_put_is_counted_in_the_duration_histogram_of_every_request_stage() {
     let flags = ["--metrics=extensive"];
-    let member = Member::start_with(Product::Holdfast, &flags).await;
+    let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
     let before = Scrape::fetch(&member);
     for _ in 0..5 {
         call_ok(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
@@ -238,7 +244,7 @@ async fn log_messages_have_etcd_fields() {
     ];
     let mut found: Vec<BTreeMap<&str, BTreeSet<String>>> = Vec::new();
     for product in BOTH_PRODUCTS {
-        let member = Member::start_with(product, &flags).await;
+        let member = FIXTURE.start_with(product, &flags).await;
         for _ in 0..6 {
             call_ok(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
         }
@@ -327,7 +333,7 @@ async fn metric_names_match_etcd() {
     require!(EtcdVersion::V3_7);
     let mut names = Vec::new();
     for product in BOTH_PRODUCTS {
-        let member = Member::start_with(product, &["--metrics=extensive"]).await;
+        let member = FIXTURE.start_with(product, &["--metrics=extensive"]).await;
         call_ok(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
         call_ok(&member, "etcdserverpb.KV/Range", json!({"key": "aw=="})).await;
         let page = request("GET", &member.endpoint(), "/metrics").body;
@@ -358,14 +364,14 @@ async fn log_outputs_flag_is_honoured() {
     let file = dir.sibling_path("etcd.log");
     let path = file.to_str().expect("text").to_owned();
     let flag = format!("--log-outputs={path},stdout");
-    let member = Member::start_on(Product::subject(), dir, &[&flag]).await;
+    let member = FIXTURE.start_on(Product::subject(), dir, &[&flag]).await;
     line(&member, "ready to serve client requests").await;
     let _dir = member.stop();
     let log = std::fs::read_to_string(&file).expect("the file was made");
     assert_contains(&log, "ready to serve client requests");
 
     let flag = format!("--log-outputs={path}/not/there");
-    let mut member = Member::spawn(Product::subject(), MemberDir::new(), &[&flag]);
+    let mut member = FIXTURE.spawn(Product::subject(), MemberDir::new(), &[&flag]);
     let status = member.wait_until_ready_or_exit().await;
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
     assert!(member.log().contains("/not/there"), "{}", member.log());
@@ -393,7 +399,7 @@ async fn prefix_metrics_need_a_flag_once_authentication_is_on() {
     let listener = format!("127.0.0.1:{}", free_port());
     let urls = format!("--listen-metrics-urls=http://{listener}");
     let flags = ["--bcrypt-cost=4", &urls];
-    let member = Member::start_with(Product::Holdfast, &flags).await;
+    let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
     member.client().put("/secret/k", "v").await.expect("a put");
     let expected = BTreeSet::from([r#"{prefix="/secret/"} 1"#.to_owned()]);
     assert_eq!(prefix_keys(&listener).await, expected);
@@ -420,14 +426,16 @@ async fn prefix_metrics_need_a_flag_once_authentication_is_on() {
     }
 
     let flags = ["--metrics-key-prefixes", &urls];
-    let member = Member::start_on(Product::Holdfast, member.stop(), &flags).await;
+    let member = FIXTURE
+        .start_on(Product::Holdfast, member.stop(), &flags)
+        .await;
     assert_eq!(prefix_keys(&listener).await, expected);
     assert_eq!(prefix_keys(&member.endpoint()).await, expected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_prefixes_are_escaped_into_printable_and_distinct_metric_labels() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let cases: [(&[u8], &str); 6] = [
         (b"\xfe/k", r"\\xfe/"),
         (b"\xff/k", r"\\xff/"),

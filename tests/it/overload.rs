@@ -12,8 +12,10 @@ use holdfast_tests::curl::curl;
 use holdfast_tests::dynamic_client::{
     Call, CallProtocol, DynamicClient, all_methods, framed, read_more,
 };
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http::request;
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::ports::free_port;
 use holdfast_tests::requests;
 use holdfast_tests::rng::Rng;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -24,6 +26,10 @@ use tokio::task::JoinSet;
 
 use crate::tls::{Certificates, TlsMember};
 
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("the tests exhaust the resources of one process")
+    .plaintext("the tests write to raw sockets");
+
 /// Allowed growth of the server's memory use.
 const MEMORY_BYTES_MAX: u64 = 64 << 20;
 /// Longer than any timeout of the server.
@@ -32,7 +38,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const GRPC: [(&str, &str); 2] = [("content-type", "application/grpc"), ("te", "trailers")];
 
 async fn start(flags: &[&str]) -> (Member, DynamicClient) {
-    let member = Member::start_with(Product::Holdfast, flags).await;
+    let member = FIXTURE.start_with(Product::Holdfast, flags).await;
     member.client().put("a", "1").await.expect("a put");
     let connection = DynamicClient::connect(&member.endpoint()).await;
     (member, connection)
@@ -390,6 +396,12 @@ async fn read_slowly(
             begun.send(()).expect("the receiver exists");
             go.notified().await;
             go.notify_one();
+            // On a slow machine, the last readers exceed the server's time limit for waiting.
+            let is_refused = response.status() == http::StatusCode::TOO_MANY_REQUESTS
+                || response
+                    .headers()
+                    .get("grpc-status")
+                    .is_some_and(|code| code == "8");
             let mut body = response.into_body();
             let mut bytes = 0;
             let mut chunk = BytesMut::new();
@@ -397,7 +409,7 @@ async fn read_slowly(
                 bytes += chunk.len();
                 chunk.clear();
             }
-            bytes
+            (!is_refused).then_some(bytes)
         });
     }
     for _ in 0..2 {
@@ -410,11 +422,14 @@ async fn read_slowly(
     let mut whole = 0;
     while let Some(bytes) = reading.join_next().await {
         peak = peak.max(member.resident_bytes());
-        let bytes = bytes.expect("no panic");
+        let Some(bytes) = bytes.expect("no panic") else {
+            continue;
+        };
         assert!(bytes > 4 << 20, "{bytes} bytes of a response");
         whole += 1;
     }
-    assert_eq!(whole, readers);
+    // The budget holds two responses, so the others have waited.
+    assert!(whole > 4, "only {whole} of {readers} readers were served");
     peak
 }
 

@@ -2,12 +2,15 @@
 
 use holdfast_tests::cluster::{Cluster, ClusterOptions};
 use holdfast_tests::curl::try_curl;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 
 use crate::certificate_kinds::self_signed;
 use crate::tls::Certificates;
+
+const FIXTURE: Fixture = PRODUCTION.plaintext("the tests configure TLS themselves");
 
 const HOLDFAST: Product = Product::Holdfast;
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
@@ -39,7 +42,9 @@ async fn peers_use_mutual_tls() {
     let [certificate, key, authority] =
         ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
     let flags = mutual_tls_flags(&certificate, &key, &authority);
-    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
+    let cluster = FIXTURE
+        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https())
+        .await;
     write_through_all_members(&cluster).await;
     for member in &cluster.members {
         let url = format!("https://{}/members", member.dir().peer_endpoint());
@@ -93,7 +98,9 @@ async fn peer_certificate_san_must_match_the_host() {
     let [certificate, key, authority] =
         ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
     let flags = mutual_tls_flags(&certificate, &key, &authority);
-    let cluster = Cluster::start_in(&[HOLDFAST, ETCD], &flags, https()).await;
+    let cluster = FIXTURE
+        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https())
+        .await;
     for (name, _, expected) in rows {
         for member in &cluster.members {
             let found = is_accepted(member, &certificates, name);
@@ -102,7 +109,9 @@ async fn peer_certificate_san_must_match_the_host() {
     }
     let mut flags = flags.to_vec();
     flags.push("--experimental-peer-skip-client-san-verification");
-    let cluster = Cluster::start_in(&[HOLDFAST, ETCD], &flags, https()).await;
+    let cluster = FIXTURE
+        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https())
+        .await;
     for member in &cluster.members {
         let product = member.product();
         assert!(
@@ -124,7 +133,9 @@ async fn shared_self_signed_certificate_works_as_ca_and_leaf() {
     );
     let [certificate, key] = ["all.crt", "all.key"].map(|name| certificates.path(name));
     let flags = mutual_tls_flags(&certificate, &key, &certificate);
-    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
+    let cluster = FIXTURE
+        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https())
+        .await;
     write_through_all_members(&cluster).await;
 }
 
@@ -142,15 +153,18 @@ async fn peers_fall_back_to_system_ca_store() {
         environment: &[("SSL_CERT_FILE", &authority)],
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, options).await;
+    let cluster = FIXTURE
+        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, options)
+        .await;
     write_through_all_members(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_auto_tls_works() {
     require!(EtcdVersion::V3_5);
-    let cluster =
-        Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &["--peer-auto-tls"], https()).await;
+    let cluster = FIXTURE
+        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &["--peer-auto-tls"], https())
+        .await;
     write_through_all_members(&cluster).await;
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::dynamic_client::{Call, CallProtocol, DynamicClient, all_methods};
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use proto::{Access, RULES};
 use serde_json::{Value, json};
@@ -368,7 +369,10 @@ struct Fixture {
 
 impl Fixture {
     async fn new(products: &[Product]) -> Fixture {
-        let cluster = Cluster::start(products, &FLAGS).await;
+        let cluster = PRODUCTION
+            .plaintext("every user logs in with a password, also through the gateway")
+            .cluster(products, &FLAGS)
+            .await;
         let leader = cluster.leader_index().await;
         let mut order: Vec<usize> = (0..products.len()).collect();
         order.swap(0, leader);

@@ -1,6 +1,6 @@
 //! Checks the rules of the workspace.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -48,17 +48,11 @@ fn crate_dependencies_follow_the_layering() {
         ),
         (
             "holdfast-tests",
-            &[
-                "consensus",
-                "member",
-                "mvcc",
-                "prerequisites",
-                "proto",
-                "state_machine",
-                "storage",
-                "watchers",
-            ],
+            &["certificates", "prerequisites", "proto"],
         ),
+        ("test-drivers", &["holdfast-tests", "proto"]),
+        ("test-runner", &[]),
+        ("simulator", &[]),
     ]);
     // The core crates never block and have no side effects, so they must not depend on a runtime or on the network.
     let pure = [
@@ -175,21 +169,31 @@ fn unsafe_code_is_confined_to_one_file() {
     }
 }
 
-/// `make test` excludes long tests by name, so a renamed one would run twice.
 #[test]
-fn every_entry_in_the_list_of_long_running_tests_exists() {
-    let lines = rust_lines();
-    let functions: BTreeSet<&str> = lines
-        .iter()
-        .filter_map(|(_, _, line)| line.split_once("fn ")?.1.split('(').next())
-        .collect();
-    let list = read(&checkout().join("tests/long"));
-    let names = list
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'));
-    for name in names {
-        let exists = functions.contains(name.rsplit("::").next().unwrap_or(name));
-        assert!(exists, "tests/long: there is no test {name}");
+fn every_chain_of_container_scenarios_has_a_job() {
+    let jobs = read(Path::new("tests/jobs.toml"));
+    for (script, target) in [("cluster", "test-clusters"), ("deploy", "test-deploy")] {
+        let script = read(Path::new(&format!(
+            "provision/tests/{script}-in-containers"
+        )));
+        let chains: Vec<&str> = script
+            .lines()
+            .filter_map(|line| line.strip_prefix("chain ")?.split(' ').next())
+            .collect();
+        assert!(chains.len() > 1, "the chains were not found");
+        for chain in chains {
+            let command = format!("{target} CHAIN={chain}\"");
+            assert!(jobs.contains(&command), "no job runs {command}");
+        }
+    }
+}
+
+#[test]
+fn every_command_block_of_the_readme_has_a_job() {
+    let jobs = read(Path::new("tests/jobs.toml"));
+    for block in read(Path::new("README.md")).split("```sh\n").skip(1) {
+        let first = block.split(['#', '\n']).next().expect("a command").trim();
+        assert!(jobs.contains(&format!("'{first}'")), "no job runs {first}");
     }
 }
 

@@ -27,8 +27,8 @@ use crate::differential::{CallResponse, Request, ServerPair};
 
 /// Requests per run. Each run starts a new pair of servers.
 const REQUESTS: usize = 4_000;
-/// The number of runs if `TEST_WORLDS` is unset: three per etcd release. `make soak` covers hundreds more.
-const DEFAULT_RUNS: u64 = 9;
+/// The number of runs if `TEST_WORLDS` is unset: one per etcd release. `make soak` covers hundreds more.
+const DEFAULT_RUNS: u64 = 3;
 /// The number of parallel runs. Each run is mostly idle, because its requests are sequential.
 const PARALLEL_RUNS: usize = 5;
 /// The maximum nesting depth of transactions.

@@ -1,6 +1,7 @@
 //! RangeStream, which etcd has from 3.7 on: the combined messages must equal the response of Range.
 
 use holdfast_tests::client::Client;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
@@ -8,6 +9,9 @@ use prerequisites::require;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
 use tonic::{Code, Status};
+
+const FIXTURE: Fixture =
+    PRODUCTION.single_member("streams are read locally, from a store that is slow to fill");
 
 async fn stream_chunks(
     client: &Client,
@@ -26,7 +30,7 @@ fn all() -> RangeRequest {
 }
 
 async fn populated_member() -> (Member, Client) {
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let client = member.client();
     for number in 0..500 {
         let value = "v".repeat(number * 20);
@@ -97,7 +101,7 @@ async fn chunk_sort_order_matches_etcd() {
     require!(EtcdVersion::V3_7);
     let mut results = Vec::new();
     for product in [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)] {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let client = member.client();
         for (key, value) in [("k1", "c"), ("k2", "b"), ("k3", "d"), ("k2", "a")] {
             client.put(key, value).await.expect("a put");

@@ -6,8 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::Cluster;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
 use holdfast_tests::rng::{self, Rng};
@@ -95,7 +95,7 @@ async fn write_something(client: &Client, rng: &mut Rng) {
 async fn replay_restores_any_point_in_time() {
     require!(EtcdVersion::V3_7);
     let mut rng = Rng::new(rng::seed(20_261_222));
-    let cluster = Cluster::start(&[Product::Holdfast; 2], &[]).await;
+    let cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &[]).await;
     let clients = cluster.clients();
     let dir = MemberDir::new();
     let path = |name: &str| dir.sibling_path(name).display().to_string();
@@ -144,7 +144,9 @@ async fn replay_restores_any_point_in_time() {
     assert!(etcdutl.status.success(), "{etcdutl:?}");
     let (revision, _) = revisions.last_key_value().expect("some");
     let etcd = Product::Etcd(EtcdVersion::V3_7);
-    let restored = Member::start_on(etcd, MemberDir::with_data_at(data.into()), &[]).await;
+    let restored = PRODUCTION
+        .start_on(etcd, MemberDir::with_data_at(data.into()), &[])
+        .await;
     let then = RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -158,7 +160,7 @@ async fn replay_restores_any_point_in_time() {
 /// An impossible recovery is reported and leaves no file behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replay_rejects_log_gap_and_too_new_backup() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let client = member.client();
     let dir = member.dir();
     let path = |name: &str| dir.sibling_path(name).display().to_string();
@@ -228,7 +230,7 @@ async fn replay_rejects_log_gap_and_too_new_backup() {
 /// A client gets an error if its copy of the log has diverged, or if it requests compacted entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raft_log_stream_is_refused_if_the_clients_last_entry_has_another_term() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let client = member.client();
     client.put("a", "1").await.expect("a put");
     let mut past = PastClient::new(client.channel.clone());
@@ -245,7 +247,7 @@ async fn raft_log_stream_is_refused_if_the_clients_last_entry_has_another_term()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_reverts_keys_to_a_point_in_time() {
     require!(EtcdVersion::V3_7);
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let client = member.client();
     let endpoint = member.endpoint();
     let tool = |arguments: &[&str]| run([arguments, &["--endpoints", &endpoint]].concat());
@@ -287,7 +289,7 @@ async fn undo_reverts_keys_to_a_point_in_time() {
     let report = tool(&["undo", "/b", "--to", "3 days ago"]).success();
     assert_contains(&report, "\ndelete   /b  (written 20");
     tool(&["undo", "/a/"]).failure(2);
-    let etcd = Member::start(Product::Etcd(EtcdVersion::V3_7)).await;
+    let etcd = PRODUCTION.start(Product::Etcd(EtcdVersion::V3_7)).await;
     let error = run(["diff", "--since", "1m", "--endpoints", &etcd.endpoint()]).failure(1);
     assert_contains(&error, "etcd, which stores no times");
 }

@@ -6,13 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use holdfast_tests::assertions::assert_error;
 use holdfast_tests::client::Client;
-use holdfast_tests::member::{Member, Product, both_products};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::{Product, both_products};
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{
     DowngradeRequest, HashRequest, Member as MemberMessage, MemberAddRequest, MemberListRequest,
     MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,
 };
 use tonic::{Code, Status};
+
+const FIXTURE: Fixture = PRODUCTION.single_member("a single voter is the subject");
 
 const MEMBER_NOT_FOUND: &str = "etcdserver: member not found";
 const PEER_URL_EXISTS: &str = "etcdserver: Peer URLs already exists";
@@ -91,7 +94,7 @@ async fn promote(client: &Client, id: u64) -> Result<(), Status> {
 /// threads are preempted at arbitrary points.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn back_to_back_membership_changes_succeed() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     let is_over = Arc::new(AtomicBool::new(false));
     for _ in 0..6 {
@@ -115,7 +118,7 @@ async fn back_to_back_membership_changes_succeed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn membership_api_matches_etcd_with_one_voter() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let client = member.client();
         let alone = list(&client, true).await;
         assert_eq!(alone, list(&client, false).await, "{product:?}");
@@ -201,7 +204,7 @@ async fn membership_api_matches_etcd_with_one_voter() {
 
         // The added member is still a learner after a restart, and can be removed.
         let dir = member.stop();
-        let member = Member::start_on(product, dir, &[]).await;
+        let member = FIXTURE.start_on(product, dir, &[]).await;
         let client = member.client();
         assert_eq!(list(&client, false).await.len(), 2, "{product:?}");
         let left = remove(&client, learner.id).await.expect("removed");
@@ -220,7 +223,7 @@ async fn membership_api_matches_etcd_with_one_voter() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_stays_with_the_only_voter() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let client = member.client();
         let own = list(&client, true).await[0].id;
         let learner = add(&client, &["http://127.0.0.1:1"], true)
@@ -245,7 +248,7 @@ async fn leadership_stays_with_the_only_voter() {
 /// [MT-14], [ERR-4], with the error texts of etcd 3.6.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn downgrade_rejects_bad_targets_and_stays_enabled_across_restart_until_cancelled() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let client = member.client();
     let downgrade = async |action: i32, version: &str| {
         let version = version.to_owned();
@@ -318,7 +321,7 @@ async fn downgrade_rejects_bad_targets_and_stays_enabled_across_restart_until_ca
     );
 
     let dir = member.stop();
-    let member = Member::start_on(Product::Holdfast, dir, &[]).await;
+    let member = FIXTURE.start_on(Product::Holdfast, dir, &[]).await;
     let client = member.client();
     assert!(client.status().await.downgrade_info.expect("there").enabled);
     let request = DowngradeRequest {
@@ -339,7 +342,7 @@ async fn downgrade_rejects_bad_targets_and_stays_enabled_across_restart_until_ca
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn database_hash_depends_on_content() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let client = member.client();
         let hash = async || {
             let response = client.maintenance.clone().hash(HashRequest {}).await;

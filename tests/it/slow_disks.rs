@@ -11,6 +11,7 @@ use consensus::UNSYNCED_BYTES_MAX;
 use holdfast_tests::acknowledged::{WriteLedger, Writers};
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::http;
 use holdfast_tests::lossy_disk::Loss;
 use holdfast_tests::lossy_file_system::LossyFileSystem;
@@ -46,7 +47,9 @@ impl Fixture {
             data: &data,
             ..ClusterOptions::default()
         };
-        let cluster = Cluster::start_in(&[Product::Holdfast; 3], &TIMEOUTS, options).await;
+        let cluster = PRODUCTION
+            .cluster_in(&[Product::Holdfast; 3], &TIMEOUTS, options)
+            .await;
         cluster.make_leader(leader).await;
         for client in cluster.clients() {
             retry(async || client.put("first", "").await).await;
@@ -208,7 +211,9 @@ async fn member_serves_while_its_log_output_stalls() {
     let pipe = BufReader::new(pipe.expect("the pipe opens"));
     let outputs = format!("--log-outputs={}", path.display());
     let flags = [&outputs, "--warning-unary-request-duration=1ns"];
-    let mut member = Member::spawn(Product::Holdfast, MemberDir::new(), &flags);
+    let mut member = PRODUCTION
+        .single_member("the test blocks one process's log output")
+        .spawn(Product::Holdfast, MemberDir::new(), &flags);
     assert_eq!(member.wait_until_ready_or_exit().await, None);
     let client = member.client();
     // A line has about 400 bytes, and the pipe takes 64 KiB.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::retry;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests;
@@ -14,6 +15,8 @@ use prerequisites::require;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, DefragmentRequest, StatusResponse};
 use tonic::Status;
+
+const FIXTURE: Fixture = PRODUCTION.single_member("the tests measure one member's database file");
 
 const KEYS: u32 = 2_000;
 const VALUE_BYTES: usize = 4_000;
@@ -97,7 +100,7 @@ async fn assert_values(client: &Client, round: u32) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn file_shrinks_automatically_after_compaction() {
     require!(EtcdVersion::V3_5);
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let client = member.client();
     write(&client, 0..6).await;
     let large = client.status().await.db_size;
@@ -121,7 +124,9 @@ async fn file_shrinks_automatically_after_compaction() {
     // The result is an intact file that etcd can open, with the same content.
     member.lower_for_etcd_3_5().await;
     let dir = member.stop();
-    let etcd = Member::start_on(Product::Etcd(EtcdVersion::V3_5), dir, &[]).await;
+    let etcd = FIXTURE
+        .start_on(Product::Etcd(EtcdVersion::V3_5), dir, &[])
+        .await;
     assert_eq!(etcd.client().hash_kv(0).await.hash, hash.hash);
     assert_values(&etcd.client(), 5).await;
 }
@@ -158,7 +163,7 @@ async fn wait_until_below(client: &Client, bytes: i64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_empty_pages_are_packed_automatically() {
     const SMALL_KEYS: u32 = 60_000;
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let client = member.client();
     let large = fragment_pages(&client, SMALL_KEYS, 2).await;
     wait_until_below(&client, large * 7 / 10).await;
@@ -170,7 +175,7 @@ async fn nospace_alarm_triggers_page_packing_even_at_low_fragmentation() {
     const SMALL_KEYS: u32 = 119_000;
     // Including the unusable rest of each page, 22 % of the space is then free; automatic packing starts at 25 %.
     const ONE_IN: u32 = 7;
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let client = member.client();
     fragment_pages(&client, SMALL_KEYS, ONE_IN as usize).await;
     // Free pages may be reclaimed at any time, but the size in use shrinks only when pages are packed.
@@ -196,7 +201,7 @@ async fn nospace_alarm_triggers_page_packing_even_at_low_fragmentation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reclaiming_space_under_load_loses_no_writes() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let client = member.client();
     write(&client, 0..4).await;
     let mut sizes = Vec::new();
@@ -213,7 +218,7 @@ async fn reclaiming_space_under_load_loses_no_writes() {
     assert_values(&client, 7).await;
     // [D3]
     let dir = member.kill();
-    let member = Member::start_on(Product::Holdfast, dir, &[]).await;
+    let member = FIXTURE.start_on(Product::Holdfast, dir, &[]).await;
     assert_values(&member.client(), 7).await;
     let live = i64::from(KEYS) * 4_096;
     assert!(sizes.iter().all(|size| *size < 8 * live), "{sizes:?}");
@@ -222,7 +227,7 @@ async fn reclaiming_space_under_load_loses_no_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defragment_returns_after_the_file_has_shrunk() {
     let flags = ["--space-return=false"];
-    let member = Member::start_with(Product::Holdfast, &flags).await;
+    let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
     let client = member.client();
     write(&client, 0..4).await;
     let large = client.status().await.db_size;
@@ -253,7 +258,7 @@ async fn nospace_alarm_auto_disarms_only_if_enabled() {
         let quota = (30 << 20).to_string();
         let disarm = format!("--nospace-auto-disarm={wanted}");
         let flags = ["--quota-backend-bytes", quota.as_str(), disarm.as_str()];
-        let member = Member::start_with(Product::Holdfast, &flags).await;
+        let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
         let client = member.client();
         let full = loop {
             let put = requests::put("big", vec![7; 1_000_000]);

@@ -7,9 +7,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
 use nix::sys::signal::Signal;
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("the tests work on one member's data directory")
+    .plaintext("the tests replace the flags and URLs");
 
 /// A failed start takes no longer than this.
 const FAILED_START_SECONDS_MAX: u64 = 20;
@@ -68,7 +73,7 @@ fn initial_cluster_without_this_member_is_rejected() {
 #[test]
 fn invalid_env_value_error_names_the_variable() {
     let environment = [("ETCD_SNAPSHOT_COUNT", "few")];
-    let mut member = Member::spawn_in(Product::Holdfast, MemberDir::new(), &[], &environment);
+    let mut member = FIXTURE.spawn_in(Product::Holdfast, MemberDir::new(), &[], &environment);
     let status = member.wait_for_exit(FAILED_START_SECONDS_MAX);
     let message = member.log();
     assert_eq!(status.code(), Some(USAGE), "{message}");
@@ -80,11 +85,11 @@ fn invalid_env_value_error_names_the_variable() {
 
 #[tokio::test]
 async fn locked_data_dir_is_rejected_and_owner_unaffected() {
-    let owner = Member::start(Product::Holdfast).await;
+    let owner = FIXTURE.start(Product::Holdfast).await;
     owner.client().put("a", "1").await.expect("a put");
     let data = owner.dir().data();
     let data = data.to_str().expect("a temporary path is text");
-    let mut second = Member::spawn(Product::Holdfast, MemberDir::new(), &["--data-dir", data]);
+    let mut second = FIXTURE.spawn(Product::Holdfast, MemberDir::new(), &["--data-dir", data]);
     let status = second.wait_for_exit(FAILED_START_SECONDS_MAX);
     let message = second.log();
     assert!(!status.success(), "{message}");
@@ -98,7 +103,7 @@ async fn locked_data_dir_is_rejected_and_owner_unaffected() {
         .put("b", "2")
         .await
         .expect("the running server is not affected");
-    let again = Member::start_on(Product::Holdfast, owner.stop(), &[]).await;
+    let again = FIXTURE.start_on(Product::Holdfast, owner.stop(), &[]).await;
     assert_eq!(again.client().all_keys().await.kvs.len(), 2);
 }
 
@@ -123,7 +128,7 @@ async fn one_corrupt_meta_page_is_tolerated_but_not_two() {
     for meta in [0, 1] {
         let copy = dir.copy();
         damage(&copy, meta);
-        let member = Member::start_on(Product::Holdfast, copy, &[]).await;
+        let member = FIXTURE.start_on(Product::Holdfast, copy, &[]).await;
         assert_eq!(
             member.client().all_keys().await.kvs.len(),
             WRITES,
@@ -171,7 +176,7 @@ async fn wal_of_another_cluster_is_rejected() {
 async fn missing_database_is_rebuilt_from_complete_wal() {
     let dir = populated_dir().await;
     fs::remove_file(dir.database()).expect("a database");
-    let member = Member::start_on(Product::Holdfast, dir, &[]).await;
+    let member = FIXTURE.start_on(Product::Holdfast, dir, &[]).await;
     assert_eq!(member.client().all_keys().await.kvs.len(), WRITES);
 }
 
@@ -190,7 +195,7 @@ async fn empty_database_of_interrupted_first_start_is_replaced() {
         let dir = MemberDir::new();
         fs::create_dir_all(dir.data().join("member/snap")).expect("directories");
         fs::write(dir.database(), vec![0; size]).expect("a file");
-        let member = Member::start_on(Product::Holdfast, dir, &[]).await;
+        let member = FIXTURE.start_on(Product::Holdfast, dir, &[]).await;
         member.client().put("a", "1").await.expect("a put");
     }
 }
@@ -199,7 +204,7 @@ async fn empty_database_of_interrupted_first_start_is_replaced() {
 async fn truncated_database_is_rebuilt_only_from_a_complete_log() {
     let truncated = async |snapshot_count| {
         let flags = ["--snapshot-count", snapshot_count];
-        let member = Member::start_with(Product::Holdfast, &flags).await;
+        let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
         for key in 0..20 {
             member
                 .client()
@@ -224,7 +229,7 @@ async fn truncated_database_is_rebuilt_only_from_a_complete_log() {
     let without_directory = complete.copy();
     fs::remove_dir_all(without_directory.data().join("member/snap")).expect("a directory");
     for dir in [complete, without_directory] {
-        let member = Member::start_on(Product::Holdfast, dir, &[]).await;
+        let member = FIXTURE.start_on(Product::Holdfast, dir, &[]).await;
         assert_eq!(member.client().all_keys().await.kvs.len(), 20);
     }
 }
@@ -247,9 +252,11 @@ async fn wal_is_created_inside_an_existing_dir() {
     fs::create_dir_all(log.join("lost+found")).expect("folders");
     let number = || fs::metadata(&log).expect("the log directory exists").ino();
     let (before, flags) = (number(), ["--wal-dir", path_str(&log)]);
-    let member = Member::start_on(Product::Holdfast, dir, &flags).await;
+    let member = FIXTURE.start_on(Product::Holdfast, dir, &flags).await;
     member.client().put("a", "1").await.expect("a put");
-    let again = Member::start_on(Product::Holdfast, member.stop(), &flags).await;
+    let again = FIXTURE
+        .start_on(Product::Holdfast, member.stop(), &flags)
+        .await;
     assert_eq!(again.client().value_of("a").await, Some("1".into()));
     assert_eq!(number(), before);
 
@@ -258,7 +265,7 @@ async fn wal_is_created_inside_an_existing_dir() {
     fs::create_dir(&other).expect("a directory");
     fs::write(other.join("passwd"), "root").expect("a file");
     let flags = ["--wal-dir", path_str(&other)];
-    let mut member = Member::spawn(Product::Holdfast, MemberDir::new(), &flags);
+    let mut member = FIXTURE.spawn(Product::Holdfast, MemberDir::new(), &flags);
     assert!(!member.wait_for_exit(FAILED_START_SECONDS_MAX).success());
     let message = member.log();
     assert_contains(&message, "passwd is in it; move it away");
@@ -267,7 +274,7 @@ async fn wal_is_created_inside_an_existing_dir() {
 /// Hooks send SIGHUP after they have renewed a certificate or rotated a log.
 #[tokio::test]
 async fn sighup_does_not_stop_the_member() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     member.signal(Signal::SIGHUP);
     while !member.log().contains("received SIGHUP") {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -287,7 +294,7 @@ async fn empty_wal_segment_error_suggests_restore() {
         .data()
         .join("member/wal/0000000000000001-0000000000000fff.wal");
     File::create(&empty).expect("a file");
-    let mut member = Member::spawn(Product::Holdfast, dir, &[]);
+    let mut member = FIXTURE.spawn(Product::Holdfast, dir, &[]);
     assert_eq!(
         member.wait_for_exit(FAILED_START_SECONDS_MAX).code(),
         Some(3)
@@ -302,7 +309,7 @@ fn path_str(path: &Path) -> &str {
 
 fn flag_error(flags: &[&str]) -> String {
     let dir = MemberDir::new();
-    let mut member = Member::spawn(Product::Holdfast, dir, flags);
+    let mut member = FIXTURE.spawn(Product::Holdfast, dir, flags);
     let status = member.wait_for_exit(FAILED_START_SECONDS_MAX);
     let message = member.log();
     assert_eq!(status.code(), Some(USAGE), "{flags:?}: {message}");
@@ -315,7 +322,7 @@ fn flag_error(flags: &[&str]) -> String {
 
 fn assert_start_fails_cleanly(dir: MemberDir, named: &Path) {
     let before = dir.contents();
-    let mut member = Member::spawn(Product::Holdfast, dir, &[]);
+    let mut member = FIXTURE.spawn(Product::Holdfast, dir, &[]);
     let status = member.wait_for_exit(FAILED_START_SECONDS_MAX);
     let message = member.log();
     assert!(!status.success(), "started nevertheless: {message}");
@@ -341,7 +348,7 @@ async fn populated_dir() -> MemberDir {
 
 /// Creates a data directory with some hundred keys, and stops the server cleanly.
 async fn populated_dir_with(flags: &[&str]) -> MemberDir {
-    let member = Member::start_with(Product::Holdfast, flags).await;
+    let member = FIXTURE.start_with(Product::Holdfast, flags).await;
     let client = member.client();
     for number in 0..WRITES {
         client
@@ -379,7 +386,7 @@ fn startup_error_lists_unknown_and_misplaced_config_file_settings() {
         let dir = MemberDir::new();
         let file = dir.sibling_path("etcd.yml");
         fs::write(&file, format!("logger: zap\nlog-level: error\n{lines}\n")).expect("a file");
-        let mut member = Member::spawn(Product::Holdfast, dir, &["--config-file", path_str(&file)]);
+        let mut member = FIXTURE.spawn(Product::Holdfast, dir, &["--config-file", path_str(&file)]);
         assert!(!member.wait_for_exit(FAILED_START_SECONDS_MAX).success());
         let message = member.log();
         assert_contains(&message, expected);
@@ -392,19 +399,19 @@ async fn changed_peer_url_is_logged_with_or_without_quorum() {
     const WARNING: &str = "etcdctl member update";
     let new = "http://127.0.0.1:1";
     let moved = ["--initial-advertise-peer-urls", new];
-    let alone = Member::start(Product::Holdfast).await;
+    let alone = FIXTURE.start(Product::Holdfast).await;
     assert!(!alone.log().contains(WARNING), "{}", alone.log());
 
     let dir = MemberDir::new();
     let cluster = format!("one={},two=http://127.0.0.1:2", dir.peer_url());
-    let one_of_two = Member::spawn(Product::Holdfast, dir, &["--initial-cluster", &cluster]);
+    let one_of_two = FIXTURE.spawn(Product::Holdfast, dir, &["--initial-cluster", &cluster]);
     one_of_two
         .wait_for_log_line("serving peer traffic", 0)
         .await;
 
     for member in [alone, one_of_two] {
         let old = member.dir().peer_url();
-        let member = Member::spawn(Product::Holdfast, member.stop(), &moved);
+        let member = FIXTURE.spawn(Product::Holdfast, member.stop(), &moved);
         let line = member.wait_for_log_line(WARNING, 0).await;
         assert!(line.contains(&old) && line.contains(new), "{line}");
     }
@@ -413,7 +420,7 @@ async fn changed_peer_url_is_logged_with_or_without_quorum() {
 #[tokio::test]
 async fn slow_apply_warning_shows_the_decoded_membership_change() {
     let flags = ["--warning-apply-duration=1ns"];
-    let member = Member::start_with(Product::Holdfast, &flags).await;
+    let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
     member
         .wait_for_log_line("conf_change:<type:AddNode member:", 0)
         .await;

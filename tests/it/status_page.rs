@@ -2,12 +2,14 @@
 
 use std::process::Command;
 
-use holdfast_tests::cluster::Cluster;
 use holdfast_tests::curl::curl;
 use holdfast_tests::etcdctl::etcdctl;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::{EtcdVersion, checkout};
 use prerequisites::{Need, require};
+
+const FIXTURE: Fixture = PRODUCTION.plaintext("the browser has no client certificate");
 
 const HOLDFAST: Product = Product::Holdfast;
 
@@ -32,7 +34,10 @@ fn browse(member: &Member, arguments: &[&str]) {
 async fn page_shows_cluster_sizes_and_key_history() {
     require!(EtcdVersion::V3_5, Need::Clients, "node");
     let flags = ["--status-page", "--bcrypt-cost", "4"];
-    let cluster = Cluster::start(&[HOLDFAST, HOLDFAST], &flags).await;
+    let cluster = FIXTURE
+        .with_size(2, "the browser script expects two rows")
+        .cluster(&[HOLDFAST, HOLDFAST], &flags)
+        .await;
     let endpoint = cluster.members[0].endpoint();
     let ctl = |lines: &[&str]| {
         for line in lines {
@@ -67,7 +72,7 @@ async fn page_shows_cluster_sizes_and_key_history() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
     require!(Need::Clients, "node");
-    let cluster = Cluster::start(&[HOLDFAST; 3], &["--status-page"]).await;
+    let cluster = FIXTURE.cluster(&[HOLDFAST; 3], &["--status-page"]).await;
     let members = cluster.members.iter().enumerate();
     let processes: Vec<String> = members
         .map(|(number, member)| format!("n{}={}", number + 1, member.pid()))
@@ -80,11 +85,10 @@ async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn page_is_served_only_with_its_flag() {
     require!("curl");
-    let member = Member::start(HOLDFAST).await;
+    let member = FIXTURE.start(HOLDFAST).await;
     assert_eq!(curl(&[&format!("{}/status", member.url())]).status, 404);
     let flags = ["--status-page"];
-    let dir = holdfast_tests::member_dir::MemberDir::new();
-    let member = Member::start_on(HOLDFAST, dir, &flags).await;
+    let member = FIXTURE.start_with(HOLDFAST, &flags).await;
     for (path, status) in [
         ("/status", 200),
         ("/status/page.js", 200),

@@ -5,10 +5,16 @@ use std::process::Command;
 use std::time::Duration;
 
 use holdfast_tests::curl::{CurlResponse, try_curl};
-use holdfast_tests::member::{Member, Product, both_products, free_port};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use prerequisites::require;
+
+const FIXTURE: Fixture = PRODUCTION
+    .single_member("a listener does not depend on other members")
+    .plaintext("the tests configure TLS themselves");
 
 /// The arguments with which openssl creates a P-256 key.
 pub(crate) const P256: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";
@@ -102,7 +108,7 @@ impl TlsMember {
             &url,
         ];
         all.extend(flags);
-        let member = Member::spawn_in(product, MemberDir::new(), &all, environment);
+        let member = FIXTURE.spawn_in(product, MemberDir::new(), &all, environment);
         TlsMember { member, url }
     }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::Cluster;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::Product;
 use holdfast_tests::requests;
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::watch_session::{WatchSession, watch};
@@ -19,6 +19,8 @@ use proto::etcdserverpb::{
 use tempfile::NamedTempFile;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
+
+const FIXTURE: Fixture = PRODUCTION.without_auth("the tests enable it, and log in with passwords");
 
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 
@@ -84,7 +86,7 @@ async fn new_token_works_on_a_lagging_member() {
         (&jwt, Product::Holdfast),
     ] {
         let products = [issuer, Product::Holdfast, Product::Holdfast];
-        let cluster = Cluster::start(&products, &[flag, "--bcrypt-cost=4"]).await;
+        let cluster = FIXTURE.cluster(&products, &[flag, "--bcrypt-cost=4"]).await;
         let lagging = &cluster.members[if cluster.leader_index().await == 1 {
             2
         } else {
@@ -136,7 +138,7 @@ async fn stream_stays_authenticated_until_the_password_changes() {
 
 async fn outlive_token(flag: &str) {
     let flags = [flag, "--bcrypt-cost=4"];
-    let member = Member::start_with(Product::Holdfast, &flags).await;
+    let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
     let mut client = member.client();
     let grant = LeaseGrantRequest { id: 7, ttl: 600 };
     client.lease.lease_grant(grant).await.expect("a lease");
@@ -191,8 +193,8 @@ async fn outlive_token(flag: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_are_interchangeable_with_etcd() {
     for release in EtcdVersion::selected(&EtcdVersion::MIXED_CLUSTER_VERSIONS) {
-        let products = [Product::Holdfast, Product::Etcd(release)];
-        let cluster = Cluster::start(&products, &["--bcrypt-cost=4"]).await;
+        let products = [Product::Holdfast, Product::Etcd(release), Product::Holdfast];
+        let cluster = FIXTURE.cluster(&products, &["--bcrypt-cost=4"]).await;
         let [ours, theirs] = [0, 1].map(|index| cluster.members[index].client());
         enable_auth(&ours).await;
         for (issuer, other) in [(&ours, &theirs), (&theirs, &ours)] {

@@ -8,10 +8,12 @@ use std::process::{Command, Stdio};
 use bytes::Bytes;
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{Cluster, retry};
+use holdfast_tests::cluster::retry;
 use holdfast_tests::etcdctl::etcdctl;
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::member::Product;
 use holdfast_tests::offline_tool::{CommandOutput, command, run};
+use holdfast_tests::ports::free_port;
 use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use prerequisites::{available, require};
@@ -69,7 +71,7 @@ pub(crate) fn read_until(terminal: &mut File, end: &str) -> String {
 async fn undo_restores_any_revision() {
     let mut rng = Rng::new(rng::seed(20_261_221));
     for product in available(PRODUCTS) {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         let mut past = vec![(1, content(&client).await)];
         for _ in 0..6 {
@@ -110,7 +112,10 @@ async fn undo_restores_any_revision() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
-    let member = Member::start(Product::subject()).await;
+    let member = PRODUCTION
+        .plaintext("the printed command would have the paths of the certificates")
+        .start(Product::subject())
+        .await;
     let client = member.client();
     put(&client, "/changed", "old").await;
     put(&client, "/deleted", "gone").await;
@@ -168,7 +173,7 @@ async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_skips_writes_made_after_the_preview_and_is_idempotent() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let client = member.client();
     for key in ["/a", "/b", "/c", "/d"] {
         put(&client, key, "good").await;
@@ -204,7 +209,7 @@ async fn undo_skips_writes_made_after_the_preview_and_is_idempotent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_never_restores_a_leased_key_without_its_lease() {
-    let member = Member::start(Product::subject()).await;
+    let member = PRODUCTION.start(Product::subject()).await;
     let client = member.client();
     for (id, key) in [(7, "/ended"), (8, "/living")] {
         client.grant_lease(id, 1_000).await.expect("a lease");
@@ -227,7 +232,7 @@ async fn undo_never_restores_a_leased_key_without_its_lease() {
 async fn undo_respects_request_limits_and_skips_a_concurrently_written_key() {
     for product in available(PRODUCTS) {
         let flags = ["--max-txn-ops=7", "--max-request-bytes=4000"];
-        let member = Member::start_with(product, &flags).await;
+        let member = PRODUCTION.start_with(product, &flags).await;
         let client = member.client();
         for number in 0..40 {
             put(&client, &format!("/k{number:02}"), &"v".repeat(number * 40)).await;
@@ -266,7 +271,7 @@ async fn undo_respects_request_limits_and_skips_a_concurrently_written_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_that_would_exceed_the_quota_is_refused() {
     let flags = ["--quota-backend-bytes=3000000"];
-    let member = Member::start_with(Product::Holdfast, &flags).await;
+    let member = PRODUCTION.start_with(Product::Holdfast, &flags).await;
     let client = member.client();
     for number in 0..18 {
         put(&client, &format!("/{number}"), &"v".repeat(100_000)).await;
@@ -293,7 +298,7 @@ async fn undo_that_would_exceed_the_quota_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_restores_compacted_keys_from_a_snapshot() {
-    let member = Member::start(Product::subject()).await;
+    let member = PRODUCTION.start(Product::subject()).await;
     let client = member.client();
     put(&client, "/a/1", "good").await;
     put(&client, "/b", "old").await;
@@ -331,7 +336,10 @@ async fn undo_restores_compacted_keys_from_a_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interactive_undo_survives_leader_change_during_prompt() {
     require!(EtcdVersion::V3_7);
-    let mut cluster = Cluster::start(&[Product::Holdfast; 3], &["--bcrypt-cost=4"]).await;
+    let mut cluster = PRODUCTION
+        .without_auth("the test enables it with a password")
+        .cluster(&[Product::Holdfast; 3], &["--bcrypt-cost=4"])
+        .await;
     let leader = cluster.leader_index().await;
     let endpoints = [0, 1, 2].map(|n| cluster.members[(leader + n) % 3].endpoint());
     let ctl = |line: &str| etcdctl(EtcdVersion::V3_7, &endpoints[1], line.split(' '));
@@ -387,7 +395,10 @@ async fn interactive_undo_survives_leader_change_during_prompt() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_honours_limit_flags_and_works_through_grpc_proxy() {
     require!(EtcdVersion::V3_7);
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION
+        .plaintext("etcd's proxy does not pass on the user of a certificate")
+        .start(Product::Holdfast)
+        .await;
     let client = member.client();
     for (key, value) in [("/a/1", "x"), ("/a/1", "y"), ("/a/1", "z"), ("/b", "")] {
         put(&client, key, value).await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::{CommandOutput, run};
@@ -14,6 +15,9 @@ use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{AuthUserAddRequest, DowngradeRequest, MoveLeaderRequest};
 use tonic::{Code, Status};
 
+const SINGLE: Fixture = PRODUCTION.single_member("the products take turns on one directory");
+const PAIR: Fixture = PRODUCTION.with_size(2, "one member for each version");
+
 const HOLDFAST: Product = Product::Holdfast;
 const ETCD_3_4: Product = Product::Etcd(EtcdVersion::V3_4);
 const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
@@ -22,7 +26,7 @@ const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
 
 /// The cluster version that a member reports.
 fn cluster_version(member: &Member) -> String {
-    let response = request("GET", &member.dir().peer_endpoint(), "/version");
+    let response = request("GET", &member.peer_endpoint(), "/version");
     let versions: serde_json::Value = serde_json::from_str(&response.body).expect("JSON");
     versions["etcdcluster"].as_str().expect("text").to_owned()
 }
@@ -82,7 +86,7 @@ async fn write_through_all_members(cluster: &Cluster, round: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_upgrade_from_etcd_3_4() {
     require!(EtcdVersion::V3_4);
-    let mut cluster = Cluster::start(&[ETCD_3_4, ETCD_3_4], &[]).await;
+    let mut cluster = PAIR.cluster(&[ETCD_3_4, ETCD_3_4], &[]).await;
     for client in cluster.clients() {
         client.put("before", "x").await.expect("a put");
     }
@@ -117,7 +121,7 @@ async fn rolling_upgrade_from_etcd_3_4() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_3_4_data_dir_without_keys_opens() {
     require!(EtcdVersion::V3_4);
-    let mut cluster = Cluster::start(&[ETCD_3_4], &[]).await;
+    let mut cluster = SINGLE.cluster(&[ETCD_3_4], &[]).await;
     let new = restart_as(cluster.members.remove(0), HOLDFAST).await;
     cluster.members.push(new);
     write_through_all_members(&cluster, "taken over").await;
@@ -152,7 +156,9 @@ async fn restart_as(mut member: Member, product: Product) -> Member {
     let flags = member.flags_with(&[]);
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     member.terminate();
-    Member::start_on(product, member.into_dir(), &flags).await
+    PRODUCTION
+        .start_on(product, member.into_dir(), &flags)
+        .await
 }
 
 /// Runs `holdfast level` against this member.
@@ -165,7 +171,7 @@ fn level(member: &Member, arguments: &[&str]) -> CommandOutput {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn downgrade_lowers_cluster_version_and_completes() {
     require!(EtcdVersion::V3_6);
-    let mut cluster = Cluster::start(&[HOLDFAST], &[]).await;
+    let mut cluster = SINGLE.cluster(&[HOLDFAST], &[]).await;
     let member = &cluster.members[0];
     let client = member.client();
     client.put("k", "v").await.expect("a put");
@@ -200,7 +206,9 @@ async fn downgrade_lowers_cluster_version_and_completes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_in_mixed_cluster_downgrades_and_upgrades() {
     require!(EtcdVersion::V3_6, EtcdVersion::V3_7);
-    let mut cluster = Cluster::start(&[ETCD_3_7, HOLDFAST, HOLDFAST], &[]).await;
+    let mut cluster = PRODUCTION
+        .cluster(&[ETCD_3_7, HOLDFAST, HOLDFAST], &[])
+        .await;
     for leader in [0, 1] {
         for member in &cluster.members {
             wait_for_version(member, "3.7.0").await;
@@ -234,7 +242,7 @@ async fn etcd_in_mixed_cluster_downgrades_and_upgrades() {
 async fn cluster_version_of_older_etcd_data_is_kept_until_the_level_command_raises_it() {
     require!(EtcdVersion::V3_5, EtcdVersion::V3_6, EtcdVersion::V3_7);
     for (older, version) in [(ETCD_3_5, "3.5.0"), (ETCD_3_6, "3.6.0")] {
-        let mut cluster = Cluster::start(&[older], &[]).await;
+        let mut cluster = SINGLE.cluster(&[older], &[]).await;
         wait_for_version(&cluster.members[0], version).await;
         cluster.clients()[0].put("k", "v").await.expect("a put");
         let ours = restart_as(cluster.members.remove(0), HOLDFAST).await;
@@ -262,7 +270,7 @@ async fn cluster_version_of_older_etcd_data_is_kept_until_the_level_command_rais
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lowered_cluster_version_persists_and_allows_older_etcd() {
     require!(EtcdVersion::V3_5);
-    let mut cluster = Cluster::start(&[HOLDFAST], &[]).await;
+    let mut cluster = SINGLE.cluster(&[HOLDFAST], &[]).await;
     cluster.clients()[0].put("k", "v").await.expect("a put");
     let member = &cluster.members[0];
     wait_for_version(member, "3.7.0").await;
@@ -289,7 +297,7 @@ async fn lowered_cluster_version_persists_and_allows_older_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsupported_cluster_version_error_names_the_member() {
     require!(EtcdVersion::V3_5);
-    let cluster = Cluster::start(&[HOLDFAST, ETCD_3_5], &[]).await;
+    let cluster = PAIR.cluster(&[HOLDFAST, ETCD_3_5], &[]).await;
     let ours = &cluster.members[0];
     wait_for_version(ours, "3.5.0").await;
     let error = level(ours, &["3.7"]).failure(1);

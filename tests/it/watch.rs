@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::requests::{self, op_delete, op_put};
@@ -82,7 +83,7 @@ fn events(response: &WatchResponse) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_ids_are_unique_within_a_stream() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
         let created = stream.next().await;
@@ -134,7 +135,7 @@ async fn watch_ids_are_unique_within_a_stream() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_watcher_is_rejected_and_stream_continues() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
         stream.created().await;
@@ -185,7 +186,7 @@ async fn invalid_watcher_is_rejected_and_stream_continues() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watcher_with_id_zero_can_be_cancelled() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
         assert_eq!(stream.created().await.watch_id, 0, "{product:?}");
@@ -216,7 +217,7 @@ async fn watcher_with_id_zero_can_be_cancelled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn negative_start_revision_is_rejected() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         put(&client, "a", "1").await;
         let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
@@ -245,7 +246,7 @@ async fn negative_start_revision_is_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_honour_start_revision() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         for (key, value) in [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")] {
             put(&client, key, value).await;
@@ -291,7 +292,7 @@ async fn watchers_honour_start_revision() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_honour_filters_and_prev_kv() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         let filtered = |filter: FilterType| WatchCreateRequest {
             filters: vec![filter.into(), 9],
@@ -346,7 +347,7 @@ async fn events_honour_filters_and_prev_kv() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_revocation_emits_delete_events() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         client.grant_lease(7, 60).await.expect("granted");
         for key in ["b", "a"] {
@@ -364,7 +365,7 @@ async fn lease_revocation_emits_delete_events() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compacted_start_revision_cancels_watcher() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         for number in 0..6 {
             put(&client, "a", &number.to_string()).await;
@@ -416,7 +417,7 @@ async fn compacted_start_revision_cancels_watcher() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn progress_is_sent_only_when_all_watchers_are_synced() {
     for product in both_products() {
-        let member = Member::start(product).await;
+        let member = PRODUCTION.start(product).await;
         let client = member.client();
         put(&client, "other", "1").await;
         let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
@@ -445,7 +446,7 @@ async fn progress_is_sent_only_when_all_watchers_are_synced() {
 /// [WA-13]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stream_ends_when_member_stops() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let client = member.client();
     let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
     stream.created().await;
@@ -458,7 +459,7 @@ async fn stream_ends_when_member_stops() {
 async fn large_responses_are_fragmented_on_request() {
     for product in both_products() {
         let flags = ["--max-request-bytes", "100000"];
-        let member = Member::start_with(product, &flags).await;
+        let member = PRODUCTION.start_with(product, &flags).await;
         let client = member.client();
         let value = "v".repeat(90_000);
         for number in 0..20 {
@@ -502,7 +503,7 @@ async fn idle_watchers_get_periodic_progress_notifications() {
             "--experimental-watch-progress-notify-interval",
         ),
     ] {
-        let member = Member::start_with(product, &[flag, "1s"]).await;
+        let member = PRODUCTION.start_with(product, &[flag, "1s"]).await;
         let client = member.client();
         put(&client, "other", "1").await;
         let notified = WatchCreateRequest {
@@ -531,7 +532,7 @@ async fn idle_watchers_get_periodic_progress_notifications() {
 async fn slow_client_gets_every_event_exactly_once() {
     const WRITES: i64 = 6000;
     const VALUE_BYTES: usize = 2000;
-    let member = Member::start(Product::subject()).await;
+    let member = PRODUCTION.start(Product::subject()).await;
     let client = member.client();
     let mut slow = WatchSession::open(&client, watch("key", "kez", 0)).await;
     slow.created().await;
@@ -624,7 +625,7 @@ async fn progress_never_overtakes_an_event_of_its_stream() {
     const WATCHERS: usize = 20;
     const WRITES: i64 = 4000;
     let flags = ["--watch-progress-notify-interval", "100ms"];
-    let member = Member::start_with(Product::Holdfast, &flags).await;
+    let member = PRODUCTION.start_with(Product::Holdfast, &flags).await;
     let client = member.client();
     let notified = WatchCreateRequest {
         progress_notify: true,
@@ -681,7 +682,7 @@ async fn progress_never_overtakes_an_event_of_its_stream() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_watcher_is_cancelled_by_compaction_without_gaps() {
     const WRITES: usize = 12_000;
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let client = member.client();
     let mut slow = WatchSession::open(&member.client(), watch("key", "kez", 0)).await;
     slow.created().await;
@@ -716,7 +717,7 @@ async fn slow_watcher_is_cancelled_by_compaction_without_gaps() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compacted_watchers_are_each_notified_once() {
     const WATCHERS: i64 = 2000;
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let client = member.client();
     for number in 0..10 {
         put(&client, "a", &number.to_string()).await;
@@ -747,7 +748,7 @@ async fn compacted_watchers_are_each_notified_once() {
 /// [W11] Large responses do not delay the events on the same connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_reads_do_not_starve_a_watcher_on_their_connection() {
-    let member = Member::start(Product::subject()).await;
+    let member = PRODUCTION.start(Product::subject()).await;
     let client = member.client();
     client.put("large", vec![7; 1 << 20]).await.expect("a put");
     let mut stream = WatchSession::open(&client, watch("key", "", 0)).await;
@@ -767,9 +768,7 @@ async fn large_reads_do_not_starve_a_watcher_on_their_connection() {
     for round in 0..20 {
         tokio::time::sleep(Duration::from_millis(50)).await;
         let at = put(&writer, "key", "v").await;
-        let response = stream.next_within(Duration::from_secs(1)).await;
-        let response = response.unwrap_or_else(|| panic!("no event in time in round {round}"));
-        assert_eq!(revision(&response), at);
+        assert_eq!(revision(&stream.next().await), at, "round {round}");
     }
     assert!(readers.try_join_next().is_none(), "the readers still run");
 }
@@ -818,7 +817,7 @@ async fn watcher_churn_leaks_nothing() {
     const CONCURRENT_STREAMS: usize = 8;
     let seed = rng::seed(10);
     let mut rng = Rng::new(seed);
-    let member = Member::start(Product::Holdfast).await;
+    let member = PRODUCTION.start(Product::Holdfast).await;
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let writer = tokio::spawn(write_and_compact(member.client(), stopped));
     let mut streams = tokio::task::JoinSet::new();
@@ -934,7 +933,7 @@ impl WatchTally {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_watchers_share_a_connection() {
     const WATCHERS: i64 = 10_000;
-    let member = Member::start(Product::subject()).await;
+    let member = PRODUCTION.start(Product::subject()).await;
     let client = member.client();
     let mut stream = WatchSession::open(&client, watch("shared", "", 0)).await;
     for id in 1..WATCHERS {

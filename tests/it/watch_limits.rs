@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use holdfast_tests::dynamic_client::{DynamicClient, framed, read_more};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::watch_session::{WatchSession, watch};
 use prost::Message;
@@ -11,12 +12,14 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchRequest, WatchResponse};
 use tonic::codec::CompressionEncoding::Gzip;
 
+const FIXTURE: Fixture = PRODUCTION.single_member("the tests exhaust the resources of one process");
+
 /// The default message size limit of gRPC clients.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 /// A member whose key `k` has this many revisions.
 async fn member_with_history(flags: &[&str], revisions: usize, value_bytes: usize) -> Member {
-    let member = Member::start_with(Product::Holdfast, flags).await;
+    let member = FIXTURE.start_with(Product::Holdfast, flags).await;
     let client = member.client();
     for _ in 0..revisions {
         let put = client.put("k", vec![b'v'; value_bytes]).await;

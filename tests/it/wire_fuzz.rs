@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use holdfast_tests::calls::call;
-use holdfast_tests::cluster::Cluster;
+use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::noncanonical::rewrite;
 use holdfast_tests::raft_proposal::propose_request;
@@ -199,7 +199,8 @@ const UNDECODABLE: i32 = tonic::Code::Internal as i32;
 /// [X10] This also compares the fast path of the key-value service with the general one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn noncanonical_requests_have_the_effect_of_canonical_ones() {
-    let (mut fuzzed, reference) = tokio::join!(Member::start(HOLDFAST), Member::start(HOLDFAST));
+    let fixture = PRODUCTION.single_member("the next test covers replication");
+    let (mut fuzzed, reference) = tokio::join!(fixture.start(HOLDFAST), fixture.start(HOLDFAST));
     let mut generator = Generator::new();
     let mut accepted = 0;
     for _ in 0..400 {
@@ -227,7 +228,9 @@ async fn noncanonical_requests_have_the_effect_of_canonical_ones() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn noncanonical_requests_through_either_product_leave_all_members_equal() {
     for release in EtcdVersion::selected(&[EtcdVersion::V3_5, EtcdVersion::V3_7]) {
-        let cluster = Cluster::start(&[HOLDFAST, Product::Etcd(release), HOLDFAST], &[]).await;
+        let cluster = PRODUCTION
+            .cluster(&[HOLDFAST, Product::Etcd(release), HOLDFAST], &[])
+            .await;
         let mut generator = Generator::new();
         let mut accepted = [0; 3];
         for round in 0..300 {
@@ -247,7 +250,10 @@ async fn noncanonical_requests_through_either_product_leave_all_members_equal() 
 async fn an_entry_with_deep_unknown_groups_is_applied_by_all_members() {
     require!(EtcdVersion::V3_7);
     let etcd = Product::Etcd(EtcdVersion::V3_7);
-    let mut cluster = Cluster::start(&[HOLDFAST, HOLDFAST, etcd], &[]).await;
+    let mut cluster = PRODUCTION
+        .without_auth("the constructed entry names no user")
+        .cluster(&[HOLDFAST, HOLDFAST, etcd], &[])
+        .await;
     let compare = b"\x0a\x09\x08\xff\xff\xff\xff\x0f\x1a\x01k";
     let put = b"\x12\x08\x12\x06\x0a\x01k\x12\x01v";
     let txn = [&compare.repeat(40)[..], put, &[0x7b; 100], &[0x7c; 100]].concat();

@@ -1,5 +1,6 @@
 //! The tests: many seeds, the same seed twice, and planted bugs that must be found.
 
+use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -11,8 +12,10 @@ use crate::planted_bugs::Bug;
 use crate::run::{Report, run};
 use crate::scenario::Scenario;
 
-/// The number of seeds, except in a soak test.
-const SEEDS: u64 = 2_000;
+/// The seeds of `make test`, `make test-all` and `make test-release`.
+const FIRST_SEEDS: Range<u64> = 1..101;
+const MORE_SEEDS: Range<u64> = 101..801;
+const RELEASE_SEEDS: Range<u64> = 801..5_001;
 /// The number of seeds within which a planted bug must be found.
 const SEEDS_TO_FIND: u64 = 1_000;
 /// The number of trace lines printed for a failed seed.
@@ -77,17 +80,31 @@ fn print_summary(reports: &[Report], started: Instant) {
 /// - leases that are renewed through any member, expire under old and new leaders, and end eventually: [E1] [E3] [E4]
 ///   [E6].
 #[test]
+fn invariants_hold_under_random_faults() {
+    check_seeds(FIRST_SEEDS);
+}
+
+#[test]
+fn invariants_hold_for_more_seeds() {
+    check_seeds(MORE_SEEDS);
+}
+
+#[test]
+fn invariants_hold_for_release_seeds() {
+    check_seeds(RELEASE_SEEDS);
+}
+
 #[expect(
     clippy::disallowed_methods,
     reason = "a soak test has a duration and reports its rate; no result depends on it"
 )]
-fn invariants_hold_under_random_faults() {
+fn check_seeds(seeds: Range<u64>) {
     if env_number("SIM_SEED").is_some() {
         return;
     }
-    let first = env_number("SOAK_SEED").unwrap_or(1);
+    let first = env_number("SOAK_SEED").unwrap_or(seeds.start);
     let (count, seconds) = (
-        env_number("SIM_SEEDS").unwrap_or(SEEDS),
+        env_number("SIM_SEEDS").unwrap_or(seeds.end - seeds.start),
         env_number("SOAK_SECONDS"),
     );
     let started = Instant::now();

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use certificates::Connector;
+use proto::authpb::UserAddOptions;
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -10,20 +12,22 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::{
-    self as wire, CompactionRequest, CompactionResponse, DefragmentRequest, DeleteRangeResponse,
-    HashKvRequest, HashKvResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest,
-    LeaseRevokeResponse, MemberListRequest, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+    self as wire, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    CompactionRequest, CompactionResponse, DefragmentRequest, DeleteRangeResponse, HashKvRequest,
+    HashKvResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    MemberListRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest,
+    StatusResponse, TxnRequest, TxnResponse,
 };
 use proto::v3electionpb::election_client::ElectionClient;
 use proto::v3lockpb::lock_client::LockClient;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::pki::{self, Identity};
 use crate::requests;
 
 /// If a call takes longer than this, the server is considered hung.
-const CALL_SECONDS_MAX: u64 = 30;
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Larger than any response in the tests.
 const MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
@@ -42,12 +46,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client for the member at `url`.
+    /// A client for the member at `url`. With `https`, it has the fixture's certificate of root.
     ///
     /// # Panics
     /// If `url` is invalid.
     pub fn new(url: &str) -> Client {
-        Client::with_timeout(url, Duration::from_secs(CALL_SECONDS_MAX))
+        Client::with_timeout(url, CALL_TIMEOUT)
     }
 
     /// A client for the member at `url`, whose calls time out after `timeout`.
@@ -55,11 +59,22 @@ impl Client {
     /// # Panics
     /// If `url` is invalid.
     pub fn with_timeout(url: &str, timeout: Duration) -> Client {
+        Client::with_identity(url, timeout, Identity::Root)
+    }
+
+    /// Like [`Client::with_timeout`], with a choice of the certificate.
+    ///
+    /// # Panics
+    /// If `url` is invalid.
+    pub fn with_identity(url: &str, timeout: Duration, identity: Identity) -> Client {
+        let tls = url
+            .starts_with("https://")
+            .then(|| pki::client_config(identity));
         let endpoint = Endpoint::from_shared(url.to_owned()).expect("a URL");
         let channel = endpoint
             .timeout(timeout)
             .connect_timeout(timeout)
-            .connect_lazy();
+            .connect_with_connector_lazy(Connector::new(tls));
         Client {
             channel: channel.clone(),
             kv: KvClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
@@ -77,8 +92,34 @@ impl Client {
     pub async fn is_serving(&self) -> bool {
         match self.range(requests::get("\0")).await {
             Ok(_) => true,
-            Err(status) => status.message() == "etcdserver: user name is empty",
+            Err(status) => matches!(
+                status.message(),
+                "etcdserver: user name is empty" | "etcdserver: permission denied"
+            ),
         }
+    }
+
+    /// Creates root, without a password, and enables authentication. Can be repeated after a failure.
+    pub(crate) async fn enable_auth(&self) -> Result<(), Status> {
+        let root = || "root".to_owned();
+
+        let mut auth = self.auth.clone();
+        let user = AuthUserAddRequest {
+            name: root(),
+            options: Some(UserAddOptions { no_password: true }),
+            ..AuthUserAddRequest::default()
+        };
+        if let Err(status) = auth.user_add(user).await
+            && status.message() != "etcdserver: user name already exists"
+        {
+            return Err(status);
+        }
+        let grant = AuthUserGrantRoleRequest {
+            user: root(),
+            role: root(),
+        };
+        auth.user_grant_role(grant).await?;
+        auth.auth_enable(AuthEnableRequest {}).await.map(drop)
     }
 
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use prerequisites::{Need, has};
 use tempfile::TempDir;
 
 /// A wall clock for each member of a cluster.
@@ -20,13 +21,11 @@ impl FakeClocks {
     pub fn new(members: usize) -> Option<FakeClocks> {
         let architecture = std::env::consts::ARCH;
         let library = format!("/usr/lib/{architecture}-linux-gnu/faketime/libfaketimeMT.so.1");
-        let library = PathBuf::from(library);
-        if !library.exists() {
-            prerequisites::skip("libfaketime", "make deps");
+        if !has(Need::File(&library)) {
             return None;
         }
         let clocks = FakeClocks {
-            library,
+            library: library.into(),
             dir: tempfile::tempdir().expect("a temporary directory can be made"),
         };
         for member in 0..members {

@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 use crate::calls::with_token;
 use crate::client::Client;
 use crate::clocks::FakeClocks;
+use crate::fixture::Security;
 use crate::member::{Member, NetworkHost, Product, now};
 use crate::member_dir::MemberDir;
 use crate::network::Network;
@@ -20,7 +21,7 @@ use crate::proxy::Proxy;
 
 /// On a loaded machine, an election, catching up or a change may take this long.
 const SETTLE_SECONDS_MAX: u64 = 60;
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// With these flags, members of both products compare their data at startup and periodically.
 pub const CORRUPTION_CHECKS: [&str; 2] = [
@@ -45,23 +46,13 @@ pub struct Cluster {
     pub token: String,
     /// The flags of all members.
     flags: Vec<String>,
+    security: Security,
     started: usize,
 }
 
 impl Cluster {
-    /// Starts a new cluster and waits until every member is ready.
-    ///
-    /// # Panics
-    /// If a member is not ready in time.
-    pub async fn start(products: &[Product], flags: &[&str]) -> Cluster {
-        Cluster::start_in(products, flags, ClusterOptions::default()).await
-    }
-
-    /// Starts a new cluster with the given options and waits until every member is ready.
-    ///
-    /// # Panics
-    /// If a member is not ready in time.
-    pub async fn start_in(
+    pub(crate) async fn start(
+        security: Security,
         products: &[Product],
         flags: &[&str],
         options: ClusterOptions<'_>,
@@ -71,7 +62,7 @@ impl Cluster {
         let urls: Vec<PeerUrls> = dirs
             .iter()
             .enumerate()
-            .map(|(number, dir)| options.peer_urls(dir, number))
+            .map(|(number, dir)| options.peer_urls(security, dir, number))
             .collect();
         let initial: Vec<String> = urls
             .iter()
@@ -82,25 +73,29 @@ impl Cluster {
         let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
         let start = |(number, (dir, &product)): (usize, (MemberDir, &Product))| {
             let own = member_flags(&name(number), &urls[number], &initial, "new", &flags);
-            let own: Vec<&str> = own.iter().map(String::as_str).collect();
-            let placement = options.network.map(|network| NetworkHost {
+            let mut member = Member::new(product, dir, security, &own);
+            member.network_host = options.network.map(|network| NetworkHost {
                 namespace: network.namespace(number),
                 address: network.address(number),
             });
-            let clocks = options.clocks;
-            let clock = clocks.map_or(Vec::new(), |it| it.environment(number).into());
-            let clock = clock.iter().map(|(name, value)| (*name, value.as_str()));
-            let environment: Vec<(&str, &str)> =
-                options.environment.iter().copied().chain(clock).collect();
-            Member::spawn_at(product, dir, &own, &environment, placement)
+            member.add_environment(options.environment);
+            if let Some(clocks) = options.clocks {
+                member.add_environment(&clocks.environment(number));
+            }
+            member.launch();
+            member
         };
         let members = dirs.into_iter().zip(products).enumerate();
         let mut cluster = Cluster {
             members: members.map(start).collect(),
             token: String::new(),
             flags,
+            security,
             started: products.len(),
         };
+        cluster.wait_until_ready().await;
+        // The second round of linearizable reads also waits until each member enforces authentication.
+        cluster.members[0].enable_auth_when_ready();
         cluster.wait_until_ready().await;
         cluster
     }
@@ -118,7 +113,7 @@ impl Cluster {
     /// Adds a learner, promotes it once it has caught up, and waits until it is ready.
     pub async fn join(&mut self, product: Product) {
         let (mut member, id) = self.join_as_learner(product).await;
-        promote(&self.leader().await.client(), id).await;
+        self.promote(id).await;
         member.wait_until_ready().await;
         self.members.push(member);
     }
@@ -126,11 +121,12 @@ impl Cluster {
     /// Starts one more member as a learner, without waiting for it. Returns the member and its id.
     pub async fn join_as_learner(&mut self, product: Product) -> (Member, u64) {
         let dir = MemberDir::new();
-        let urls = ClusterOptions::default().peer_urls(&dir, self.members.len());
+        let urls = ClusterOptions::default().peer_urls(self.security, &dir, self.members.len());
         let client = self.leader().await.client();
         let (id, own) = self.register_learner(&client, &urls).await;
-        let own: Vec<&str> = own.iter().map(String::as_str).collect();
-        (Member::spawn(product, dir, &own), id)
+        let mut member = Member::new(product, dir, self.security, &own);
+        member.launch();
+        (member, id)
     }
 
     /// Replaces a member: removes it from the cluster, stops it, and starts a learner with a new name and an empty
@@ -143,10 +139,10 @@ impl Cluster {
         retry_delete(async || client.cluster.clone().member_remove(remove).await).await;
         self.members[index].kill_process();
         let dir = MemberDir::new();
-        let urls = options.peer_urls(&dir, index);
+        let urls = options.peer_urls(self.security, &dir, index);
         let (id, own) = self.register_learner(&client, &urls).await;
         self.members[index].restart_with(dir, own);
-        promote(&client, id).await;
+        self.promote(id).await;
         self.members[index].wait_until_ready().await;
     }
 
@@ -174,6 +170,26 @@ impl Cluster {
             id,
             member_flags(&new_name, urls, &initial, "existing", &self.flags),
         )
+    }
+
+    /// Promotes a learner as soon as it has caught up. The request goes to the leader, because etcd cannot
+    /// authenticate a forwarded promotion by the client's certificate.
+    pub async fn promote(&self, id: u64) {
+        retry(async || {
+            let mut leader = self.leader().await.client().cluster;
+            match leader.member_promote(MemberPromoteRequest { id }).await {
+                // An earlier attempt succeeded, but its response was lost.
+                Err(status)
+                    if status
+                        .message()
+                        .ends_with("can only promote a learner member") =>
+                {
+                    Ok(())
+                }
+                promoted => promoted.map(drop),
+            }
+        })
+        .await;
     }
 
     /// The leader.
@@ -281,7 +297,7 @@ fn name(number: usize) -> String {
 pub struct ClusterOptions<'n> {
     /// Runs each member on its own host in this network, instead of on the test's host.
     pub network: Option<&'n Network>,
-    /// Members use `https` peer URLs; their flags name the certificates.
+    /// Members of a plaintext fixture use `https` peer URLs; their flags name the certificates.
     pub https: bool,
     /// Additional environment variables.
     pub environment: &'n [(&'n str, &'n str)],
@@ -306,8 +322,9 @@ impl ClusterOptions<'_> {
         data.map_or_else(MemberDir::new, MemberDir::with_data_at)
     }
 
-    fn peer_urls(&self, dir: &MemberDir, host: usize) -> PeerUrls {
-        let scheme = if self.https { "https" } else { "http" };
+    fn peer_urls(&self, security: Security, dir: &MemberDir, host: usize) -> PeerUrls {
+        let is_https = self.https || security != Security::Plaintext;
+        let scheme = if is_https { "https" } else { "http" };
         let address = self.network.map(|network| network.address(host));
         let mut endpoint = dir.peer_endpoint();
         if let Some(address) = &address {
@@ -357,25 +374,6 @@ async fn add_learner(client: &Client, url: &str) -> Result<Vec<wire::Member>, St
     };
     let added = client.cluster.clone().member_add(request).await?;
     Ok(added.into_inner().members)
-}
-
-/// Promotes a learner as soon as it has caught up.
-async fn promote(client: &Client, id: u64) {
-    let request = MemberPromoteRequest { id };
-    retry(
-        async || match client.cluster.clone().member_promote(request).await {
-            // An earlier attempt succeeded, but its response was lost.
-            Err(status)
-                if status
-                    .message()
-                    .ends_with("can only promote a learner member") =>
-            {
-                Ok(())
-            }
-            promoted => promoted.map(drop),
-        },
-    )
-    .await;
 }
 
 /// Repeats a call until it succeeds.

@@ -5,12 +5,16 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use certificates::Connector;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request, Response};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
 use serde_json::Value;
+use tower_service::Service;
+
+use crate::pki::{self, Identity};
 
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("our own descriptors"));
@@ -167,13 +171,17 @@ impl DynamicClient {
     /// # Panics
     /// If the server does not listen.
     pub async fn connect(endpoint: &str) -> DynamicClient {
-        let connection = tokio::net::TcpStream::connect(endpoint).await;
-        let handshake = h2::client::handshake(connection.expect("the server listens")).await;
+        let address = endpoint.trim_start_matches("https://");
+        let tls = (address != endpoint).then(|| pki::client_config(Identity::Root));
+        let uri = address.parse().expect("host:port");
+        let connection = Connector::new(tls).call(uri).await;
+        let handshake =
+            h2::client::handshake(connection.expect("the server listens").into_inner()).await;
         let (client, connection) = handshake.expect("the server speaks HTTP/2");
         tokio::spawn(connection);
         DynamicClient {
             client,
-            endpoint: endpoint.to_owned(),
+            endpoint: address.to_owned(),
         }
     }
 

@@ -9,6 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
+use crate::pki;
 use crate::tools::{EtcdVersion, etcd_program};
 
 /// Runs `etcdctl` against an endpoint and returns its output.
@@ -21,7 +22,7 @@ where
     S: AsRef<OsStr>,
 {
     let mut command = with_endpoints(version, endpoint);
-    command.args(arguments);
+    pki::add_credentials(command.args(arguments));
     run(command)
 }
 
@@ -56,7 +57,7 @@ impl EtcdctlProcess {
         arguments: impl IntoIterator<Item = &'a str>,
     ) -> EtcdctlProcess {
         let mut command = with_endpoints(version, endpoints);
-        command.args(arguments).stdout(Stdio::piped());
+        pki::add_credentials(command.args(arguments).stdout(Stdio::piped()));
         let mut child = command.spawn().expect("etcd's tools can be run");
         let stdout = child.stdout.take().expect("the output is piped");
         EtcdctlProcess {

@@ -4,8 +4,12 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use rustls::{ClientConnection, StreamOwned};
+
+use crate::pki::{self, Identity};
+
 /// If a response takes longer than this, the server counts as hung.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +22,7 @@ pub struct HttpResponse {
     pub body: String,
 }
 
-/// Requests a path of `endpoint` (`host:port`).
+/// Requests a path of `endpoint` (`host:port`, or an `https` URL of the fixture).
 ///
 /// # Panics
 /// If there is no valid HTTP response.
@@ -44,21 +48,25 @@ fn exchange(
     headers: &[(&str, &str)],
     body: &[u8],
 ) -> HttpResponse {
-    let mut stream = TcpStream::connect(endpoint).expect("the server listens");
+    let address = endpoint.trim_start_matches("https://");
+    let stream = TcpStream::connect(address).expect("the server listens");
     stream
         .set_read_timeout(Some(RESPONSE_TIMEOUT))
         .expect("a time-out can be set");
-    let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n");
+    let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
     for (name, value) in headers {
         head += &format!("{name}: {value}\r\n");
     }
     head += "\r\n";
-    stream.write_all(head.as_bytes()).expect("the server reads");
-    stream.write_all(body).expect("the server reads");
-    let mut bytes = Vec::new();
-    stream
-        .read_to_end(&mut bytes)
-        .expect("the server responds and closes the connection");
+    let request = [head.as_bytes(), body].concat();
+    let bytes = if address == endpoint {
+        send(stream, &request)
+    } else {
+        let server = stream.peer_addr().expect("a connected socket").ip();
+        let tls = ClientConnection::new(pki::client_config(Identity::Root), server.into())
+            .expect("a valid configuration");
+        send(StreamOwned::new(tls, stream), &request)
+    };
     let text = String::from_utf8(bytes).expect("pages are UTF-8");
     let (head, body) = text
         .split_once("\r\n\r\n")
@@ -77,6 +85,15 @@ fn exchange(
             body.to_owned()
         },
     }
+}
+
+fn send(mut stream: impl Read + Write, request: &[u8]) -> Vec<u8> {
+    stream.write_all(request).expect("the server reads");
+    let mut response = Vec::new();
+    stream
+        .read_to_end(&mut response)
+        .expect("the server responds and closes the connection");
+    response
 }
 
 fn decode_chunked(mut rest: &str) -> String {

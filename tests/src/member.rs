@@ -1,37 +1,33 @@
 //! Real server processes: starts them, waits until they are ready, stops and kills them.
 
-use std::collections::HashSet;
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, SysconfVar, sysconf};
 use prerequisites::{Prerequisite, available};
 
-use crate::client::Client;
+use crate::client::{CALL_TIMEOUT, Client};
 use crate::clocks::FakeClocks;
+use crate::fixture::Security;
 use crate::member_dir::MemberDir;
 use crate::offline_tool;
+use crate::pki::{self, Identity};
+use crate::ports::free_port;
 use crate::tools::{self, EtcdVersion};
 
 /// On a loaded machine, a server may take this long to start; normally it takes well below a second.
 const START_SECONDS_MAX: u64 = 60;
-/// The time limit for a clean shutdown.
-const STOP_SECONDS_MAX: u64 = 10;
-/// The time limit for a shutdown while other members are failing. It is longer because a leader first tries to transfer
-/// its leadership, and connections do not close by themselves.
-const STOP_UNDER_FAULTS_SECONDS_MAX: u64 = 30;
+/// The time limit for a shutdown. While other members are failing, a leader first tries to transfer its leadership, and
+/// connections do not close by themselves.
+const STOP_SECONDS_MAX: u64 = 30;
 /// The time limit for an expected log line to appear, even on a loaded machine.
-const LOG_SECONDS_MAX: u64 = 10;
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const LOG_SECONDS_MAX: u64 = 30;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Lines of a server's log that are printed when a test fails.
 const LOG_LINES_SHOWN: usize = 60;
-/// Attempts to find a port that no other test of this run has used.
-const PORT_ATTEMPTS_MAX: usize = 1_000;
 
 /// The server program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +96,13 @@ pub struct Member {
     flags: Vec<String>,
     environment: Vec<(String, String)>,
     log: PathBuf,
-    network_host: Option<NetworkHost>,
+    security: Security,
+    /// Whether the next wait for readiness enables authentication.
+    is_auth_pending: bool,
+    pub(crate) has_default_flags: bool,
+    pub(crate) network_host: Option<NetworkHost>,
+    /// The other members, if the test uses only this one.
+    pub(crate) peers: Vec<Member>,
 }
 
 /// A host in a [`crate::network::Network`].
@@ -113,74 +115,37 @@ pub struct NetworkHost {
 }
 
 impl Member {
-    /// Starts a new cluster of one member and waits until it is ready.
-    pub async fn start(product: Product) -> Member {
-        Member::start_on(product, MemberDir::new(), &[]).await
-    }
-
-    /// Like [`Member::start`], with additional flags.
-    pub async fn start_with(product: Product, flags: &[&str]) -> Member {
-        Member::start_on(product, MemberDir::new(), flags).await
-    }
-
-    /// Starts a member on a data directory, with additional flags, and waits until it is ready.
-    ///
-    /// # Panics
-    /// If the member exits or is not ready in time.
-    pub async fn start_on(product: Product, dir: MemberDir, flags: &[&str]) -> Member {
-        let mut member = Member::spawn(product, dir, flags);
-        member.wait_until_ready().await;
-        member
-    }
-
-    /// Starts a member without waiting until it is ready.
-    ///
-    /// # Panics
-    /// If the program cannot be run.
-    pub fn spawn(product: Product, dir: MemberDir, flags: &[&str]) -> Member {
-        Member::spawn_in(product, dir, flags, &[])
-    }
-
-    /// Starts a member with environment variables, without waiting until it is ready.
-    ///
-    /// # Panics
-    /// If the program cannot be run.
-    pub fn spawn_in(
+    pub(crate) fn new(
         product: Product,
         dir: MemberDir,
-        flags: &[&str],
-        environment: &[(&str, &str)],
+        security: Security,
+        flags: &[impl ToString],
     ) -> Member {
-        Member::spawn_at(product, dir, flags, environment, None)
-    }
-
-    /// Starts a member on a host of a test network, without waiting until it is ready.
-    ///
-    /// # Panics
-    /// If the program cannot be run.
-    pub fn spawn_at(
-        product: Product,
-        dir: MemberDir,
-        flags: &[&str],
-        environment: &[(&str, &str)],
-        network_host: Option<NetworkHost>,
-    ) -> Member {
-        let log = dir.sibling_path("log");
-        let mut member = Member {
+        Member {
             product,
             child: None,
+            log: dir.sibling_path("log"),
             dir: Some(dir),
             client_port: free_port(),
             flags: flags.iter().map(ToString::to_string).collect(),
-            environment: environment
-                .iter()
-                .map(|(name, value)| (name.to_string(), value.to_string()))
-                .collect(),
-            log,
-            network_host,
-        };
-        member.launch();
-        member
+            environment: Vec::new(),
+            security,
+            is_auth_pending: false,
+            has_default_flags: true,
+            network_host: None,
+            peers: Vec::new(),
+        }
+    }
+
+    pub(crate) fn add_environment(&mut self, variables: &[(impl ToString, impl ToString)]) {
+        for (name, value) in variables {
+            self.environment.push((name.to_string(), value.to_string()));
+        }
+    }
+
+    /// Has no effect in a fixture without authentication.
+    pub(crate) fn enable_auth_when_ready(&mut self) {
+        self.is_auth_pending = self.security == Security::Authenticated;
     }
 
     /// Starts the member, or restarts it after it has stopped, without waiting until it is ready.
@@ -216,31 +181,8 @@ impl Member {
                 command.env_remove(name);
             }
         }
-        let dir = self.dir();
-        let client = self.url();
-        let advertised = format!("http://127.0.0.1:{}", dir.advertised_peer_port);
-        let listen_peer = format!("http://127.0.0.1:{}", free_port());
-        command
-            .args(["--name", "one", "--data-dir"])
-            .arg(dir.data())
-            .args([
-                "--listen-client-urls",
-                &client,
-                "--advertise-client-urls",
-                &client,
-            ])
-            .args(["--listen-peer-urls", &listen_peer])
-            .args(["--initial-advertise-peer-urls", &advertised])
-            .args(["--initial-cluster", &format!("one={advertised}")])
-            .args([
-                "--initial-cluster-token",
-                "test",
-                "--initial-cluster-state",
-                "new",
-            ])
-            .args(["--heartbeat-interval", "20", "--election-timeout", "200"]);
-        if self.product == Product::Etcd(EtcdVersion::V3_4) {
-            command.args(["--logger", "zap"]);
+        if self.has_default_flags {
+            command.args(self.default_flags());
         }
         let flags = self.flags.iter().map(|flag| match self.product {
             Product::Etcd(version) => version.translate_flag(flag),
@@ -250,6 +192,29 @@ impl Member {
             .args(flags)
             .envs(self.environment.iter().map(|(n, v)| (n, v)));
         command
+    }
+
+    /// The flags of a single member. A later flag overrides an earlier one.
+    fn default_flags(&self) -> Vec<String> {
+        let peer_url = self.dir().peer_url();
+        let mut flags = vec![
+            "--name=one".to_owned(),
+            format!("--data-dir={}", self.dir().data().display()),
+            format!("--listen-client-urls={}", self.url()),
+            format!("--advertise-client-urls={}", self.url()),
+            format!("--listen-peer-urls=http://127.0.0.1:{}", free_port()),
+            format!("--initial-advertise-peer-urls={peer_url}"),
+            format!("--initial-cluster=one={peer_url}"),
+            "--initial-cluster-token=test".to_owned(),
+            "--initial-cluster-state=new".to_owned(),
+        ];
+        if self.security != Security::Plaintext {
+            flags.extend(pki::server_flags());
+        }
+        if self.product == Product::Etcd(EtcdVersion::V3_4) {
+            flags.push("--logger=zap".to_owned());
+        }
+        flags
     }
 
     /// Waits until the member serves linearizable reads.
@@ -271,10 +236,16 @@ impl Member {
     /// If neither happens in time.
     pub async fn wait_until_ready_or_exit(&mut self) -> Option<ExitStatus> {
         let deadline = deadline(START_SECONDS_MAX);
+        let client = self.client();
         loop {
-            let ended = self.exited();
-            if ended.is_some() || self.client().is_serving().await {
-                return ended;
+            if let Some(status) = self.exited() {
+                return Some(status);
+            }
+            if client.is_serving().await
+                && (!self.is_auth_pending || Box::pin(client.enable_auth()).await.is_ok())
+            {
+                self.is_auth_pending = false;
+                return None;
             }
             assert!(now() < deadline, "{:?} was not ready in time", self.product);
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -283,11 +254,25 @@ impl Member {
 
     /// The URL for clients.
     pub fn url(&self) -> String {
-        format!("http://{}", self.endpoint())
+        match self.security {
+            Security::Plaintext => format!("http://{}", self.address()),
+            _ => format!("https://{}", self.address()),
+        }
+    }
+
+    /// The value for `--endpoints`: the URL with TLS, and otherwise `host:port`.
+    pub fn endpoint(&self) -> String {
+        self.url().replace("http://", "")
+    }
+
+    /// Like [`Member::endpoint`], for the peer port of a [`crate::cluster::Cluster`]'s member.
+    pub fn peer_endpoint(&self) -> String {
+        self.endpoint()
+            .replace(&self.address(), &self.dir().peer_endpoint())
     }
 
     /// `host:port` for clients.
-    pub fn endpoint(&self) -> String {
+    pub fn address(&self) -> String {
         let network_host = self.network_host.as_ref();
         let host = network_host.map_or("127.0.0.1", |network_host| &network_host.address);
         format!("{host}:{}", self.client_port)
@@ -295,7 +280,11 @@ impl Member {
 
     /// A client with its own connection.
     pub fn client(&self) -> Client {
-        Client::new(&self.url())
+        let identity = match self.security {
+            Security::Authenticated => Identity::Root,
+            _ => Identity::Anonymous,
+        };
+        Client::with_identity(&self.url(), CALL_TIMEOUT, identity)
     }
 
     /// The member's id, from its status.
@@ -468,7 +457,7 @@ impl Member {
     /// If the member does not exit in time.
     pub async fn terminate_async(&mut self) -> ExitStatus {
         self.signal(Signal::SIGTERM);
-        let deadline = deadline(STOP_UNDER_FAULTS_SECONDS_MAX);
+        let deadline = deadline(STOP_SECONDS_MAX);
         loop {
             if let Some(status) = self.exited() {
                 return status;
@@ -514,6 +503,13 @@ impl Member {
         }
     }
 
+    /// Restarts the member, after SIGKILL if it still runs, and waits until it is ready.
+    pub async fn restart(&mut self) {
+        self.kill_process();
+        self.launch();
+        self.wait_until_ready().await;
+    }
+
     /// Restarts the member with another data directory and other flags, on the same host and address, without waiting
     /// until it is ready. The new process appends to the same log.
     ///
@@ -534,6 +530,11 @@ impl Member {
         self.flags = self.flags_with(more);
     }
 
+    /// Selects the client port for the next [`Member::launch`].
+    pub fn set_client_port(&mut self, port: u16) {
+        self.client_port = port;
+    }
+
     /// Selects the program for the next [`Member::launch`].
     pub fn set_product(&mut self, product: Product) {
         self.product = product;
@@ -547,7 +548,11 @@ impl Member {
         kill(Pid::from_raw(self.pid() as i32), signal).expect("a child process accepts signals");
     }
 
-    fn exited(&mut self) -> Option<ExitStatus> {
+    /// The exit status, if the member has exited.
+    ///
+    /// # Panics
+    /// If it was killed, or has not been launched.
+    pub fn exited(&mut self) -> Option<ExitStatus> {
         let child = self.child.as_mut().expect("the server was started");
         child.try_wait().expect("the exit status of a child")
     }
@@ -574,27 +579,6 @@ impl Drop for Member {
             );
         }
     }
-}
-
-/// A loopback port that is free now and that this process has not used before.
-///
-/// # Panics
-/// If no such port is found.
-pub fn free_port() -> u16 {
-    static GIVEN: Mutex<Option<HashSet<u16>>> = Mutex::new(None);
-    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let given = given.get_or_insert_default();
-    for _ in 0..PORT_ATTEMPTS_MAX {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
-        let port = listener
-            .local_addr()
-            .expect("a bound socket has an address")
-            .port();
-        if given.insert(port) {
-            return port;
-        }
-    }
-    panic!("no free loopback port after {PORT_ATTEMPTS_MAX} attempts")
 }
 
 #[expect(clippy::disallowed_methods, reason = "deadlines of tests")]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use crate::member::free_port;
+use crate::ports::free_port;
 
 /// A member's data directory and identity. It is deleted with the last value that refers to it.
 #[derive(Debug)]

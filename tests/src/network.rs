@@ -16,6 +16,8 @@ use crate::file_system::kernel_supports;
 const BLACKHOLE_MAC: &str = "02:de:ad:be:ef:00";
 /// The switch is the last host of the network.
 const SWITCH_HOST: usize = 254;
+/// The fixture's certificates list the address of each.
+const HOSTS_MAX: usize = 7;
 
 /// Connected hosts. Dropping the value deletes the network.
 #[derive(Debug)]
@@ -28,6 +30,7 @@ impl Network {
     /// Creates `hosts` hosts. If the machine does not allow that, reports a skip and returns `None`.
     pub fn new(hosts: usize) -> Option<Network> {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
+        assert!(hosts <= HOSTS_MAX);
         (has(Need::Root) && has("ip")).then_some(())?;
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let network = Network {
@@ -149,6 +152,11 @@ impl Drop for Network {
             let _ = ip(&["netns", "del", &name]);
         }
     }
+}
+
+/// The addresses that any network can have.
+pub(crate) fn all_addresses() -> impl Iterator<Item = String> {
+    (0..HOSTS_MAX).chain([SWITCH_HOST]).map(address)
 }
 
 fn address(host: usize) -> String {

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::process::Command;
 
-use crate::tools;
+use crate::{pki, tools};
 
 /// The result of a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ where
     }
     // On a provisioned host, the tools would default to its member.
     command.env("HOLDFAST_CLIENT_FILE", "/dev/null");
-    command.args(arguments);
+    pki::add_credentials(command.args(arguments));
     command
 }
 

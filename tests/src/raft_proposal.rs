@@ -67,7 +67,7 @@ async fn propose(member: &Member, kind: i32, data: &[u8]) {
         ("X-Min-Cluster-Version", "3.0.0"),
         ("X-Etcd-Cluster-ID", cluster.as_str()),
     ];
-    let endpoint = member.dir().peer_endpoint();
+    let endpoint = member.peer_endpoint();
     let response = post(&endpoint, "/raft", &headers, &message.encode_to_vec());
     assert_eq!(response.status, 204, "{}", response.body);
 }

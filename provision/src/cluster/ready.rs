@@ -114,9 +114,10 @@ fn respond(mut stream: impl Read + Write, body: &str) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::test_server::{free_ports, path};
+    use crate::member::test_server::path;
     use crate::member::{MemberAddress, ProbeResult, TlsFiles, peer_address, probe_peer};
     use crate::pki::{CertDir, FileOwner};
+    use holdfast_tests::ports::free_ports;
 
     fn ready() -> BootstrapReady {
         BootstrapReady {

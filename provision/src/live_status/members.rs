@@ -145,13 +145,16 @@ fn short_error(error: &MemberError) -> String {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_tests::fixture::{PRODUCTION, block_on};
+    use holdfast_tests::member::Product;
+
     use super::*;
-    use crate::member::test_server::TestServer;
+    use crate::member::test_server::spec_of;
 
     #[test]
     fn status_of_another_member_is_rejected() {
-        let dir = tempfile::tempdir().expect("temporary directory");
-        let (_server, spec) = TestServer::start_single(dir.path());
+        let server = block_on(PRODUCTION.start(Product::Holdfast));
+        let spec = spec_of(&server);
         let query = ClusterQuery {
             spec: &spec,
             peers: &[],

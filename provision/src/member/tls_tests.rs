@@ -1,6 +1,10 @@
 //! The provisioner's client with a real server that uses TLS.
 
-use super::test_server::{TestServer, free_ports, path, rendered_env};
+use holdfast_tests::fixture::spawn_from_environment;
+use holdfast_tests::member::Member;
+use holdfast_tests::ports::free_ports;
+
+use super::test_server::{path, rendered_env, wait_until_healthy};
 use super::{MemberAddress, MemberClient, TlsFiles, health};
 use crate::clock::unix_seconds;
 use crate::pki::{self, CertDir, FileOwner};
@@ -9,7 +13,7 @@ use crate::spec::{self, HttpUrl, Spec};
 struct Fixture {
     dir: tempfile::TempDir,
     spec: Spec,
-    _server: TestServer,
+    _server: Member,
 }
 
 /// A member with certificates of its own CA; `settings` is added to `[tls]`.
@@ -31,8 +35,8 @@ fn fixture(settings: &str) -> Fixture {
     pki::issue_missing(&pki, &spec, "n1", unix_seconds()).expect("certificates");
     spec.data_dir = path(&dir.path().join("data"));
     let environment = rendered_env(&spec);
-    let mut server = TestServer::start("n1", dir.path(), &environment);
-    server.wait_until_healthy(&MemberAddress::local(&spec));
+    let mut server = spawn_from_environment(&environment);
+    wait_until_healthy(&mut server, &spec);
     Fixture {
         dir,
         spec,

@@ -6,13 +6,16 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use holdfast_tests::fixture::spawn_from_environment;
+use holdfast_tests::ports::free_ports;
+
 use super::probe;
 use super::rotation::Rotation;
 use super::token::{Token, TokenPolicy, TokenStore};
 use super::*;
 use crate::clock;
 use crate::host::copy_tree;
-use crate::member::test_server::{TestServer, free_ports, path, rendered_env};
+use crate::member::test_server::{path, rendered_env, wait_until_healthy};
 use crate::member::{MemberAddress, MemberClient};
 use crate::spec::{self, HttpUrl, LeafRole, Spec};
 
@@ -347,10 +350,10 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
             let mut environment = rendered_env(&node.spec);
             environment.retain(|(key, _)| key != "ETCD_INITIAL_CLUSTER");
             environment.push(("ETCD_INITIAL_CLUSTER".to_owned(), members.join(",")));
-            servers.push(TestServer::start(node.name, root.path(), &environment));
+            servers.push(spawn_from_environment(&environment));
         }
         for (server, node) in servers.iter_mut().zip(&nodes) {
-            server.wait_until_healthy(&MemberAddress::local(&node.spec));
+            wait_until_healthy(server, &node.spec);
         }
 
         let results = Arc::new(ClientResults::default());

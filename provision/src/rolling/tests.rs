@@ -434,6 +434,10 @@ mod real {
     use std::ffi::OsString;
     use std::time::Duration;
 
+    use holdfast_tests::fixture::{PRODUCTION, block_on};
+    use holdfast_tests::member::{Member, Product};
+    use holdfast_tests::tools::EtcdVersion;
+
     use super::super::lock::LOCK_KEY;
     use super::super::{
         AcquireResult, ClusterView, LockHolder, acquire_lock, break_lock, holder, inspect_cluster,
@@ -442,62 +446,31 @@ mod real {
     use crate::cli;
     use crate::clock;
     use crate::exit_code::Exit;
-    use crate::member::test_server::{TestServer, free_ports};
+    use crate::member::test_server::{settings_of, spec_of};
     use crate::member::{Alarm, MemberAddress, MemberClient, health, is_holdfast};
-    use crate::spec::{self, HttpUrl, Spec};
+    use crate::spec::Spec;
 
     struct Cluster {
         dir: tempfile::TempDir,
-        clients: [u16; 3],
         spec: Spec,
-        members: Vec<TestServer>,
+        members: Vec<Member>,
     }
 
     impl Cluster {
         /// Starts a cluster of two etcd 3.5 members and one holdfast member.
-        fn start(flags: &[(&str, &str)]) -> Cluster {
+        fn start(flags: &[&str]) -> Cluster {
             let dir = tempfile::tempdir().expect("temporary directory");
-            let ports: [u16; 6] = free_ports();
-            let clients = [ports[0], ports[1], ports[2]];
-            let peer = |index: usize| format!("http://127.0.0.1:{}", ports[3 + index]);
-            let initial: Vec<String> = (0..3)
-                .map(|index| format!("n{index}={}", peer(index)))
-                .collect();
-            let mut members: Vec<TestServer> = (0..3)
-                .map(|index| {
-                    let client = format!("http://127.0.0.1:{}", clients[index]);
-                    let mut environment = vec![
-                        ("ETCD_LISTEN_CLIENT_URLS", client.clone()),
-                        ("ETCD_ADVERTISE_CLIENT_URLS", client),
-                        ("ETCD_LISTEN_PEER_URLS", peer(index)),
-                        ("ETCD_INITIAL_ADVERTISE_PEER_URLS", peer(index)),
-                        ("ETCD_INITIAL_CLUSTER", initial.join(",")),
-                        ("ETCD_ELECTION_TIMEOUT", "3000".to_owned()),
-                        ("ETCD_HEARTBEAT_INTERVAL", "300".to_owned()),
-                    ];
-                    environment.extend(flags.iter().map(|(key, it)| (*key, (*it).to_owned())));
-                    let name = format!("n{index}");
-                    match index {
-                        2 => TestServer::start(&name, dir.path(), &environment),
-                        _ => TestServer::start_etcd(&name, dir.path(), &environment),
-                    }
-                })
-                .collect();
-            let spec = spec::parse("", None).expect("defaults");
-            for (member, port) in members.iter_mut().zip(clients) {
-                member.wait_until_healthy(&MemberAddress::new(&spec, HttpUrl::on_loopback(port)));
-            }
+            let etcd = Product::Etcd(EtcdVersion::V3_5);
+            let flags = [&["--election-timeout=3000"], flags].concat();
+            let members =
+                block_on(PRODUCTION.cluster(&[etcd, etcd, Product::Holdfast], &flags)).members;
+            let spec = spec_of(&members[0]);
             std::fs::create_dir(dir.path().join("state")).expect("directory");
-            Cluster {
-                dir,
-                clients,
-                spec,
-                members,
-            }
+            Cluster { dir, spec, members }
         }
 
         fn endpoint(&self, index: usize) -> MemberAddress {
-            MemberAddress::new(&self.spec, HttpUrl::on_loopback(self.clients[index]))
+            MemberAddress::local(&spec_of(&self.members[index]))
         }
 
         fn client(&self) -> MemberClient {
@@ -534,11 +507,10 @@ mod real {
             self.provision_with(settings, arguments)
         }
 
-        /// Like `provision`, with `settings` as the configuration apart from `[listen]`.
+        /// Like `provision`, with `settings` as the configuration apart from `[listen]` and `[tls]`.
         fn provision_with(&self, settings: &str, arguments: &[&str]) -> Exit {
             let config = self.dir.path().join("provision.toml");
-            let port = self.clients[0];
-            let text = format!("[listen]\nclient = [\"http://127.0.0.1:{port}\"]\n{settings}");
+            let text = settings_of(&self.members[0]) + settings;
             std::fs::write(&config, text).expect("configuration");
             let state = self.dir.path().join("state");
             let mut line: Vec<OsString> =
@@ -582,7 +554,7 @@ mod real {
         assert_eq!(cluster.provision(&["defrag", "--now"]), Exit::Deferred);
         // The third member runs holdfast, which reclaims space automatically.
         let untouched = cluster.inspect();
-        let etcds = untouched.members.iter().filter(|it| it.name() != "n2");
+        let etcds = untouched.members.iter().filter(|it| it.name() != "n3");
         let is_large = |it: &super::MemberView| size(it) > 16 << 20;
         assert_eq!(etcds.filter(|it| is_large(it)).count(), 2, "{untouched:?}");
         // After `lock break`, the holder notices that it has lost the lock, and stops before the next member.
@@ -622,7 +594,7 @@ mod real {
             Some(&b"value"[..])
         );
         assert_eq!(holder(&mut client).expect("a response"), None);
-        for member in after.members.iter().filter(|it| it.name() != "n2") {
+        for member in after.members.iter().filter(|it| it.name() != "n3") {
             let key = format!("/provision/history/defrag/{:x}", member.listed.id);
             assert!(client.get(&key).expect("a get").is_some(), "{key}");
         }
@@ -638,15 +610,12 @@ mod real {
     #[test]
     fn lock_is_acquired_during_leader_change() {
         prerequisites::require!(prerequisites::Need::Etcd("3.5"));
-        let cluster = Cluster::start(&[
-            ("ETCD_ELECTION_TIMEOUT", "1000"),
-            ("ETCD_HEARTBEAT_INTERVAL", "100"),
-        ]);
+        let cluster = Cluster::start(&["--election-timeout=1000"]);
         let view = cluster.inspect();
         let leader = view.leader().expect("a leader").name();
-        let index = (0..3).find(|index| leader == format!("n{index}"));
+        let index = (0..3).find(|index| leader == format!("n{}", index + 1));
         let index = index.expect("its name");
-        cluster.members[index].freeze();
+        cluster.members[index].signal(nix::sys::signal::Signal::SIGSTOP);
         // Requests forwarded to the frozen leader are now lost.
         let outcome =
             acquire_lock(&view, &cluster.endpoint((index + 1) % 3), "restart").expect("a response");
@@ -659,7 +628,7 @@ mod real {
     #[test]
     fn recover_space_clears_nospace_alarm() {
         prerequisites::require!(prerequisites::Need::Etcd("3.5"));
-        let cluster = Cluster::start(&[("ETCD_QUOTA_BACKEND_BYTES", "16777216")]);
+        let cluster = Cluster::start(&["--quota-backend-bytes=16777216"]);
         let mut client = cluster.client();
         let refused = (0..64).find_map(|_| client.put("large", vec![7; 1 << 20]).err());
         assert!(refused.is_some(), "the quota is not enforced");

@@ -4,13 +4,14 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::UNIX_EPOCH;
 
-use nix::sys::signal::Signal;
-use proto::etcdserverpb::CompactionRequest;
-use proto::etcdserverpb::kv_client::KvClient;
+use holdfast_tests::ports::free_port;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
 use crate::disaster::{run, run_restore};
-use crate::fixture::{Host, Member, call, free_port, single_member, start, stop_process, wait_for};
+use crate::host::{Host, wait_for};
+use crate::member::{Member, single_member, start};
 use crate::s3_server::{S3Server, SECRET, credentials};
 
 const ARCHIVE: &str = "[backup]\narchive = { enabled = true, interval = \"1s\" }\n";
@@ -50,7 +51,10 @@ impl Archiver {
     }
 
     pub(crate) fn stop(&mut self, signal: Signal) {
-        stop_process(&mut self.0, signal);
+        if self.0.try_wait().expect("a process").is_none() {
+            kill(Pid::from_raw(self.0.id().cast_signed()), signal).expect("a signal");
+            self.0.wait().expect("a process");
+        }
     }
 }
 
@@ -133,14 +137,7 @@ fn archive_works_with_an_append_only_bucket() {
     assert_eq!((uploads.len(), store.requests("DELETE").len()), (count, 0));
 
     // The revision at the target time is compacted, so only the archive still has it.
-    let compaction = CompactionRequest {
-        revision: member.revision(),
-        physical: true,
-    };
-    call(&member.url, async |it| {
-        KvClient::new(it).compact(compaction).await
-    })
-    .expect("compacted");
+    member.compact();
     let undo = ["key-", "--prefix", "--to", &until];
     let plan = host.backup("undo", &undo).expect(0);
     assert!(
@@ -290,8 +287,8 @@ fn clusters_with_equal_ids_stay_separate_in_a_bucket() {
             ("initial-cluster", format!("n1={peer}")),
         ];
         let data = directory.path().join(bytes.to_string());
-        let member = start(&data, "n1", free_port(), &flags);
-        member.leader();
+        let mut member = start(&data, "n1", free_port(), &flags);
+        member.wait_until_ready();
         member.fill(1, bytes);
         (Host::for_member(&member, &settings), member)
     });

@@ -14,8 +14,10 @@ use aws_lc_rs::rsa::{KeyPair, KeySize};
 use aws_lc_rs::signature::KeyPair as _;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use holdfast_tests::ports::free_port;
 
-use crate::fixture::{Host, KEEP_ONE, free_port, run_command, single_member, wait_for};
+use crate::host::{Host, KEEP_ONE, run_command, wait_for};
+use crate::member::{follower, single_member};
 use crate::s3_server::{BUCKET, KEY, S3Options, S3Server, SECRET, credentials};
 
 /// A mock instance metadata service, whose instance role has the store's keys.
@@ -89,7 +91,7 @@ fn read_request_head(client: &mut TcpStream) -> String {
 
 #[test]
 fn backup_uses_instance_role_and_proxy() {
-    let (_dir, member) = single_member(20, 1000);
+    let (_dir, member) = follower(20, 1000);
     let store = S3Server::plain();
     let clients = Arc::new(AtomicU64::new(0));
     let proxy = format!("proxy = \"{}\"", proxy(clients.clone(), None));
@@ -104,7 +106,7 @@ fn backup_uses_instance_role_and_proxy() {
 
 #[test]
 fn backup_needs_no_deletes_and_uploads_each_object_once() {
-    let (dir, member) = single_member(20, 1000);
+    let (dir, member) = follower(20, 1000);
     let store = S3Server::plain();
     store.refuse_deletes(true);
     let keys = credentials(dir.path(), &format!("\"{SECRET}\""));

@@ -1,11 +1,12 @@
 //! `provision status` with a cluster of three.
 
-use crate::fixture::{Host, cluster, wait_for};
+use crate::host::{Host, wait_for};
+use crate::member::cluster;
 
 #[test]
 fn status_fails_while_another_member_is_down() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let mut members = cluster(dir.path(), &["n1", "n2", "n3"]);
+    let mut members = cluster(dir.path(), &[]);
     // The leader is never stopped, so that this host's member remains healthy.
     members.sort_by_cached_key(|member| member.id() != member.leader());
     let host = Host::for_member(&members[0], "");

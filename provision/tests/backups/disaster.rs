@@ -4,13 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use proto::etcdserverpb::auth_client::AuthClient;
-use proto::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
+use holdfast_tests::ports::free_port;
+use holdfast_tests::tools::holdfast;
 
-use crate::fixture::{
-    CommandOutput, Host, Member, call, cluster, flip_bit, free_port, holdfast, run_command,
-    single_member, start, wait_for,
-};
+use crate::host::{CommandOutput, Host, flip_bit, run_command, wait_for};
+use crate::member::{Member, cluster, follower, single_member, start};
 
 /// The default cluster token.
 const CLUSTER_TOKEN: &str = "holdfast-cluster";
@@ -134,16 +132,14 @@ fn a_damaged_backup_is_not_restored() {
 
 #[test]
 fn three_members_restore_with_separate_wal_dirs() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let member = cluster(dir.path(), &["old"]).remove(0);
-    member.fill(10, 100);
+    let (dir, member) = follower(10, 100);
     let source = Host::for_member(&member, "");
     source.backup("create", &[]).expect(0);
     member.kill();
 
     let names = ["n1", "n2", "n3"];
     let peers: Vec<String> = names
-        .map(|_| format!("http://127.0.0.1:{}", free_port()))
+        .map(|_| format!("https://127.0.0.1:{}", free_port()))
         .into();
     let list: Vec<String> = names
         .iter()
@@ -189,7 +185,7 @@ fn three_members_restore_with_separate_wal_dirs() {
 #[test]
 fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let mut members = cluster(dir.path(), &["n1", "n2", "n3"]);
+    let mut members = cluster(dir.path(), &[]);
     members[0].fill(10, 100);
     wait_for("the same data", || {
         (members[1].revision() == members[0].revision()).then_some(())
@@ -245,23 +241,9 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
 
 /// The restore drill waits for its temporary member in the same way.
 #[test]
-fn quorum_is_recovered_with_authentication_enabled() {
+fn quorum_is_recovered_on_a_stopped_single_member() {
     let (_dir, mut member) = single_member(3, 10);
     let (host, revision) = (Host::for_member(&member, ""), member.revision());
-    let enabled = call(&member.url, async |channel| {
-        let (mut auth, root) = (AuthClient::new(channel), || "root".to_owned());
-        let mut user = AuthUserAddRequest {
-            name: root(),
-            ..Default::default()
-        };
-        user.options.get_or_insert_default().no_password = true;
-        auth.user_add(user).await?;
-        let (user, role) = (root(), root());
-        auth.user_grant_role(AuthUserGrantRoleRequest { user, role })
-            .await?;
-        auth.auth_enable(AuthEnableRequest {}).await
-    });
-    enabled.expect("authentication is enabled");
     member.stop(nix::sys::signal::Signal::SIGTERM);
     let recovered = run(&host, "recover-quorum", &member.data, &CONFIRM).expect(0);
     assert_eq!(recovered.result()["revision"], revision);

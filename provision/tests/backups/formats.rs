@@ -7,10 +7,12 @@
 
 use std::process::Command;
 
+use holdfast_tests::ports::free_port;
 use serde_json::json;
 
 use crate::disaster::{run, run_restore};
-use crate::fixture::{Host, free_port, start, tool, wait_for};
+use crate::host::{Host, wait_for};
+use crate::member::{start, tool};
 
 #[test]
 fn format_v2_data_dir_opens_and_its_backup_and_archive_restore() {
@@ -40,7 +42,7 @@ fn format_v2_data_dir_opens_and_its_backup_and_archive_restore() {
         assert_eq!(plan["to_revision"], 3);
     }
 
-    let url = format!("http://127.0.0.1:{port}");
+    let url = format!("https://127.0.0.1:{port}");
     let host = Host::at(&url, "n1", "[backup]\narchive = { enabled = true }");
     std::fs::rename(directory.path().join("backups"), host.backups()).expect("moved");
     let listed = host.backup("list", &[]).expect(0);

@@ -3,11 +3,14 @@
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
-use crate::fixture::{Host, KEEP_ONE, cluster, flip_bit, holdfast, run_command, single_member};
+use holdfast_tests::tools::holdfast;
+
+use crate::host::{Host, KEEP_ONE, flip_bit, run_command};
+use crate::member::{cluster, follower, single_member};
 
 #[test]
 fn backup_is_verified_recorded_and_passes_a_drill() {
-    let (_dir, member) = single_member(50, 1000);
+    let (_dir, member) = follower(50, 1000);
     let host = Host::for_member(&member, "");
     let created = host.backup("create", &[]).expect(0);
     let meta = created.result()["backup"].clone();
@@ -51,7 +54,7 @@ fn backup_is_verified_recorded_and_passes_a_drill() {
 
 #[test]
 fn corrupt_backup_fails_drill_and_is_marked_invalid() {
-    let (_dir, member) = single_member(50, 1000);
+    let (_dir, member) = follower(50, 1000);
     let host = Host::for_member(&member, KEEP_ONE);
     host.backup("create", &[]).expect(0);
     member.fill(1, 10);
@@ -83,7 +86,7 @@ fn corrupt_backup_fails_drill_and_is_marked_invalid() {
 #[test]
 fn backup_prefers_a_follower_and_falls_back_to_leader() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let mut members = cluster(dir.path(), &["n1", "n2", "n3"]);
+    let mut members = cluster(dir.path(), &[]);
     let leader = members[0].leader();
     let at = members
         .iter()
@@ -160,7 +163,7 @@ fn full_disk_is_reported_without_leftovers() {
 #[test]
 fn progress_bar_is_shown_only_on_a_terminal() {
     prerequisites::require!("script");
-    let (_dir, member) = single_member(50, 1000);
+    let (_dir, member) = follower(50, 1000);
     let host = Host::for_member(&member, "");
     let script = "\"$PROVISION\" --config \"$HOST/provision.toml\" backup create \
         --dir \"$HOST/backups\" --state-dir \"$HOST/state\" --server \"$SERVER\"";

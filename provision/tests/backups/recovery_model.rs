@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use fastrand::Rng;
+use holdfast_tests::ports::free_port;
 use nix::sys::signal::Signal;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -21,7 +22,8 @@ use proto::etcdserverpb::{
 
 use crate::archive::{Archiver, next_second, now};
 use crate::disaster::{run, run_restore};
-use crate::fixture::{Host, Member, call, cluster, free_port, start, tool, wait_for};
+use crate::host::{Host, wait_for};
+use crate::member::{Member, call, cluster, single_member, start, tool};
 use crate::s3_server::{S3Server, SECRET, credentials};
 
 /// The archive's retention in seconds: short enough that the archive is pruned during the test.
@@ -151,18 +153,26 @@ struct Node {
     archiver: Archiver,
 }
 
-/// The flags of a member. They keep the log short, so that a member that was down receives a snapshot.
-fn flags(peer: &str, initial: &str, state: &str) -> Vec<(&'static str, String)> {
+/// These flags keep the log short, so that a member that was down receives a snapshot.
+const COMMON_FLAGS: [(&str, &str); 3] = [
+    ("snapshot-count", "20"),
+    ("snapshot-catchup-entries", "5"),
+    ("strict-reconfig-check", "false"),
+];
+
+/// The flags of a member that joins.
+fn flags(peer: &str, initial: &str) -> Vec<(&'static str, String)> {
     let flags = [
         ("listen-peer-urls", peer),
         ("initial-advertise-peer-urls", peer),
         ("initial-cluster", initial),
-        ("initial-cluster-state", state),
-        ("snapshot-count", "20"),
-        ("snapshot-catchup-entries", "5"),
-        ("strict-reconfig-check", "false"),
+        ("initial-cluster-state", "existing"),
     ];
-    flags.map(|(flag, value)| (flag, value.to_owned())).into()
+    flags
+        .into_iter()
+        .chain(COMMON_FLAGS)
+        .map(|(flag, value)| (flag, value.to_owned()))
+        .collect()
 }
 
 struct Fixture {
@@ -173,8 +183,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn node(&self, name: &str, port: u16, flags: &[(&str, String)]) -> Node {
-        let member = start(&self.directory.join(name), name, port, flags);
+    fn node(&self, name: &str, member: Member) -> Node {
         let host = Host::named(&member, name, &self.settings);
         Node {
             name: name.to_owned(),
@@ -185,13 +194,10 @@ impl Fixture {
     }
 
     fn start(&mut self) {
-        let peers = ["a", "b", "c"].map(|name| (name, format!("http://127.0.0.1:{}", free_port())));
-        let initial = peers
-            .each_ref()
-            .map(|(name, peer)| format!("{name}={peer}"))
-            .join(",");
-        for (name, peer) in peers {
-            let node = self.node(name, free_port(), &flags(&peer, &initial, "new"));
+        let flags = COMMON_FLAGS.map(|(flag, value)| format!("--{flag}={value}"));
+        let members = cluster(&self.directory, &flags.each_ref().map(String::as_str));
+        for (name, member) in ["n1", "n2", "n3"].into_iter().zip(members) {
+            let node = self.node(name, member);
             self.nodes.push(node);
         }
     }
@@ -202,7 +208,7 @@ impl Fixture {
         let (id, port) = (member.id(), member.port());
         drop(self.nodes.remove(index));
         let url = &self.nodes[0].member.url;
-        let peer = format!("http://127.0.0.1:{}", free_port());
+        let peer = format!("https://127.0.0.1:{}", free_port());
         let members = wait_for("the change of the members", || {
             let list = MemberListRequest { linearizable: true };
             let listed = call(url, async |it| {
@@ -234,7 +240,8 @@ impl Fixture {
             format!("{}={}", known.unwrap_or(&name), member.peer_urls[0])
         };
         let initial = members.iter().map(entry).collect::<Vec<_>>().join(",");
-        let node = self.node(&name, port, &flags(&peer, &initial, "existing"));
+        let data = self.directory.join(&name);
+        let node = self.node(&name, start(&data, &name, port, &flags(&peer, &initial)));
         self.nodes.insert(index, node);
     }
 
@@ -354,8 +361,7 @@ fn undo_and_point_in_time_restore_match_acknowledged_writes() {
     wait_for("the archive", || {
         fixture.nodes[0].host.spans(&["--remote"]).pop()
     });
-    let neighbour = cluster(directory.path(), &["neighbour"]).remove(0);
-    neighbour.fill(3, 10);
+    let (_neighbour_directory, neighbour) = single_member(3, 10);
     let neighbour_host = Host::for_member(&neighbour, &settings);
     let _neighbour_archiver = Archiver::start(&neighbour_host);
 

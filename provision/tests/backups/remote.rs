@@ -4,7 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use crate::fixture::{Host, KEEP_ONE, Member, flip_bit, holdfast, peak_memory, single_member};
+use holdfast_tests::tools::holdfast;
+
+use crate::host::{Host, KEEP_ONE, flip_bit, peak_memory};
+use crate::member::{Member, follower, single_member};
 use crate::s3_server::{S3Options, S3Server, SECRET, credentials, failing_proxy, section};
 
 fn host(dir: &Path, member: &Member, store: &S3Server, more: &str) -> Host {
@@ -13,7 +16,7 @@ fn host(dir: &Path, member: &Member, store: &S3Server, more: &str) -> Host {
 
 #[test]
 fn remote_backup_can_be_uploaded_verified_drilled_and_pruned() {
-    let (dir, member) = single_member(20, 1000);
+    let (dir, member) = follower(20, 1000);
     let store = S3Server::start(S3Options {
         is_shared: true,
         ..S3Options::default()
@@ -60,7 +63,7 @@ fn remote_backup_can_be_uploaded_verified_drilled_and_pruned() {
 
 #[test]
 fn upload_with_wrong_secret_key_or_bucket_fails_but_keeps_local_backup() {
-    let (dir, member) = single_member(5, 10);
+    let (dir, member) = follower(5, 10);
     let store = S3Server::plain();
     let good = store.section(&credentials(dir.path(), SECRET), "");
     let cases = [
@@ -109,7 +112,7 @@ fn interrupted_upload_leaves_no_valid_backup() {
 
 #[test]
 fn truncated_or_modified_remote_backups_are_invalid() {
-    let (dir, member) = single_member(20, 1000);
+    let (dir, member) = follower(20, 1000);
     let store = S3Server::plain();
     let host = host(dir.path(), &member, &store, "");
     let mut names = Vec::new();
@@ -171,7 +174,7 @@ fn a_large_backup_needs_little_memory() {
 
 #[test]
 fn store_certificate_must_match_ca_file() {
-    let (dir, member) = single_member(5, 10);
+    let (dir, member) = follower(5, 10);
     let (tls, authority) = certificates();
     let store = S3Server::start(S3Options {
         tls: Some(tls),
@@ -219,7 +222,7 @@ fn certificates() -> (Arc<rustls::ServerConfig>, String) {
 #[test]
 fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
     prerequisites::require!("age", "age-keygen");
-    let (dir, member) = single_member(20, 1000);
+    let (dir, member) = follower(20, 1000);
     let store = S3Server::plain();
     let identity = dir.path().join("identity.txt");
     let made = Command::new("age-keygen").arg("-o").arg(&identity).output();

@@ -7,13 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 
-use super::{ETCD_3_5, path_str, size, write};
+use super::{ETCD_3_5, FIXTURE, path_str, size, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_accepts_data_dirs_of_all_products() {
@@ -24,7 +24,7 @@ async fn check_accepts_data_dirs_of_all_products() {
         Product::Etcd(EtcdVersion::V3_4),
     ] {
         let flags = ["--snapshot-count", "100"];
-        let member = Member::start_with(product, &flags).await;
+        let member = FIXTURE.start_with(product, &flags).await;
         write(&member.client(), 13).await;
         let data = member.dir().data();
         let error = run(["check", "--data-dir", path_str(&data)]).failure(3);
@@ -34,7 +34,7 @@ async fn check_accepts_data_dirs_of_all_products() {
         let output = run(["check", "--data-dir", path_str(&data)]).success();
         assert_contains(&output, "is sound");
         assert_eq!(dir.contents(), contents, "{product:?}");
-        let again = Member::start_on(product, dir, &[]).await;
+        let again = FIXTURE.start_on(product, dir, &[]).await;
         let newest = again.client().all_keys().await;
         let dir = again.stop();
         let output = run(["check", "--data-dir", path_str(&dir.data())]).success();
@@ -55,7 +55,7 @@ async fn check_accepts_data_dirs_of_all_products() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_reports_file_and_location_of_corruption() {
     let flags = ["--snapshot-count", "150"];
-    let member = Member::start_with(Product::subject(), &flags).await;
+    let member = FIXTURE.start_with(Product::subject(), &flags).await;
     let client = member.client();
     write(&client, 14).await;
     client.grant_lease(77, 1_000).await.expect("a lease");

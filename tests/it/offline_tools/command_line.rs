@@ -4,15 +4,18 @@ use std::fs;
 use std::process::Stdio;
 
 use holdfast_tests::assertions::assert_contains;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{command, run};
 
-use super::path_str;
+use super::{FIXTURE, path_str};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_variables_behave_as_in_etcdctl() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE
+        .plaintext("the test empties the TLS variables")
+        .start(Product::subject())
+        .await;
     let dir = MemberDir::new();
     let backup = dir.sibling_path("backup");
     let endpoint = member.endpoint();
@@ -55,7 +58,7 @@ fn help_lists_every_tool() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn output_write_error_fails_but_closed_pipe_does_not() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     member.client().put("key", "value").await.expect("a put");
     let dir = member.stop();
     let data = dir.data();

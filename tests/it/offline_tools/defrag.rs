@@ -3,16 +3,16 @@
 use std::fs;
 
 use holdfast_tests::assertions::assert_contains;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
 use prerequisites::available;
 
-use super::{ETCD_3_5, path_str, size, write};
+use super::{ETCD_3_5, FIXTURE, path_str, size, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defrag_shrinks_database_and_keeps_content() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     for number in 0..200_u8 {
         let value = vec![number; 20_000];
@@ -56,7 +56,7 @@ async fn defrag_shrinks_database_and_keeps_content() {
     let beside = names.filter(|name| !name.to_string_lossy().ends_with(".snap"));
     assert_eq!(beside.count(), 1, "nothing is left beside the database");
     for product in available([ETCD_3_5, Product::subject()]) {
-        let served = Member::start_on(product, dir.copy(), &[]).await;
+        let served = FIXTURE.start_on(product, dir.copy(), &[]).await;
         assert_eq!(
             served.client().all_keys().await.kvs,
             before.kvs,

@@ -1,16 +1,16 @@
 //! Tests of `holdfast hashkv`.
 
 use holdfast_tests::assertions::assert_contains;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::Product;
 use holdfast_tests::offline_tool::run;
 use prerequisites::available;
 
-use super::{ETCD_3_5, path_str, save, write};
+use super::{ETCD_3_5, FIXTURE, path_str, save, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offline_hashkv_matches_online_hashkv() {
     for product in available([Product::subject(), ETCD_3_5]) {
-        let member = Member::start(product).await;
+        let member = FIXTURE.start(product).await;
         let client = member.client();
         write(&client, 10).await;
         let newest = client.all_keys().await.header.expect("a header").revision;

@@ -1,13 +1,13 @@
 //! Tests of `holdfast inspect`.
 
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::Product;
 use holdfast_tests::offline_tool::run;
 
-use super::path_str;
+use super::{FIXTURE, path_str};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspecting_a_missing_page_is_a_usage_error() {
-    let dir = Member::start(Product::subject()).await.stop();
+    let dir = FIXTURE.start(Product::subject()).await.stop();
     let data = dir.data();
     let inspect = |page: &str| run(["inspect", "--data-dir", path_str(&data), "page", page]);
     let error = inspect("9999").failure(2);

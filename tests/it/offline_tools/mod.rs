@@ -17,13 +17,17 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{CommandOutput, run};
+use holdfast_tests::ports::free_port;
 use holdfast_tests::requests;
 use holdfast_tests::rng::Rng;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::{CompactionRequest, PutRequest};
+
+const FIXTURE: Fixture = PRODUCTION.single_member("the tools work on one member's files");
 
 const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
 

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use holdfast_tests::assertions::assert_contains;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::Product;
 use holdfast_tests::offline_tool::{output, run};
 use holdfast_tests::tools::holdfast;
 use nix::unistd::{getegid, geteuid};
 
-use super::{mode, path_str, save, try_restore};
+use super::{FIXTURE, mode, path_str, save, try_restore};
 
 /// A directory and everything below it.
 fn tree(path: &Path) -> Vec<PathBuf> {
@@ -23,7 +23,7 @@ fn tree(path: &Path) -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tools_keep_owner_and_mode_or_change_nothing() {
-    let member = Member::start(Product::Holdfast).await;
+    let member = FIXTURE.start(Product::Holdfast).await;
     let backup = save(&member).await;
     let is_root = geteuid().is_root();
     let owner = if is_root {

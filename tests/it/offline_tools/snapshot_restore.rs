@@ -9,16 +9,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::etcdctl::etcdutl;
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{command, run};
+use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use holdfast_tests::watch_session::{WatchSession, watch};
 use prerequisites::{available, require};
 use proto::etcdserverpb::{MemberListRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 
-use super::{ETCD_3_5, mode, path_str, restore, save, size, try_restore, write};
+use super::{ETCD_3_5, FIXTURE, mode, path_str, restore, save, size, try_restore, write};
 
 /// The `--bump-revision` value that Kubernetes operators commonly use for a restore.
 const BUMP: i64 = 1_000_000_000;
@@ -26,7 +27,7 @@ const BUMP: i64 = 1_000_000_000;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_taken_under_load_restores_with_etcdutl() {
     require!(EtcdVersion::V3_5);
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     write(&client, 1).await;
     let (backup, revision, before) = save_under_writes(&member).await;
@@ -40,7 +41,7 @@ async fn backup_taken_under_load_restores_with_etcdutl() {
         "--data-dir",
         path_str(&data),
     ]);
-    let etcd = Member::start_on(ETCD_3_5, restored, &[]).await;
+    let etcd = FIXTURE.start_on(ETCD_3_5, restored, &[]).await;
     let found = etcd.client().all_keys().await;
     assert_eq!(found.header.expect("a header").revision, revision);
     assert_eq!(found.kvs, before);
@@ -54,7 +55,7 @@ async fn data_restored_by_etcd_tools_survives_restarts() {
         (EtcdVersion::V3_5, "etcdutl"),
         (EtcdVersion::V3_4, "etcdctl"),
     ] {
-        let member = Member::start(Product::Etcd(version)).await;
+        let member = FIXTURE.start(Product::Etcd(version)).await;
         member.client().put("before", "x").await.expect("a put");
         let backup = save(&member).await;
         let mut dir = MemberDir::new();
@@ -68,7 +69,7 @@ async fn data_restored_by_etcd_tools_survives_restarts() {
         assert!(restored.status.success(), "{restored:?}");
         run(["check", "--data-dir", path_str(&dir.data())]).success();
         for start in 0..3 {
-            let mut ours = Member::start_on(Product::subject(), dir, &[]).await;
+            let mut ours = FIXTURE.start_on(Product::subject(), dir, &[]).await;
             let client = ours.client();
             client
                 .put(format!("start {start}"), "x")
@@ -92,7 +93,7 @@ async fn restored_etcd_backup_is_served_by_both_products() {
 }
 
 async fn backup_of_etcd(etcd: Product) {
-    let member = Member::start(etcd).await;
+    let member = FIXTURE.start(etcd).await;
     write(&member.client(), 2).await;
     let (backup, revision, before) = save_under_writes(&member).await;
 
@@ -100,7 +101,7 @@ async fn backup_of_etcd(etcd: Product) {
     run(["check", "--data-dir", path_str(&restored.data())]).success();
     let mut hashes = Vec::new();
     for product in [Product::subject(), ETCD_3_5] {
-        let served = Member::start_on(product, restored.copy(), &[]).await;
+        let served = FIXTURE.start_on(product, restored.copy(), &[]).await;
         let client = served.client();
         let found = client.all_keys().await;
         assert_eq!(
@@ -113,7 +114,7 @@ async fn backup_of_etcd(etcd: Product) {
         hashes.push((hash.hash, hash.compact_revision));
         // The restored member accepts writes, and keeps them after a restart.
         client.put("after", "restoring").await.expect("a put");
-        let again = Member::start_on(product, served.kill(), &[]).await;
+        let again = FIXTURE.start_on(product, served.kill(), &[]).await;
         let found = again.client().all_keys().await;
         assert_eq!(found.header.expect("a header").revision, revision + 1);
     }
@@ -123,7 +124,7 @@ async fn backup_of_etcd(etcd: Product) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_output_matches_etcdutl() {
     require!(EtcdVersion::V3_5);
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     write(&member.client(), 3).await;
     let backup = save(&member).await;
     let several = "--initial-cluster=\
@@ -193,7 +194,7 @@ async fn restore_output_matches_etcdutl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_cluster_starts_from_our_restore() {
     require!(EtcdVersion::V3_5);
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     write(&client, 4).await;
     let backup = save(&member).await;
@@ -227,7 +228,7 @@ async fn etcd_cluster_starts_from_our_restore() {
             "--initial-cluster",
             &cluster,
         ];
-        members.push(Member::spawn(ETCD_3_5, dir, &[flags, more].concat()));
+        members.push(FIXTURE.spawn(ETCD_3_5, dir, &[flags, more].concat()));
     }
     for member in &mut members {
         member.wait_until_ready().await;
@@ -254,7 +255,7 @@ async fn etcd_cluster_starts_from_our_restore() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     write(&client, 5).await;
     let backup = save(&member).await;
@@ -265,7 +266,7 @@ async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
     let restored = restore(&backup, &["--mark-compacted", "--bump-revision", &bump]);
     let mut hashes = Vec::new();
     for product in available([Product::subject(), ETCD_3_5]) {
-        let served = Member::start_on(product, restored.copy(), &[]).await;
+        let served = FIXTURE.start_on(product, restored.copy(), &[]).await;
         let client = served.client();
         let found = client.all_keys().await;
         let revision = found.header.expect("a header").revision;
@@ -320,7 +321,7 @@ async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_supports_separate_wal_dir() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     write(&member.client(), 6).await;
     let before = member.client().all_keys().await;
     let backup = save(&member).await;
@@ -340,7 +341,7 @@ async fn restore_supports_separate_wal_dir() {
         ])
         .success();
         let wal = path_str(&wal).to_owned();
-        let served = Member::start_on(product, dir, &["--wal-dir", &wal]).await;
+        let served = FIXTURE.start_on(product, dir, &["--wal-dir", &wal]).await;
         assert_eq!(
             served.client().all_keys().await.kvs,
             before.kvs,
@@ -353,7 +354,7 @@ async fn restore_supports_separate_wal_dir() {
 async fn corrupt_backup_is_rejected_without_leftovers() {
     const DAMAGED: &str = "is damaged or truncated: its SHA-256 is";
     const TRUNCATED: &str = "has no hash at its end";
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     write(&member.client(), 11).await;
     let backup = fs::read(save(&member).await).expect("a backup");
     let dir = member.dir();
@@ -428,7 +429,7 @@ async fn corrupt_backup_is_rejected_without_leftovers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_never_overwrites_existing_data() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     write(&member.client(), 12).await;
     let backup = save(&member).await;
     let dir = member.stop();
@@ -465,7 +466,7 @@ async fn restore_never_overwrites_existing_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn save_and_restore_are_atomic_when_killed() {
     const KILLS: u32 = 16;
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let client = member.client();
     for number in 0..12 {
         let value = vec![number; 1 << 20];
@@ -532,7 +533,7 @@ async fn save_and_restore_are_atomic_when_killed() {
 /// Restores a backup with a host name in the URL, and one with a relative log directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_accepts_host_names_and_relative_paths() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let backup = save(&member).await;
     let dir = MemberDir::new();
     let flags = [

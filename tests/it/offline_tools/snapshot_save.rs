@@ -5,13 +5,14 @@ use std::path::Path;
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::etcdctl::{etcdctl, etcdutl};
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{command, run};
+use holdfast_tests::ports::free_port;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 
-use super::{mode, path_str, save, write};
+use super::{FIXTURE, mode, path_str, save, write};
 use crate::tls::Certificates;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,7 +40,7 @@ async fn snapshot_save_supports_tls_and_password() {
         "--trusted-ca-file",
         &ca,
     ];
-    let member = Member::spawn(Product::subject(), MemberDir::new(), &flags);
+    let member = FIXTURE.spawn(Product::subject(), MemberDir::new(), &flags);
     let own = certificates.curl_tls_args("ca", Some("client"));
     let own: Vec<&str> = own.iter().map(String::as_str).collect();
     let endpoint = url.trim_start_matches("https://");
@@ -88,7 +89,7 @@ async fn snapshot_save_supports_tls_and_password() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offline_backup_matches_online_backup() {
     require!(EtcdVersion::V3_5);
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     write(&member.client(), 7).await;
     let running = save(&member).await;
     let busy = member.dir().data();
@@ -134,7 +135,7 @@ async fn snapshot_save_rejects_bad_endpoints() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_save_streams_to_pipes_and_devices() {
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     write(&member.client(), 20).await;
     let endpoint = member.endpoint();
     let save = |target: &str| command(["snapshot", "save", target, "--endpoints", &endpoint]);

@@ -1,22 +1,22 @@
 //! Tests of `holdfast snapshot status`.
 
 use holdfast_tests::etcdctl::etcdutl;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::Product;
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 
-use super::{ETCD_3_5, path_str, restore, save, write};
+use super::{ETCD_3_5, FIXTURE, path_str, restore, save, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_status_matches_etcdutl_in_all_formats() {
     require!(EtcdVersion::V3_5);
-    let member = Member::start(Product::subject()).await;
+    let member = FIXTURE.start(Product::subject()).await;
     let fresh = save(&member).await;
     write(&member.client(), 8).await;
     let backup = save(&member).await;
-    let etcd = Member::start(ETCD_3_5).await;
+    let etcd = FIXTURE.start(ETCD_3_5).await;
     write(&etcd.client(), 9).await;
     let theirs = save(&etcd).await;
     // Bumped revisions change the width of a column, so that the table layout is tested with both even and odd widths.

@@ -2,7 +2,10 @@
 //!
 //! A test begins with [`require!`], or leaves out a part with [`has`] or [`available`]. Prerequisites are probed without
 //! the code under test, so a bug cannot cause a skip. Each skip is printed, or appended to the file that `TEST_SKIPS`
-//! names, which `tests/tools/skip --report` summarises.
+//! names, which the test runner summarises.
+//!
+//! `make test` sets `TEST_QUICK`. Then every prerequisite counts as missing, so that the same tests run on every machine;
+//! `make test-all` runs the others.
 
 use std::env;
 use std::fs::File;
@@ -30,30 +33,38 @@ pub trait Prerequisite: Copy {
 
 /// The prerequisites that are not just a program.
 #[derive(Clone, Copy, Debug)]
-pub enum Need {
+pub enum Need<'a> {
     /// A program that is new enough to list this flag in its `--help`.
-    Flag(&'static str, &'static str),
+    Flag(&'a str, &'a str),
     /// A release of etcd with its tools, such as `3.5`.
-    Etcd(&'static str),
+    Etcd(&'a str),
     /// The Python and Node clients, the browser and Azurite.
     Clients,
     /// The Go and Java gRPC clients, and h2spec.
     GrpcClients,
     /// Root with the right to mount file systems and create namespaces, which root in a container often lacks.
     Root,
+    /// A file of a Debian package.
+    File(&'a str),
     /// IPv6 on the loopback interface.
     Ipv6,
 }
 
 impl Prerequisite for &str {
     fn check(self) -> bool {
+        if defer() {
+            return false;
+        }
         let path = env::var_os("PATH").unwrap_or_default();
         env::split_paths(&path).any(|dir| dir.join(self).is_file()) || skip(self, "make deps")
     }
 }
 
-impl Prerequisite for Need {
+impl Prerequisite for Need<'_> {
     fn check(self) -> bool {
+        if defer() {
+            return false;
+        }
         let is_installed = |name: &str| target_dir().join(name).join("installed").is_file();
         match self {
             Need::Flag(program, flag) => {
@@ -79,6 +90,7 @@ impl Prerequisite for Need {
                 probe.is_ok_and(|probe| probe.status.success())
                     || skip("root", "run as root; in a container, with --privileged")
             }
+            Need::File(path) => Path::new(path).exists() || skip(path, "make deps"),
             Need::Ipv6 => {
                 TcpListener::bind("[::1]:0").is_ok() || skip("IPv6", "enable it on loopback")
             }
@@ -114,13 +126,33 @@ pub fn available<P: Prerequisite>(all: impl IntoIterator<Item = P>) -> Vec<P> {
 /// # Panics
 /// In CI.
 pub fn skip(missing: &str, remedy: &str) -> bool {
-    let is_ci = env::var_os("CI").is_some_and(|value| !value.is_empty());
-    assert!(!is_ci, "CI is set, and this test needs {missing}: {remedy}");
+    assert!(
+        !is_set("CI"),
+        "CI is set, and this test needs {missing}: {remedy}"
+    );
+    report(missing, remedy);
+    false
+}
+
+/// Whether the current test's prerequisites are left to `make test-all`; if so, reports that.
+fn defer() -> bool {
+    let is_quick = is_set("TEST_QUICK");
+    if is_quick {
+        report("etcd, root or other programs", "make test-all");
+    }
+    is_quick
+}
+
+fn is_set(variable: &str) -> bool {
+    env::var_os(variable).is_some_and(|value| !value.is_empty())
+}
+
+fn report(missing: &str, remedy: &str) {
     let thread = std::thread::current();
     let test = thread.name().unwrap_or("a test");
     // A single write keeps the lines of parallel tests apart. The test harness would capture `eprintln!`.
     let written = if let Some(path) = env::var_os("TEST_SKIPS") {
-        let line = format!("{test}\t{missing}\t{remedy}\n");
+        let line = format!("{missing}: {remedy}\n");
         let file = File::options().create(true).append(true).open(path);
         file.and_then(|mut file| file.write_all(line.as_bytes()))
     } else {
@@ -128,7 +160,6 @@ pub fn skip(missing: &str, remedy: &str) -> bool {
         std::io::stderr().write_all(line.as_bytes())
     };
     written.expect("a skip can be reported");
-    false
 }
 
 /// The directory with the programs of an etcd release: below `ETCD_TOOLS_DIR`, or else `target/etcd`.
@@ -158,20 +189,26 @@ mod tests {
 
     #[test]
     fn missing_program_is_reported_and_fails_only_in_ci() {
-        let run = |ci: &str| {
+        let run = |ci: &str, quick: &str| {
             let mut child = Command::new(env::current_exe().expect("a test is a program"));
-            child.args(["--exact", CHILD]).env_remove("TEST_SKIPS");
+            child
+                .args(["--exact", CHILD])
+                .env_remove("TEST_SKIPS")
+                .env("TEST_QUICK", quick);
             let output = child.env("PATH", "/nonexistent").env("CI", ci).output();
             output.expect("the test can be run")
         };
-        let skipped = run("");
+        let skipped = run("", "");
         assert!(skipped.status.success(), "{skipped:?}");
         assert_eq!(
             String::from_utf8_lossy(&skipped.stderr),
             format!("skipped in {CHILD}: needs sh (make deps)\n")
         );
-        let failed = run("true");
+        let failed = run("true", "");
         assert!(!failed.status.success(), "{failed:?}");
         assert!(String::from_utf8_lossy(&failed.stdout).contains("needs sh: make deps"));
+        let deferred = run("true", "yes");
+        assert!(deferred.status.success(), "{deferred:?}");
+        assert!(String::from_utf8_lossy(&deferred.stderr).contains("(make test-all)"));
     }
 }

@@ -196,14 +196,19 @@ fn unconfigured(is_first_boot: bool) -> Greeting {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_tests::fixture::{PRODUCTION, block_on};
+    use holdfast_tests::member::Product;
+    use nix::sys::signal::Signal;
+
     use super::*;
     use crate::member::TlsError;
-    use crate::member::test_server::TestServer;
+    use crate::member::test_server::spec_of;
 
     #[test]
     fn greeting_follows_the_state_of_the_member() {
-        let dir = tempfile::tempdir().expect("temporary directory");
-        let (server, spec) = TestServer::start_single(dir.path());
+        let fixture = PRODUCTION.single_member("the expected greeting is that of a leader");
+        let server = block_on(fixture.start(Product::Holdfast));
+        let spec = spec_of(&server);
         let running = query(&spec, Duration::from_secs(30)).expect("a response");
         assert!(
             running
@@ -220,7 +225,7 @@ mod tests {
         assert!(with_status(&spec, &status).hints.contains(&RECOVER_SPACE));
 
         let timeout = Duration::from_millis(200);
-        server.freeze();
+        server.signal(Signal::SIGSTOP);
         let error = query(&spec, timeout).expect_err("frozen");
         assert!(
             without_response(&error, Some("active"), false)

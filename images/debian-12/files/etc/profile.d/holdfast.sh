@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Greets an interactive login. Any output would disturb scp and `ssh HOST COMMAND`.
 case $- in
 *i*)

@@ -13,6 +13,8 @@ use proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, PutRequest, RangeRequest, SnapshotRequest,
 };
 
+use crate::SINGLE;
+
 /// Bytes of each value that fills the file.
 const VALUE_BYTES: usize = 4_096;
 /// The compaction keeps one in this many revisions.
@@ -52,7 +54,7 @@ pub(crate) async fn run(mebibytes: u64) {
     ] {
         let mut flags = FLAGS.to_vec();
         flags.extend(extra);
-        let member = Member::start_on(product, MemberDir::new(), &flags).await;
+        let member = SINGLE.start_on(product, MemberDir::new(), &flags).await;
         measure_phases(&member, mebibytes, automatic).await;
     }
 }

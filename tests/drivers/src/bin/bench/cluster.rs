@@ -5,20 +5,18 @@ use std::time::{Duration, Instant};
 
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry};
+use holdfast_tests::fixture::FAST_ELECTIONS;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 
 use crate::calls::Call;
 use crate::housekeeping::fill;
-use crate::{CONNECTIONS_MAX, products};
+use crate::{CONNECTIONS_MAX, PLAINTEXT, products};
 
 /// The number of leaders killed one after the other.
 const FAILOVERS: usize = 20;
 /// Bytes of each value that a new member must receive.
 const VALUE_BYTES: usize = 64 << 10;
-/// etcd's default timing. With the short timeouts of the tests, a full load causes elections.
-pub(crate) const DEFAULT_TIMING_FLAGS: [&str; 2] =
-    ["--heartbeat-interval=100", "--election-timeout=1000"];
 
 /// Measures the traffic between members, failovers, and the catch-up of a new member on `mebibytes` MiB.
 pub(crate) async fn run_failover_and_join(mebibytes: u64) {
@@ -32,7 +30,9 @@ pub(crate) async fn run_failover_and_join(mebibytes: u64) {
 
 async fn start(product: Product) -> Cluster {
     let flags = ["--quota-backend-bytes", "8589934592", "--log-level", "warn"];
-    let cluster = Cluster::start(&[product; 3], &flags).await;
+    let cluster = PLAINTEXT
+        .cluster(&[product; 3], &[&flags[..], &FAST_ELECTIONS].concat())
+        .await;
     Call::prepare(&cluster.leader().await.client()).await;
     cluster
 }

@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::Options;
+use crate::PLAINTEXT;
 use crate::calls::{RANGE, txn_of_puts};
-use crate::cluster::DEFAULT_TIMING_FLAGS;
 use crate::connection::{self, Caller, ServerAddress};
 use crate::measurement::percentile;
 
@@ -72,8 +72,7 @@ async fn measure_once(product: Product, options: &Options, observed: &mut QuietC
         "--quota-backend-bytes=8589934592",
         "--log-level=warn",
     ];
-    let cluster =
-        Cluster::start(&[product; 3], &[&flags[..], &DEFAULT_TIMING_FLAGS].concat()).await;
+    let cluster = PLAINTEXT.cluster(&[product; 3], &flags).await;
     load(&cluster.leader().await.client(), options.noisy_keys).await;
     wait_for_all(&cluster, options.noisy_keys - 1, true).await;
 

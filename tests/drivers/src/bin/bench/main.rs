@@ -4,7 +4,7 @@
 //! the watch loads, an operation is an event that reaches its watcher.
 //!
 //!     make bench                                      # the table of docs/reference/performance.md
-//!     cargo run --release -p holdfast-tests --bin bench -- --help
+//!     cargo run --release -p test-drivers --bin bench -- --help
 
 mod bulk;
 mod calls;
@@ -27,6 +27,7 @@ mod verify_writes;
 use std::path::PathBuf;
 
 use clap::Parser as _;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
@@ -37,6 +38,10 @@ use crate::fan_out::FanOut;
 use crate::measurement::Measurement;
 use crate::prefixes::WatchLayout;
 use crate::tls::Certificates;
+
+const PLAINTEXT: Fixture =
+    PRODUCTION.plaintext("`deployed` adds TLS and authentication step by step");
+const SINGLE: Fixture = PLAINTEXT.single_member("measures the cost without replication");
 
 /// Calls share at most this many connections, as in real clients.
 const CONNECTIONS_MAX: usize = 4;
@@ -204,7 +209,7 @@ async fn compare_single_members(options: &Options) {
 /// Starts a member, and returns it with the address of its TLS listener.
 async fn start(product: Product, certificates: &Certificates) -> (Member, ServerAddress) {
     let flags = ["--quota-backend-bytes", "8589934592", "--log-level", "warn"];
-    let mut member = Member::start_on(product, MemberDir::new(), &flags).await;
+    let mut member = SINGLE.start_on(product, MemberDir::new(), &flags).await;
     let encrypted = certificates.add_listener(&mut member);
     member.wait_until_ready().await;
     Call::prepare(&member.client()).await;

@@ -8,6 +8,7 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 
+use crate::SINGLE;
 use crate::calls::txn_of_puts;
 use crate::housekeeping::{
     BASELINE_DURATION, FLAGS, compact_at, fill, newest_revision, print_header, print_phase,
@@ -32,11 +33,11 @@ pub(crate) async fn run(revisions: u64, updates: u64) {
     print_header();
     for product in [Product::Etcd(EtcdVersion::V3_5), Product::subject()] {
         if revisions > 0 {
-            let member = Member::start_on(product, MemberDir::new(), &FLAGS).await;
+            let member = SINGLE.start_on(product, MemberDir::new(), &FLAGS).await;
             compact(&member, revisions).await;
         }
         if updates > 0 {
-            let member = Member::start_on(product, MemberDir::new(), &FLAGS).await;
+            let member = SINGLE.start_on(product, MemberDir::new(), &FLAGS).await;
             update(&member, updates).await;
         }
     }

@@ -3,7 +3,8 @@
 use std::net::TcpStream;
 use std::sync::Arc;
 
-use holdfast_tests::member::{Member, free_port};
+use holdfast_tests::member::Member;
+use holdfast_tests::ports::free_port;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{PrivatePkcs8KeyDer, ServerName};

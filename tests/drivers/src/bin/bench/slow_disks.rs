@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
+use holdfast_tests::cluster::{ClusterOptions, retry};
 use holdfast_tests::lossy_file_system::LossyFileSystem;
 use holdfast_tests::member::Product;
 use holdfast_tests::tools::EtcdVersion;
@@ -14,7 +14,7 @@ use proto::etcdserverpb::RangeRequest;
 use tokio::task::JoinSet;
 
 use crate::Options;
-use crate::cluster::DEFAULT_TIMING_FLAGS;
+use crate::PLAINTEXT;
 use crate::measurement::percentile;
 use crate::noisy_neighbour::renew;
 
@@ -96,7 +96,7 @@ async fn measure(product: Product, (_, affected, effect, seconds): Fault) -> Opt
         data: &data,
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_in(&[product; 3], &DEFAULT_TIMING_FLAGS, options).await;
+    let cluster = PLAINTEXT.cluster_in(&[product; 3], &[], options).await;
     // A transfer would start the pause between two transfers, so the elected leader stays.
     let leader = cluster.leader_index().await;
     let index = |nth: usize| (leader + nth) % ALL.len();

@@ -10,9 +10,8 @@ use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::requests;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-use crate::cluster::DEFAULT_TIMING_FLAGS;
 use crate::housekeeping::FLAGS;
-use crate::{bulk, products};
+use crate::{SINGLE, bulk, products};
 
 /// The median of this many starts is reported. etcd's starts are long enough to vary little.
 const OWN_STARTS: usize = 3;
@@ -29,8 +28,7 @@ enum Cache {
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
 pub(crate) async fn run(keys: u64, value_bytes: usize) {
     let [ours, etcd] = products();
-    let flags = [&FLAGS[..], &DEFAULT_TIMING_FLAGS].concat();
-    let mut member = Member::start_on(ours, MemberDir::new(), &flags).await;
+    let mut member = SINGLE.start_on(ours, MemberDir::new(), &FLAGS).await;
     bulk::fill(&member, keys, keys, value_bytes).await;
     let gigabytes = member.client().status().await.db_size as f64 / 1e9;
     let mut own = Vec::new();

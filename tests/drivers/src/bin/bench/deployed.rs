@@ -15,12 +15,11 @@ use tokio::task::JoinSet;
 
 use self::Target::{All, Follower, Followers, Leader};
 use crate::calls::Call;
-use crate::cluster::DEFAULT_TIMING_FLAGS;
 use crate::connection::ServerAddress;
 use crate::measurement::{self, Measurement};
 use crate::prefixes::{self, WatchLayout};
 use crate::tls::{Certificates, USER};
-use crate::{CONNECTIONS_MAX, Options, chart, products, verify_writes};
+use crate::{CONNECTIONS_MAX, Options, PLAINTEXT, chart, products, verify_writes};
 
 /// The members that callers connect to.
 #[derive(Clone, Copy)]
@@ -215,17 +214,12 @@ impl Deployment {
             "--log-level=warn",
             "--auth-token-ttl=86400",
         ];
-        let flags = [
-            &flags[..],
-            &DEFAULT_TIMING_FLAGS,
-            &peer_flags.each_ref().map(String::as_str),
-        ]
-        .concat();
+        let flags = [&flags[..], &peer_flags.each_ref().map(String::as_str)].concat();
         let options = ClusterOptions {
             https: true,
             ..ClusterOptions::default()
         };
-        let mut cluster = Cluster::start_in(&[product; 3], &flags, options).await;
+        let mut cluster = PLAINTEXT.cluster_in(&[product; 3], &flags, options).await;
         let mut addresses = Vec::new();
         for member in &mut cluster.members {
             addresses.push(certificates.add_listener(member));

@@ -18,9 +18,15 @@ use std::time::Duration;
 
 use clap::Parser as _;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::ports::free_port;
 use holdfast_tests::rng::Rng;
 use holdfast_tests::tools::{EtcdVersion, checkout};
+
+const PLAINTEXT: Fixture =
+    PRODUCTION.plaintext("the load generator starts kube-apiserver without certificates");
+const SINGLE: Fixture = PLAINTEXT.single_member("measures the cost without replication");
 
 const TOKEN: &str = "token-of-the-test";
 /// Lines of the apiserver's log that are printed after a failure.
@@ -78,7 +84,10 @@ async fn main() -> ExitCode {
 /// Runs the test for one Kubernetes release and cluster size. Returns true if nothing was lost.
 #[expect(clippy::print_stdout, reason = "a program that reports")]
 async fn run(release: &str, members: usize, options: &Options) -> bool {
-    let mut cluster = Cluster::start(&vec![Product::Holdfast; members], &[]).await;
+    let mut cluster = PLAINTEXT
+        .with_size(members, "kubeadm runs one member or three")
+        .cluster(&vec![Product::Holdfast; members], &[])
+        .await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let urls: Vec<String> = cluster.members.iter().map(Member::url).collect();
     let (_server, mut load) = start(release, dir.path(), &urls, options, Stdio::inherit());
@@ -122,7 +131,7 @@ async fn compare(release: &str, rounds: usize, options: &Options) {
         // Alternate the order, so that background load does not always affect the same product.
         products.rotate_left(round % 2);
         for product in products {
-            let member = Member::start(product).await;
+            let member = SINGLE.start(product).await;
             let dir = tempfile::tempdir().expect("a temporary directory");
             let (_server, load) = start(
                 release,

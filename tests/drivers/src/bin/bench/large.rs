@@ -11,8 +11,8 @@ use proto::etcdserverpb::{
 };
 use tokio::task::JoinSet;
 
+use crate::PLAINTEXT;
 use crate::bulk;
-use crate::cluster::DEFAULT_TIMING_FLAGS;
 use crate::housekeeping::newest_revision;
 use crate::measurement::percentile;
 
@@ -28,12 +28,8 @@ const PHASE_TIMEOUT: Duration = Duration::from_secs(3600);
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
 pub(crate) async fn run(mebibytes: u64) {
     let quota = format!("--quota-backend-bytes={}", mebibytes << 21);
-    let flags = [
-        &[quota.as_str(), "--log-level=warn"][..],
-        &DEFAULT_TIMING_FLAGS,
-    ]
-    .concat();
-    let mut cluster = Cluster::start(&[Product::subject(); 3], &flags).await;
+    let flags = [quota.as_str(), "--log-level=warn"];
+    let mut cluster = PLAINTEXT.cluster(&[Product::subject(); 3], &flags).await;
     // The last member is the one that is restarted and replaced.
     cluster.make_leader(0).await;
     let puts = (mebibytes << 20) / RECORD_BYTES;
