@@ -134,8 +134,10 @@ pub fn add_credentials(command: &mut Command) {
     }
 }
 
-/// The table of `provision.toml` for a host whose member has these certificates.
-pub fn provision_settings() -> String {
-    let directory = directory().display();
-    format!("[tls]\nmode = \"files\"\ndir = \"{directory}\"\n")
+/// The table of `provision.toml` for a host whose member has these certificates. It needs [`provision_flag`].
+pub const PROVISION_SETTINGS: &str = "[tls]\nmode = \"files\"\n";
+
+/// The flag with which `provision` finds these certificates.
+pub fn provision_flag() -> String {
+    format!("--tls-dir={}", directory().display())
 }

@@ -13,12 +13,14 @@ use crate::spec::{self, Spec};
 
 /// The configuration file of a member's host.
 pub(crate) fn settings_of(member: &Member) -> String {
-    let tls = pki::provision_settings();
+    let tls = pki::PROVISION_SETTINGS;
     format!("{tls}[listen]\nclient = [\"{}\"]\n", member.url())
 }
 
 pub(crate) fn spec_of(member: &Member) -> Spec {
-    spec::parse(&settings_of(member), None).expect("a valid configuration")
+    let mut spec = spec::parse(&settings_of(member), None).expect("a valid configuration");
+    spec.tls.dir = path(pki::directory());
+    spec
 }
 
 /// Waits until the member of the host with this configuration reports that it is healthy.

@@ -515,6 +515,7 @@ mod real {
             let state = self.dir.path().join("state");
             let mut line: Vec<OsString> =
                 vec!["provision".into(), "--config".into(), config.into()];
+            line.push(holdfast_tests::pki::provision_flag().into());
             line.extend(arguments.iter().map(OsString::from));
             if arguments[0] == "defrag" {
                 line.extend(["--state-dir".into(), state.into()]);

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::UNIX_EPOCH;
 
+use holdfast_tests::pki;
 use holdfast_tests::ports::free_port;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -36,7 +37,7 @@ impl Archiver {
     pub(crate) fn start(host: &Host) -> Archiver {
         let mut command = Command::new(env!("CARGO_BIN_EXE_provision"));
         command
-            .arg("--config")
+            .args([&pki::provision_flag(), "--config"])
             .arg(host.path("provision.toml"))
             .args(["backup", "archive"])
             .args(host.path_flags())

@@ -85,7 +85,7 @@ impl Host {
         for name in ["backups", "state"] {
             std::fs::create_dir(dir.path().join(name)).expect("a directory");
         }
-        let tls = pki::provision_settings();
+        let tls = pki::PROVISION_SETTINGS;
         let base_config =
             format!("schema = 1\n{tls}[node]\nname = \"{name}\"\n[listen]\nclient = [\"{url}\"]\n");
         let host = Host { dir, base_config };
@@ -155,7 +155,7 @@ impl Host {
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_provision"));
         command
-            .args(["--json", "--config"])
+            .args(["--json", &pki::provision_flag(), "--config"])
             .arg(self.path("provision.toml"))
             .args(arguments)
             .env_remove("JOURNAL_STREAM")

@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
+use holdfast_tests::pki;
 use holdfast_tests::tools::holdfast;
 
 use crate::host::{Host, KEEP_ONE, flip_bit, run_command};
@@ -166,7 +167,7 @@ fn progress_bar_is_shown_only_on_a_terminal() {
     let (_dir, member) = follower(50, 1000);
     let host = Host::for_member(&member, "");
     let script = "\"$PROVISION\" --config \"$HOST/provision.toml\" backup create \
-        --dir \"$HOST/backups\" --state-dir \"$HOST/state\" --server \"$SERVER\"";
+        --dir \"$HOST/backups\" --state-dir \"$HOST/state\" --server \"$SERVER\" \"$TLS_FLAG\"";
     let run = |program: &str, arguments: &[&str]| {
         let mut command = Command::new(program);
         command
@@ -174,6 +175,7 @@ fn progress_bar_is_shown_only_on_a_terminal() {
             .env("PROVISION", env!("CARGO_BIN_EXE_provision"))
             .env("HOST", host.path(""))
             .env("SERVER", holdfast())
+            .env("TLS_FLAG", pki::provision_flag())
             .env("TERM", "xterm")
             .env_remove("JOURNAL_STREAM");
         run_command(&mut command).expect(0).text()

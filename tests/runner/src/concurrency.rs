@@ -55,12 +55,13 @@ impl Sample {
         let field = |prefix: &str, index: usize| {
             text.lines()
                 .find_map(|line| line.strip_prefix(prefix))
-                .and_then(|line| line.split_whitespace().nth(index)?.parse().ok())
+                .and_then(|line| line.split_whitespace().nth(index)?.parse::<u64>().ok())
                 .ok_or(format!("/proc/stat has no line {prefix:?}"))
         };
         Ok(Sample {
             time: now(),
-            idle_ticks: field("cpu ", 3)?,
+            // Idle, and waiting for I/O.
+            idle_ticks: field("cpu ", 3)? + field("cpu ", 4)?,
             runnable: field("procs_running ", 0)?,
         })
     }

@@ -31,6 +31,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         config: paths::CONFIG_FILE.into(),
         profile: None,
         root: None,
+        tls_dir: None,
     };
     // `deploy` can replace an invalid configuration.
     let present = configuration(&own, WhenMissing::Refuse).ok();

@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::host::ServerTool;
 use crate::paths;
-use crate::spec::{HttpUrl, Profile, Spec, TimeSpan};
+use crate::spec::{AbsolutePath, HttpUrl, Profile, Spec, TimeSpan};
 
 /// Arguments that every command takes.
 #[derive(Debug, Args)]
@@ -24,6 +24,10 @@ pub(crate) struct GlobalArguments {
     /// this host's own tree, for example inside an image that is being baked
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) root: Option<PathBuf>,
+    /// Replaces tls.dir, for tests that run without root and units: the setting rejects all directories that they can
+    /// write to
+    #[arg(long, global = true, hide = true, value_parser = |text: &str| AbsolutePath::try_from(text.to_owned()))]
+    pub(crate) tls_dir: Option<AbsolutePath>,
 }
 
 #[derive(Debug, Args)]

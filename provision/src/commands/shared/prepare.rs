@@ -105,7 +105,10 @@ fn layered(
         // A single file is validated separately, so that every error gives a line number.
         spec::load(&source, text.as_bytes(), global.profile)?;
     }
-    let (spec, origins) = spec::parse_layers(&layers, global.profile)?;
+    let (mut spec, origins) = spec::parse_layers(&layers, global.profile)?;
+    if let Some(dir) = &global.tls_dir {
+        spec.tls.dir = dir.clone();
+    }
     Ok(Configuration {
         spec,
         text,
@@ -227,6 +230,7 @@ mod tests {
             config: paths::CONFIG_FILE.into(),
             profile: None,
             root: Some(root.to_owned()),
+            tls_dir: None,
         }
     }
 

@@ -88,6 +88,7 @@ mod tests {
             config: paths::CONFIG_FILE.into(),
             profile: None,
             root: Some(root.path().to_owned()),
+            tls_dir: None,
         };
         configuration(&global, WhenMissing::Defaults).expect("configuration")
     }
