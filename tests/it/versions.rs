@@ -4,15 +4,19 @@ use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{Cluster, retry};
+use holdfast_tests::cluster::{Cluster, retry, retry_delete};
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{CommandOutput, run};
+use holdfast_tests::ports::free_ports;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
-use proto::etcdserverpb::{AuthUserAddRequest, DowngradeRequest, MoveLeaderRequest};
+use proto::etcdserverpb::{
+    AuthUserAddRequest, DowngradeRequest, MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest,
+};
 use tonic::{Code, Status};
 
 const SINGLE: Fixture = PRODUCTION.single_member("the products take turns on one directory");
@@ -308,4 +312,58 @@ async fn unsupported_cluster_version_error_names_the_member() {
     let error = level(ours, &["newest"]).failure(2);
     assert_contains(&error, "expected a version such as 3.7");
     assert_eq!(cluster_version(ours), "3.5.0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_never_started_can_be_replaced() {
+    let urls = free_ports::<4>().map(|port| format!("https://127.0.0.1:{port}"));
+    let spawn = |own: usize, all: [usize; 3], state: &str| {
+        let initial = all.map(|index| format!("n{index}={}", urls[index]));
+        let flags = [
+            format!("--name=n{own}"),
+            format!("--listen-peer-urls={}", urls[own]),
+            format!("--initial-advertise-peer-urls={}", urls[own]),
+            format!("--initial-cluster={}", initial.join(",")),
+            format!("--initial-cluster-state={state}"),
+            "--strict-reconfig-check=false".to_owned(),
+        ];
+        PRODUCTION.spawn(
+            HOLDFAST,
+            MemberDir::new(),
+            &flags.each_ref().map(String::as_str),
+        )
+    };
+    let mut running = [0, 1].map(|own| spawn(own, [0, 1, 2], "new"));
+    running[0].wait_until_ready().await;
+    let mut cluster = running[0].client().cluster;
+
+    // In this order, some member is unreachable at all times.
+    let add = MemberAddRequest {
+        peer_urls: vec![urls[3].clone()],
+        is_learner: true,
+    };
+    let members = cluster
+        .member_add(add)
+        .await
+        .expect("added")
+        .into_inner()
+        .members;
+    let id = members
+        .iter()
+        .find(|it| it.name == "n2")
+        .expect("listed")
+        .id;
+    retry_delete(async || cluster.member_remove(MemberRemoveRequest { id }).await).await;
+    for member in &running {
+        retry(async || {
+            let versions = request("GET", &member.endpoint(), "/version").body;
+            let is_decided = versions.contains(r#""etcdcluster":"3.7.0""#);
+            is_decided.then_some(()).ok_or(Status::unknown(versions))
+        })
+        .await;
+    }
+    let learner = spawn(3, [0, 1, 3], "existing");
+    learner
+        .wait_for_log_line("ready to serve client requests", 0)
+        .await;
 }

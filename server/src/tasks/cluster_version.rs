@@ -111,7 +111,11 @@ fn next_version(members: &Members, oldest: Version) -> Option<Version> {
 /// Raises the cluster version to the highest version that all members support, provided that every member reports its
 /// version.
 async fn raise_if_supported(member: &LocalMember) {
-    let versions = server_versions(member).await;
+    let mut versions = server_versions(member).await;
+    if member.state().members.version_numbers().is_none() {
+        // An added member has no name until it has started, and it cannot start until the cluster has a version.
+        versions.retain(|server| !server.member.name.is_empty());
+    }
     let versions: Option<Vec<Version>> = versions.iter().map(ServerVersion::major_minor).collect();
     let oldest = versions.and_then(|versions| versions.into_iter().min());
     if let Some(oldest) = oldest
