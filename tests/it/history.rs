@@ -156,7 +156,9 @@ async fn du_sizes_are_exact_across_pagination() {
 /// Space usage by prefix also appears in the metrics, after the first scrape.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_report_prefix_sizes() {
-    let member = PRODUCTION.start(Product::subject()).await;
+    let member = PRODUCTION
+        .start_with(Product::subject(), &["--metrics-key-prefixes"])
+        .await;
     let client = member.client();
     for (key, value) in [
         ("/app/config/a", "1"),

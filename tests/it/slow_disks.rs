@@ -41,16 +41,23 @@ struct Fixture {
 impl Fixture {
     async fn start(leader: usize, disks: usize) -> Option<Fixture> {
         let disks: Option<Vec<_>> = (0..disks).map(|_| LossyFileSystem::new()).collect();
-        let disks = disks?;
+        let mut disks = disks?;
         let data: Vec<PathBuf> = disks.iter().map(|it| it.path().join("data")).collect();
         let options = ClusterOptions {
             data: &data,
             ..ClusterOptions::default()
         };
-        let cluster = PRODUCTION
+        let mut cluster = PRODUCTION
             .cluster_in(&[Product::Holdfast; 3], &TIMEOUTS, options)
             .await;
-        cluster.make_leader(leader).await;
+        if disks.len() == cluster.members.len() {
+            // After a transfer, a leader would keep leading for a minute, whatever its disk does.
+            let elected = cluster.leader_index().await;
+            cluster.members.swap(elected, leader);
+            disks.swap(elected, leader);
+        } else {
+            cluster.make_leader(leader).await;
+        }
         for client in cluster.clients() {
             retry(async || client.put("first", "").await).await;
             retry(async || client.delete("first", "").await).await;
@@ -74,7 +81,7 @@ async fn every_member_serves_while_the_disk_of_the_leader_stalls() {
 }
 
 async fn check_stalled_disk(leader: usize) {
-    let Some(fixture) = Fixture::start(leader, 1).await else {
+    let Some(fixture) = Fixture::start(leader, 3).await else {
         return;
     };
     let (cluster, victim) = (&fixture.cluster, fixture.victim());
@@ -103,7 +110,12 @@ async fn check_stalled_disk(leader: usize) {
     assert_eq!(renew(&clients[1], &[LEASE]).await.expect("a renewal"), [60]);
 
     fixture.disks[VICTIM].slow_down(Duration::ZERO);
-    wait_for_metric(victim, "holdfast_disk_slow 0").await;
+    retry(async || {
+        // Without writes, the disk would count as slow for half a minute.
+        clients[1].put("key", "recovered").await?;
+        check_metric(victim, "holdfast_disk_slow 0")
+    })
+    .await;
     cluster.wait_for_same_hash().await;
 }
 
@@ -263,10 +275,11 @@ async fn power_loss_of_all_members_with_one_disk_behind_loses_no_acknowledged_wr
 }
 
 async fn wait_for_metric(member: &Member, line: &str) {
-    retry(async || {
-        let page = http::request("GET", &member.endpoint(), "/metrics").body;
-        let is_there = page.lines().any(|it| it == line);
-        is_there.then_some(()).ok_or(Status::unknown(line))
-    })
-    .await;
+    retry(async || check_metric(member, line)).await;
+}
+
+fn check_metric(member: &Member, line: &str) -> Result<(), Status> {
+    let page = http::request("GET", &member.endpoint(), "/metrics").body;
+    let is_there = page.lines().any(|it| it == line);
+    is_there.then_some(()).ok_or(Status::unknown(line))
 }

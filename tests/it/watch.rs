@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product, both_products};
 use holdfast_tests::requests::{self, op_delete, op_put};
@@ -15,6 +15,9 @@ use prerequisites::require;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::{RequestOp, WatchCreateRequest, WatchResponse};
 use proto::mvccpb::event::EventType;
+
+const FOR_MANY_WRITES: Fixture =
+    PRODUCTION.single_member("the writes only fill the queues of one member's watchers");
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// How long a test waits to be sure that no unexpected response arrives.
@@ -532,7 +535,7 @@ async fn idle_watchers_get_periodic_progress_notifications() {
 async fn slow_client_gets_every_event_exactly_once() {
     const WRITES: i64 = 6000;
     const VALUE_BYTES: usize = 2000;
-    let member = PRODUCTION.start(Product::subject()).await;
+    let member = FOR_MANY_WRITES.start(Product::subject()).await;
     let client = member.client();
     let mut slow = WatchSession::open(&client, watch("key", "kez", 0)).await;
     slow.created().await;
@@ -625,7 +628,7 @@ async fn progress_never_overtakes_an_event_of_its_stream() {
     const WATCHERS: usize = 20;
     const WRITES: i64 = 4000;
     let flags = ["--watch-progress-notify-interval", "100ms"];
-    let member = PRODUCTION.start_with(Product::Holdfast, &flags).await;
+    let member = FOR_MANY_WRITES.start_with(Product::Holdfast, &flags).await;
     let client = member.client();
     let notified = WatchCreateRequest {
         progress_notify: true,
@@ -682,7 +685,7 @@ async fn progress_never_overtakes_an_event_of_its_stream() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_watcher_is_cancelled_by_compaction_without_gaps() {
     const WRITES: usize = 12_000;
-    let member = PRODUCTION.start(Product::Holdfast).await;
+    let member = FOR_MANY_WRITES.start(Product::Holdfast).await;
     let client = member.client();
     let mut slow = WatchSession::open(&member.client(), watch("key", "kez", 0)).await;
     slow.created().await;
@@ -817,7 +820,7 @@ async fn watcher_churn_leaks_nothing() {
     const CONCURRENT_STREAMS: usize = 8;
     let seed = rng::seed(10);
     let mut rng = Rng::new(seed);
-    let member = PRODUCTION.start(Product::Holdfast).await;
+    let member = FOR_MANY_WRITES.start(Product::Holdfast).await;
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let writer = tokio::spawn(write_and_compact(member.client(), stopped));
     let mut streams = tokio::task::JoinSet::new();

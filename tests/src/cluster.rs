@@ -20,7 +20,7 @@ use crate::network::Network;
 use crate::proxy::Proxy;
 
 /// On a loaded machine, an election, catching up or a change may take this long.
-const SETTLE_SECONDS_MAX: u64 = 60;
+const SETTLE_SECONDS_MAX: u64 = 120;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// With these flags, members of both products compare their data at startup and periodically.
