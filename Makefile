@@ -13,11 +13,12 @@ BUILD ?= release
 ifeq ($(BUILD),trial)
 override BUILD := debug
 endif
+$(if $(filter debug release,$(BUILD)),,$(error BUILD is release or debug, not '$(BUILD)'))
 PROGRAMS := $(CARGO_TARGET_DIR)/$(BUILD)
 # The default for the targets with which people try the product out.
 QUICK_BUILD := $(if $(filter file,$(origin BUILD)),debug,$(BUILD))
 # Cargo derives features from the selected packages, and recompiles dependencies when they differ. So each profile
-# always gets the same selection. There are no examples, but --examples adds the features that the tests need.
+# always gets the same selection. --examples builds two small programs, and adds the features that the tests need.
 CRATES := -p holdfast -p provision -p provision-image
 TESTED_CRATES := --workspace --exclude test-drivers
 # Without MAKEFLAGS, because Cargo would limit itself to the jobs of `make --jobs=2`.
@@ -32,7 +33,7 @@ CLUSTER_IMAGE := $(IMAGES)/holdfast-cluster.qcow2
 WITH_TIMEOUT := tests/tools/with-timeout
 # TESTS="watch:: lease::" selects tests by parts of their names. LIST=yes only prints the names.
 ARTIFACTS := $(CARGO_TARGET_DIR)/test-artifacts.json
-RUNNER = $(CARGO_TARGET_DIR)/debug/test-runner --artifacts $(ARTIFACTS) $(if $(LIST),--list)
+RUNNER = $(CARGO_TARGET_DIR)/debug/test-runner --artifacts $(ARTIFACTS) $(if $(filter yes,$(LIST)),--list)
 # SIGN=KEY signs images with an OpenSSH key.
 # FORMATS=raw,vmdk,vhdx writes them in these formats too.
 BAKE := --out $(IMAGES) --holdfast $(PROGRAMS)/holdfast $(if $(SIGN),--sign $(SIGN)) $(if $(FORMATS),--format $(FORMATS))
@@ -99,15 +100,15 @@ cluster-stop: ## Stop the three VMs and keep their disks
 
 # tests/jobs.toml defines the three tiers.
 .PHONY: test
-test: binaries ## Run the quick tests; they need only Rust and a C compiler
+test: binaries ## Run the quick tests; they need only Rust and a C compiler. TESTS=watch:: selects, LIST=yes lists
 	@$(RUNNER) quick $(TESTS)
 
 .PHONY: test-all
-test-all: $(if $(LIST),binaries,ready) ## Also run the long tests, comparisons with etcd, hosts in containers, an image and selected suites
+test-all: $(if $(filter yes,$(LIST)),binaries,ready) ## Also run the long tests, comparisons with etcd, hosts in containers, an image and selected suites
 	@$(RUNNER) all $(TESTS)
 
 .PHONY: test-release
-test-release: $(if $(LIST),binaries,ready) ## Run all other tests and the commands of the README; takes hours, and resumes
+test-release: $(if $(filter yes,$(LIST)),binaries,ready) ## Run all other tests and the commands of the README; takes hours, and resumes
 	@$(RUNNER) release $(TESTS)
 
 .PHONY: lint

@@ -117,10 +117,11 @@ fn select(mut catalog: Vec<Job>, options: &Options) -> Result<Vec<Job>> {
     for filter in &options.filters {
         if !selected.iter().any(|name| name.contains(filter)) {
             let target = options.tier.make_target();
-            return Err(format!(
-                "no test of `make {target}` matches {filter:?}; LIST=yes prints the names"
-            )
-            .into());
+            let hint = match catalog.iter().find(|job| job.name.contains(filter)) {
+                Some(job) => format!("try `make {}`", job.tier.make_target()),
+                None => "LIST=yes prints the names".to_owned(),
+            };
+            return Err(format!("no test of `make {target}` matches {filter:?}; {hint}").into());
         }
     }
     if selected.is_empty() {

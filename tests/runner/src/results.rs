@@ -14,12 +14,22 @@ use crate::durations::Cost;
 
 pub(crate) const DIRECTORY: &str = "target/test-results";
 /// Environment variables with these prefixes change what the tests do.
-const VARIABLE_PREFIXES: [&str; 8] = [
+const VARIABLE_PREFIXES: &[&str] = &[
     "TEST_",
     "SIM_",
     "SCENARIO",
     "SUITE",
     "FAULTS",
+    "CUTS",
+    "INTERRUPTIONS",
+    "ROUNDS",
+    "SEED",
+    "FUZZ_",
+    "SOAK_",
+    "PROPTEST_",
+    "RECOVERY_FAULTS",
+    "TROUBLE_SECONDS",
+    "KUBERNETES",
     "HOLDFAST_",
     "PROVISION_",
     "UPDATE_GOLDEN",

@@ -111,6 +111,8 @@ fn unknown_names_are_errors() {
     let checkout = Checkout::new(std::slice::from_ref(&unit));
     let output = checkout.check(&["quick", "unit", "typo"], 2, &[]);
     assert!(output.contains("matches \"typo\""), "{output}");
+    let output = checkout.check(&["release", "unit"], 2, &[]);
+    assert!(output.contains("try `make test`"), "{output}");
     let output = Checkout::new(&[unit + "needs = ['typo']"]).check(&["quick"], 2, &[]);
     assert!(output.contains("unit needs typo"), "{output}");
 }
