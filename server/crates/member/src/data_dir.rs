@@ -231,8 +231,11 @@ impl RecoveredDataDir {
     #[must_use]
     pub fn initial(&self) -> InitialState {
         let recovered = self.log.recovered();
+        let mut hard_state = from_wal_state(recovered.hard_state);
+        // The stored commit index can be lower; see `wal::valid_snapshots_from`.
+        hard_state.commit = hard_state.commit.max(self.snapshot.index);
         InitialState {
-            hard_state: from_wal_state(recovered.hard_state),
+            hard_state,
             snapshot: self.snapshot.clone(),
             entries: recovered.entries.iter().map(from_wal_entry).collect(),
         }

@@ -108,8 +108,7 @@ impl Journal {
     /// Saves the raft snapshot for a state that is committed to the database, and removes the log segments that the
     /// snapshot replaces. Returns the index up to which the entries in memory are no longer needed.
     ///
-    /// The writes of the snapshot's batch must come first. Otherwise the next start would skip this snapshot because it is
-    /// beyond the commit index in the log, although the segments that the snapshot replaces may already be purged.
+    /// The writes of the snapshot's batch must come first, so that the log has the snapshot's last entry.
     ///
     /// # Errors
     /// When the disk fails.
@@ -118,6 +117,15 @@ impl Journal {
         snapshot: &RaftSnapshot,
         on_step: impl FnMut(SaveStep),
     ) -> Result<Index, StorageError> {
+        assert!(
+            snapshot.index <= self.log.last_index(),
+            "the database is ahead of the log"
+        );
+        // A start ignores snapshots beyond the log's commit index, and would then need the segments that are purged
+        // below. After a crash, that commit index can be behind the database until a leader is known.
+        let mut state = self.log.hard_state();
+        state.commit = state.commit.max(snapshot.index);
+        self.log.append(&[], Some(&state))?;
         self.save(snapshot, on_step)?;
         self.log.release_to(snapshot.index);
         self.log.purge(self.files.segments_max)?;
@@ -144,3 +152,6 @@ impl Journal {
         raft_snapshot::purge(&*files.disk, &files.snapshot_dir, files.snapshots_max).map(drop)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -138,6 +138,17 @@ pub fn valid_snapshots_from(
             RecordKind::Metadata | RecordKind::Entry | RecordKind::Crc => {}
         }
     }
+    // Segments are purged only for a snapshot of applied entries. So the oldest snapshot that the remaining segments
+    // can follow is committed, even if the writer has not recorded that commit index.
+    let log_start = names.first().map_or(Index(0), |name| name.index);
+    let oldest_usable = marks
+        .iter()
+        .map(|mark| mark.index)
+        .filter(|index| *index >= log_start)
+        .min();
+    if log_start > Index(0) {
+        commit = commit.max(oldest_usable.unwrap_or_default());
+    }
     marks.retain(|mark| mark.index <= commit);
     Ok(marks)
 }
