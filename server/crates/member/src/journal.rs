@@ -30,13 +30,19 @@ pub struct RetentionOptions {
 pub struct Journal {
     log: wal::Log,
     files: RetentionOptions,
+    /// The last snapshot of this member's own state since the start.
+    saved: wal::Index,
 }
 
 impl Journal {
     /// Creates a journal that appends to an open log.
     #[must_use]
     pub fn new(log: wal::Log, files: RetentionOptions) -> Journal {
-        Journal { log, files }
+        Journal {
+            log,
+            files,
+            saved: wal::Index(0),
+        }
     }
 
     /// The retention options.
@@ -127,6 +133,7 @@ impl Journal {
         state.commit = state.commit.max(snapshot.index);
         self.log.append(&[], Some(&state))?;
         self.save(snapshot, on_step)?;
+        self.saved = snapshot.index;
         self.log.release_to(snapshot.index);
         self.log.purge(self.files.segments_max)?;
         let needed_from = snapshot.index.0.saturating_sub(self.files.entries_kept);
@@ -149,7 +156,21 @@ impl Journal {
     /// When the disk fails.
     pub fn purge_snapshots(&self) -> Result<(), StorageError> {
         let files = &self.files;
-        raft_snapshot::purge(&*files.disk, &files.snapshot_dir, files.snapshots_max).map(drop)
+        if files.snapshots_max == 0 {
+            return Ok(());
+        }
+        // The newest files may be snapshots from a leader that a crash has left without effect.
+        let names = raft_snapshot::list(&*files.disk, &files.snapshot_dir)?;
+        let needed = names
+            .iter()
+            .skip_while(|name| name.index < self.saved)
+            .count();
+        raft_snapshot::purge(
+            &*files.disk,
+            &files.snapshot_dir,
+            files.snapshots_max.max(needed),
+        )
+        .map(drop)
     }
 }
 

@@ -97,3 +97,25 @@ fn log_that_was_purged_for_an_uncommitted_snapshot_starts_from_that_snapshot() {
     assert!(!journal.log.purge(1).unwrap().is_empty());
     assert_eq!(restart(&disk), (LAST_INDEX, 1));
 }
+
+#[test]
+fn newer_snapshot_without_effect_does_not_displace_the_one_in_use() {
+    let disk = SimulatedDisk::new();
+    let mut journal = journal_with_old_commit_index(&disk);
+    for index in [1, 100] {
+        let other = RaftSnapshot {
+            index: wal::Index(index),
+            ..snapshot()
+        };
+        other
+            .save_with_progress(&disk, Path::new("/"), |_| {})
+            .unwrap();
+    }
+    journal.save_snapshot(&snapshot(), |_| {}).unwrap();
+    journal.purge_snapshots().unwrap();
+    let kept = raft_snapshot::list(&disk, Path::new("/")).unwrap();
+    assert_eq!(
+        Vec::from_iter(kept.iter().map(|name| name.index.0)),
+        [LAST_INDEX, 100]
+    );
+}
