@@ -44,7 +44,7 @@ use crate::startup::ext4_fast_commit;
 use crate::startup::peer_query::NetworkQuerier;
 use crate::startup::start_error::StartError;
 use crate::sys::read_pool::ReadPools;
-use crate::sys::{clock, random};
+use crate::sys::{clock, memory, random};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::UncommittedBatches;
 use crate::threads::apply_thread::{ApplyChannels, ApplyThread, ApplyThreadInit};
@@ -265,6 +265,7 @@ impl Node {
             ),
             transport: transport.clone(),
             inbox: raft_inbox,
+            failure: Some(failure.clone()),
             apply: apply.clone(),
             requests: requests.clone(),
             state: state.clone(),
@@ -428,11 +429,21 @@ fn start_consensus(
         commit_with_entries: true,
         seed: random::seed(),
         applied: consensus::Index(0),
+        limits: replication_limits(),
     };
     member::start_consensus(options, initial, machine).map_err(|error| {
         let what = format!("its log is inconsistent: {error}; restore this member from a backup");
         StartError::refused(&data_paths(config).wal, what)
     })
+}
+
+/// A larger database takes longer to send, and has a larger host. So the entries that are written meanwhile may take a
+/// quarter of the memory.
+fn replication_limits() -> consensus::Limits {
+    let mut limits = consensus::Limits::DEFAULT;
+    let share = usize::try_from(memory::available_bytes() / 4).unwrap_or(usize::MAX);
+    limits.log_bytes_for_snapshot = limits.log_bytes_for_snapshot.max(share);
+    limits
 }
 
 fn transport_settings(

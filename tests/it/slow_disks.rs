@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use consensus::UNSYNCED_BYTES_MAX;
+use consensus::Limits;
 use holdfast_tests::acknowledged::{WriteLedger, Writers};
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
@@ -148,7 +148,7 @@ async fn member_that_cannot_keep_up_is_not_ready_and_refuses() {
     };
     let (victim, clients) = (fixture.victim(), fixture.cluster.clients());
     fixture.disks[VICTIM].slow_down(STALL);
-    for _ in 0..=UNSYNCED_BYTES_MAX >> 20 {
+    for _ in 0..=Limits::DEFAULT.unsynced_bytes >> 20 {
         retry(async || clients[1].put("key", vec![b'v'; 1 << 20]).await).await;
     }
     victim.wait_for_log_line("refusing writes", 0).await;

@@ -24,8 +24,6 @@ use crate::world::{Failure, MemberInstance};
 
 /// The size of the writes that copy a database.
 const COPY_CHUNK_BYTES: usize = 64 << 10;
-/// The number of log segments and raft snapshots to keep.
-const FILES_KEPT: usize = 2;
 const CLUSTER: u64 = 0xc1;
 
 pub(crate) fn paths() -> DataDirPaths {
@@ -102,6 +100,7 @@ pub(crate) fn open(
         initial.hard_state.vote = 0;
     }
     let snapshot_index = initial.snapshot.index.0;
+    let stored_state = initial.hard_state;
     let options = Options {
         id: NodeId(instance.id),
         election_ticks: scenario.election_ticks,
@@ -109,6 +108,7 @@ pub(crate) fn open(
         commit_with_entries: true,
         seed: scenario.seed ^ instance.generation,
         applied: Index(0),
+        limits: scenario.limits,
     };
     let (node, configuration) = start_consensus(options, initial, &machine)?;
     let initial_state = ApplyStartState {
@@ -123,9 +123,9 @@ pub(crate) fn open(
     let files = RetentionOptions {
         disk,
         snapshot_dir: paths.snap,
-        segments_max: FILES_KEPT,
+        segments_max: scenario.files_kept,
         entries_kept: scenario.catch_up,
-        snapshots_max: FILES_KEPT,
+        snapshots_max: scenario.files_kept,
     };
     let journal = Journal::new(log, files);
     Ok(Member::new(
@@ -133,6 +133,7 @@ pub(crate) fn open(
         scenario.clone(),
         node,
         journal,
+        stored_state,
         applier,
     ))
 }
@@ -149,6 +150,9 @@ fn reopen_existing(
         );
     })?;
     let initial = reopened.initial();
+    if reopened.log.recovered().hard_state.commit.0 < initial.snapshot.index.0 {
+        return Err("etcd would refuse this log: it was purged beyond its commit index".into());
+    }
     let (log, _) = reopened.log.open(options)?;
     let applied = wal::Index(reopened.machine.applied().index);
     clean_snapshot_dir(&**disk, &paths.snap, applied)?;

@@ -129,7 +129,7 @@ impl World {
     }
 
     /// Promotes the learner, or adds one if there is none.
-    fn grow(&mut self) -> Result<(), Failure> {
+    pub(crate) fn grow(&mut self) -> Result<(), Failure> {
         let Some(leader) = self.leader() else {
             return Ok(());
         };

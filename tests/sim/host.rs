@@ -15,7 +15,7 @@ pub(crate) struct Host {
     /// The host's id, and how many times a member has started on it.
     pub(crate) instance: MemberInstance,
     /// Whether the host's member joins a running cluster on its first start.
-    joins: bool,
+    pub(crate) joins: bool,
     pub(crate) disk: SimulatedDisk,
     pub(crate) member: Option<Box<Member>>,
     /// The real time between two ticks of the host's clock.

@@ -18,6 +18,8 @@ mod member;
 mod model;
 mod network;
 mod planted_bugs;
+mod progress;
+mod restarts;
 mod run;
 mod scenario;
 mod seeds;

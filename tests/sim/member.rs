@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use consensus::{Index, Node, Role, Term};
-use member::{Journal, LogBatch, ProposalContent, ProposalFailure, RaftLoop, ReadBatcher};
+use consensus::{Envelope, EnvelopeError, HardState, Index, Node, Role, Term};
+use member::{
+    Journal, LogBatch, LogWrite, ProposalContent, ProposalFailure, RaftLoop, ReadBatcher,
+};
 use mvcc::LeaseId;
 use proto::etcdserverpb::LeaseRevokeRequest;
 use state_machine::{LeaseRenewal, MemberId, RequestId};
@@ -17,7 +19,7 @@ use storage::raft_snapshot::RaftSnapshot;
 
 use crate::applier::Applier;
 use crate::clients;
-use crate::planted_bugs::Bug;
+use crate::planted_bugs::{Bug, report_only_durable_index};
 use crate::scenario::{CrashPoint, MILLISECOND, Micros, Scenario, TICK};
 use crate::world::{Failure, MemberInstance, World};
 
@@ -45,6 +47,8 @@ pub(crate) struct Member {
     pub(crate) raft: RaftLoop<ReadRequest, ()>,
     raft_effects: Vec<Effect>,
     journal: Journal,
+    /// For a planted bug: the last hard state that consensus has stored.
+    stored_state: HardState,
     inbox: VecDeque<Input>,
     /// The context of the next ReadIndex request.
     next_context: Arc<AtomicU64>,
@@ -67,6 +71,8 @@ pub(crate) struct Member {
     pub(crate) waiting: BTreeSet<u64>,
     pub(crate) applier: Applier,
     pub(crate) is_apply_paused: bool,
+    /// Whether this member refuses requests because of its disk.
+    pub(crate) is_refusing: bool,
     /// Whether this member has learned that it was removed.
     pub(crate) is_removed: bool,
     /// Whether a call of [`Member::turn`] is scheduled.
@@ -82,6 +88,7 @@ impl Member {
         scenario: Arc<Scenario>,
         node: Node,
         journal: Journal,
+        stored_state: HardState,
         applier: Applier,
     ) -> Member {
         let next_context = Arc::new(AtomicU64::new(
@@ -97,6 +104,7 @@ impl Member {
             raft: RaftLoop::new(node, reads, HELD_MAX),
             raft_effects: Vec::new(),
             journal,
+            stored_state,
             inbox: VecDeque::new(),
             next_context,
             unconfirmed: Vec::new(),
@@ -110,6 +118,7 @@ impl Member {
             waiting: BTreeSet::new(),
             applier,
             is_apply_paused: false,
+            is_refusing: false,
             is_removed: false,
             is_turn_due: false,
             is_apply_due: false,
@@ -131,6 +140,17 @@ impl Member {
             input(member);
             Ok(())
         }));
+    }
+
+    /// Queues a message of another member.
+    pub(crate) fn receive(&mut self, envelope: Envelope) {
+        self.inbox
+            .push_back(Box::new(|member| match member.raft.step(envelope) {
+                // A member that has just started may not know the sender yet. Nothing else is rejected in a cluster whose
+                // disks keep what they have synced.
+                Ok(()) | Err(EnvelopeError::UnknownMember(_)) => Ok(()),
+                Err(error) => Err(error.into()),
+            }));
     }
 
     /// Whether the raft thread has unhandled inputs.
@@ -174,6 +194,13 @@ impl Member {
         }
         for snapshot in &batch.snapshots {
             let needed_from = self.journal.save_snapshot(snapshot, |_| {})?;
+            if self.has_bug(Bug::PurgeBeyondCommitIndex) {
+                let write = LogWrite {
+                    hard_state: Some(self.stored_state),
+                    ..LogWrite::default()
+                };
+                self.journal.write(&write, |_| {})?;
+            }
             self.raft.compact_log(needed_from);
             self.journal.purge_snapshots()?;
         }
@@ -221,6 +248,7 @@ impl Member {
         };
         for write in &batch.writes {
             self.journal.write(write, |_| {})?;
+            self.stored_state = write.hard_state.unwrap_or(self.stored_state);
         }
         let moment = if has_entries(&batch) {
             CrashPoint::EntriesWritten
@@ -243,8 +271,15 @@ impl Member {
 
     fn execute(&mut self, effect: Effect, world: &mut World) -> Result<(), Failure> {
         match effect {
+            Effect::Send(envelopes) if self.has_bug(Bug::OnlyDurableIndexReported) => {
+                world.send(report_only_durable_index(envelopes, self.durable));
+            }
             Effect::Send(envelopes) => world.send(envelopes),
-            Effect::SendSnapshot(_) | Effect::Install(_) => self.applier.inbox.push_back(effect),
+            Effect::SendSnapshot(ref envelope) => {
+                world.check_snapshot(&self.raft.status(), envelope.to().0)?;
+                self.applier.inbox.push_back(effect);
+            }
+            Effect::Install(_) => self.applier.inbox.push_back(effect),
             Effect::Apply(ref committed) => {
                 world.committed(self.instance.id, committed)?;
                 self.applier.inbox.push_back(effect);
@@ -265,7 +300,8 @@ impl Member {
             }
             Effect::LocalReads(from) => self.local_reads_from = from,
             Effect::Status { now, .. } => self.durable = self.durable.max(now.durable),
-            Effect::Proposed(()) | Effect::DiskHealth(_) | Effect::HandingOver(_) => {}
+            Effect::DiskHealth(health) => self.is_refusing = health.is_refusing,
+            Effect::Proposed(()) | Effect::HandingOver(_) => {}
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use state_machine::{
 };
 
 /// The result of a request, and the revision after it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ExpectedResult {
     pub(crate) result: Result<CommandResult, RequestError>,
     pub(crate) revision: i64,
@@ -22,7 +22,7 @@ pub(crate) struct ExpectedResult {
     pub(crate) changed: bool,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Model {
     /// The committed entries in the order of their index, from 1 on.
     log: Vec<Entry>,

@@ -20,6 +20,10 @@ pub(crate) struct Network {
     cuts: BTreeSet<(u64, u64)>,
     /// Hosts whose messages are all delayed.
     slow: BTreeSet<u64>,
+    /// A host whose appends are lost while its smaller messages pass, as with a wrong MTU.
+    pub(crate) drops_appends_from: Option<u64>,
+    /// The shortest duration of a snapshot transfer.
+    pub(crate) snapshot_min: Micros,
     faults_stopped: bool,
 }
 
@@ -29,6 +33,8 @@ impl Network {
             scenario: scenario.clone(),
             cuts: BTreeSet::new(),
             slow: BTreeSet::new(),
+            drops_appends_from: None,
+            snapshot_min: 0,
             faults_stopped: false,
         }
     }
@@ -44,6 +50,7 @@ impl Network {
     pub(crate) fn heal(&mut self) {
         self.cuts.clear();
         self.slow.clear();
+        self.drops_appends_from = None;
     }
 
     pub(crate) fn stop_faults(&mut self) {
@@ -74,7 +81,9 @@ impl Network {
     pub(crate) fn snapshot_delay(&self, from: u64, to: u64, rng: &mut Rng) -> Option<Micros> {
         let is_lost =
             self.is_cut(from, to) || self.fault_occurs(2 * self.scenario.lost_permille, rng);
-        (!is_lost).then(|| (SNAPSHOT_FACTOR * self.delay(from, rng)).min(SNAPSHOT_MAX))
+        (!is_lost).then(|| {
+            (SNAPSHOT_FACTOR * self.delay(from, rng)).clamp(self.snapshot_min, SNAPSHOT_MAX)
+        })
     }
 
     fn delay(&self, from: u64, rng: &mut Rng) -> Micros {

@@ -1,7 +1,10 @@
 //! Planted bugs in the simulated threads, to show that the simulation finds such bugs.
 
 use clap::ValueEnum;
+use consensus::{Envelope, Index};
+use prost::encoding::uint64;
 
+use crate::progress::LastingFault;
 use crate::scenario::{Fault, LONG_LEASE_TTL, MILLISECOND, SECOND, Scenario};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -41,6 +44,12 @@ pub(crate) enum Bug {
     RenewalWithoutQuorum,
     /// [E1] A deposed leader revokes leases that expired by its clock.
     DeposedLeaderRevokes,
+    /// Segments are purged for a raft snapshot that is beyond the stored commit index.
+    PurgeBeyondCommitIndex,
+    /// A leader drops the entries that follow a snapshot in transit.
+    EntriesDroppedDuringSnapshot,
+    /// A follower with a stalled disk reports its durable entries instead of those in memory.
+    OnlyDurableIndexReported,
 }
 
 impl Bug {
@@ -100,7 +109,38 @@ impl Bug {
                 (scenario.clients, scenario.client_gap) = (6, 10 * MILLISECOND);
                 (scenario.lease_ttl, scenario.watch_step) = (2, 1000);
             }
+            Bug::PurgeBeyondCommitIndex => scenario.faults = vec![Fault::PowerLoss],
+            Bug::EntriesDroppedDuringSnapshot => {
+                scenario.limits.log_bytes_for_snapshot = scenario.limits.log_bytes;
+                scenario.limits.log_bytes_for_slow_follower = scenario.limits.log_bytes;
+            }
+            Bug::OnlyDurableIndexReported => {
+                // With the usual window, the follower keeps up until the leader changes.
+                scenario.limits = consensus::Limits::DEFAULT;
+                scenario.lasting_fault = Some(LastingFault::StalledDisk);
+            }
             _ => {}
         }
     }
+}
+
+/// Replaces the received index of each heartbeat response with an acknowledgement of `durable`.
+pub(crate) fn report_only_durable_index(envelopes: Vec<Envelope>, durable: Index) -> Vec<Envelope> {
+    // Fields and types of `raftpb.Message`. Of repeated fields, the last one counts.
+    const TYPE: u32 = 1;
+    const INDEX: u32 = 6;
+    const APPEND_RESPONSE: u64 = 4;
+    const HEARTBEAT_RESPONSE: [u8; 2] = [0x08, 9];
+    let decode = |bytes: Vec<u8>| Envelope::decode(bytes.into()).expect("a message");
+    let replace = |envelope: Envelope| {
+        let mut response = envelope.encode().to_vec();
+        if !response.starts_with(&HEARTBEAT_RESPONSE) {
+            return vec![envelope];
+        }
+        uint64::encode(INDEX, &durable.0, &mut response);
+        let mut acknowledgement = response.clone();
+        uint64::encode(TYPE, &APPEND_RESPONSE, &mut acknowledgement);
+        vec![decode(acknowledgement), decode(response)]
+    };
+    envelopes.into_iter().flat_map(replace).collect()
 }

@@ -1,4 +1,5 @@
-//! One run: a phase with faults, then a phase without, in which the cluster must recover in a bounded time.
+//! One run: a phase with faults, then a phase without, in which the cluster must recover in a bounded time. Many
+//! runs then check progress under one lasting fault.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -52,17 +53,27 @@ pub(crate) fn run(scenario: &Scenario, trace: Option<&mut Vec<String>>) -> Resul
 }
 
 fn run_phases(world: &mut World) -> Result<Report, Failure> {
+    world.start_all();
     world.run_until(world.scenario.fault_duration)?;
     world.stop_faults();
     world.run_until(world.now + LOAD_AFTER_FAULTS)?;
     world.clients_active = false;
     world.await_health(world.now + RECOVERY_MAX)?;
     world.check_all()?;
+    if let Some(fault) = world.scenario.lasting_fault {
+        world.check_progress(fault)?;
+        world.await_health(world.now + RECOVERY_MAX)?;
+        world.check_all()?;
+    }
     if world.scenario.ends_with_blackout {
         world.blackout();
         world.await_health(world.now + RECOVERY_MAX)?;
         world.check_all()?;
     }
+    for id in world.running() {
+        world.stop_host(id);
+    }
+    world.run_until(world.now)?;
     Ok(world.report())
 }
 
@@ -107,7 +118,7 @@ impl World {
     }
 
     /// The ids of the members, as the leader knows them.
-    fn member_ids(&self) -> Vec<u64> {
+    pub(crate) fn member_ids(&self) -> Vec<u64> {
         let status = self.leader().map(|leader| leader.raft.status());
         let ids = status.map(|status| [status.voters, status.learners].concat());
         let ids = ids.into_iter().flatten();
@@ -165,6 +176,7 @@ impl World {
         self.log(|| "all hosts lose power".to_owned());
         for id in self.running() {
             self.host(id).lose_power(PowerLoss::NothingKept);
+            self.check_restarts(id);
             self.after(0, move |world| world.start(id));
         }
     }

@@ -1,9 +1,11 @@
 //! What a seed determines in advance: the cluster, its load and its faults.
 
 use clap::ValueEnum;
+use consensus::Limits;
 use holdfast_tests::rng::Rng;
 
 use crate::planted_bugs::Bug;
+use crate::progress::LastingFault;
 
 /// Simulated time in microseconds.
 pub(crate) type Micros = u64;
@@ -134,6 +136,12 @@ pub(crate) struct Scenario {
     pub(crate) vacuum: bool,
     /// Whether all hosts lose power once more after recovery, and lose all unsynced data.
     pub(crate) ends_with_blackout: bool,
+    /// The limits of replication, usually so small that they are reached.
+    pub(crate) limits: Limits,
+    /// The number of log segments and raft snapshots to keep.
+    pub(crate) files_kept: usize,
+    /// The fault under which progress is checked, after the recovery from all others.
+    pub(crate) lasting_fault: Option<LastingFault>,
 }
 
 impl Scenario {
@@ -173,6 +181,11 @@ impl Scenario {
             compaction_odds: rng.pick(&[0, 20, 60]),
             vacuum: rng.one_in(3),
             ends_with_blackout: rng.one_in(3),
+            limits: limits(rng),
+            files_kept: 2,
+            lasting_fault: rng
+                .one_in(2)
+                .then(|| rng.pick(LastingFault::value_variants())),
         };
         if scenario.members == 1 {
             (scenario.readers, scenario.switch_odds) = (1, 5);
@@ -183,6 +196,21 @@ impl Scenario {
             bug.tune_scenario(&mut scenario);
         }
         scenario
+    }
+}
+
+/// An entry takes about 150 bytes, and the sustained writes of `progress.rs` add 6 kB a second.
+fn limits(rng: &mut Rng) -> Limits {
+    if rng.one_in(5) {
+        return Limits::DEFAULT;
+    }
+    Limits {
+        appends_in_flight: rng.pick(&[16, 64]),
+        append_bytes: rng.pick(&[256, 4096]),
+        unsynced_bytes: rng.pick(&[16, 256]) << 10,
+        log_bytes: rng.pick(&[2, 8]) << 10,
+        log_bytes_for_slow_follower: rng.pick(&[16, 64]) << 10,
+        log_bytes_for_snapshot: 128 << 10,
     }
 }
 

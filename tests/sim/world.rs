@@ -16,6 +16,7 @@ use crate::host::{Host, random_power_loss};
 use crate::member::Member;
 use crate::model::Model;
 use crate::network::Network;
+use crate::progress::ProgressCheck;
 use crate::scenario::{CrashPoint, MILLISECOND, Micros, Scenario};
 use crate::watchers::Watcher;
 
@@ -49,6 +50,8 @@ pub(crate) struct World {
     pub(crate) clients: Clients,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) checks: Checks,
+    /// Set while progress is checked.
+    pub(crate) progress: Option<ProgressCheck>,
     /// Whether clients start new requests.
     pub(crate) clients_active: bool,
     pub(crate) faults_stopped: bool,
@@ -59,10 +62,11 @@ pub(crate) struct World {
 }
 
 impl World {
+    /// A world in which nothing is scheduled yet.
     pub(crate) fn new(scenario: &Arc<Scenario>, is_traced: bool) -> World {
         let mut rng = Rng::new(scenario.seed);
         let host = |id| (id, Host::new(id, false, scenario, &mut rng));
-        let mut world = World {
+        World {
             now: 0,
             hosts: (1..=scenario.members).map(host).collect(),
             rng,
@@ -73,23 +77,27 @@ impl World {
             clients: Clients::new(scenario),
             watchers: Watcher::all(scenario),
             checks: Checks::default(),
+            progress: None,
             clients_active: true,
             faults_stopped: false,
             removals: Vec::new(),
             trace: is_traced.then(Vec::new),
             scenario: scenario.clone(),
-        };
-        for id in 1..=scenario.members {
-            world.after(0, move |world| world.start(id));
         }
-        for client in 0..scenario.clients {
-            world.after(MILLISECOND, move |world| world.client_turn(client));
+    }
+
+    /// Schedules the members, their clients and the first fault.
+    pub(crate) fn start_all(&mut self) {
+        for id in 1..=self.scenario.members {
+            self.after(0, move |world| world.start(id));
         }
-        for watcher in 0..scenario.watchers {
-            world.after(MILLISECOND, move |world| world.watcher_turn(watcher));
+        for client in 0..self.scenario.clients {
+            self.after(MILLISECOND, move |world| world.client_turn(client));
         }
-        world.after(scenario.fault_interval, World::inject_fault);
-        world
+        for watcher in 0..self.scenario.watchers {
+            self.after(MILLISECOND, move |world| world.watcher_turn(watcher));
+        }
+        self.after(self.scenario.fault_interval, World::inject_fault);
     }
 
     /// The current simulated time as a `Duration`, which the server's code uses.
@@ -266,11 +274,26 @@ impl World {
         moment: CrashPoint,
         then: fn(&mut Member, &mut World) -> Result<(), Failure>,
     ) {
-        let host = self.host(instance.id);
-        let (mean, resumes) = (host.sync_time / 2, host.disk_stalled_until);
-        let wait = resumes.saturating_sub(self.now) + self.random_delay(mean);
-        self.step_after(wait, instance, then);
+        let mean = self.host(instance.id).sync_time / 2;
+        let wait = self.random_delay(mean);
+        self.complete_disk_io(wait, instance, then);
         self.reach_crash_point(instance, moment);
+    }
+
+    /// Runs `then` after `wait`, or once the disk no longer stalls.
+    fn complete_disk_io(
+        &mut self,
+        wait: Micros,
+        instance: MemberInstance,
+        then: fn(&mut Member, &mut World) -> Result<(), Failure>,
+    ) {
+        self.at_host(wait, instance.id, move |world| {
+            if world.host(instance.id).disk_stalled_until <= world.now {
+                return world.step(instance, then);
+            }
+            world.complete_disk_io(50 * MILLISECOND, instance, then);
+            Ok(())
+        });
     }
 
     fn reach_crash_point(&mut self, instance: MemberInstance, moment: CrashPoint) {
@@ -307,6 +330,9 @@ impl World {
     pub(crate) fn send(&mut self, envelopes: Vec<Envelope>) {
         for envelope in envelopes {
             let (from, to) = (envelope.from().0, envelope.to().0);
+            if envelope.is_append() && self.network.drops_appends_from == Some(from) {
+                continue;
+            }
             let message = envelope.encode();
             let mut arrivals = self.network.message_delays(from, to, &mut self.rng);
             if message.starts_with(&PROPOSAL) {
@@ -322,8 +348,10 @@ impl World {
     fn deliver(&mut self, to: u64, message: Bytes) -> Result<(), Failure> {
         let envelope = Envelope::decode(message)?;
         match self.running_instance(to) {
-            // Errors are ignored: the message may be invalid, or its sender not known yet.
-            Some(instance) => self.send_input(instance, |member| drop(member.raft.step(envelope))),
+            Some(instance) => self.step(instance, |member, _| {
+                member.receive(envelope);
+                Ok(())
+            }),
             None => Ok(()),
         }
     }
@@ -371,7 +399,7 @@ impl World {
         let disk = self.host(to).shared_disk();
         self.step(instance, |member, _| {
             data_dir::receive(disk, index, database, member.scenario.bug)?;
-            member.enqueue(|member| drop(member.raft.step(message)));
+            member.receive(message);
             Ok(())
         })?;
         self.reach_crash_point(instance, CrashPoint::DatabaseReceived);
@@ -415,6 +443,7 @@ impl World {
     /// Cleans up after a host went down, for any reason.
     pub(crate) fn on_host_down(&mut self, id: u64) {
         self.break_connections(id);
+        self.check_restarts(id);
         let down = self.rng.pick(&[20, 300, 800]);
         let wait = self.random_delay(down * MILLISECOND);
         self.after(wait, move |world| world.start(id));
@@ -423,6 +452,7 @@ impl World {
     pub(crate) fn stop_host(&mut self, id: u64) {
         self.host(id).kill();
         self.break_connections(id);
+        self.check_restarts(id);
     }
 
     pub(crate) fn log(&mut self, line: impl FnOnce() -> String) {

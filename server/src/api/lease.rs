@@ -176,7 +176,11 @@ impl LocalMember {
             let index = self.requests.read_index().await?;
             let term = Term(self.views.load().applied.term);
             let required = self.consensus.revocations.required_index(id, term, index);
-            let state = self.views.wait_applied(required).await?;
+            // A member that refuses reads must still renew leases, because it would revoke them later.
+            let mut state = self.state();
+            if state.applied.index < required.0 {
+                state = self.views.wait_applied(required).await?;
+            }
             Ok(state.applied.index >= index.0)
         };
         let confirmed = tokio::time::timeout(self.requests.timeout(), confirmed).await;

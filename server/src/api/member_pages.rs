@@ -150,6 +150,9 @@ impl StatusProvider for MemberPages {
 
     fn linearizable_read(&self) -> CheckFuture<'_> {
         Box::pin(async {
+            if self.member.consensus.is_replication_stalled() {
+                return Err("this member's entries reach no quorum".to_owned());
+            }
             let state = self.member.linearizable_state().await;
             state.map_err(|status| status.message().to_owned())?;
             self.read()

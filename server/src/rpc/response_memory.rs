@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -15,7 +14,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time;
 
-use crate::sys::clock;
+use crate::sys::{clock, memory};
 
 /// Responses below this size are not counted, because the limit on concurrent calls already bounds their memory.
 const COUNTED_FROM_BYTES: u64 = 16 << 10;
@@ -324,35 +323,7 @@ pub(crate) async fn detect_slow_reader(late: &Notify, sent: &AtomicU64) {
 
 /// The default memory for responses, in bytes.
 pub(crate) fn default_limit_bytes() -> u64 {
-    memory_bytes() / MEMORY_DIVISOR
-}
-
-/// The memory available to this process: that of the machine, or the lowest limit of its cgroups.
-fn memory_bytes() -> u64 {
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = groups.lines().filter_map(|line| {
-        let mut parts = line.splitn(3, ':').skip(1);
-        match (parts.next()?, parts.next()?) {
-            ("", path) => Some(("/sys/fs/cgroup", path, "memory.max")),
-            ("memory", path) => Some(("/sys/fs/cgroup/memory", path, "memory.limit_in_bytes")),
-            _ => None,
-        }
-    });
-    let limits = limits.flat_map(|(root, path, file)| {
-        let paths = std::path::Path::new(path).ancestors();
-        paths.map(move |path| format!("{root}{}/{file}", path.display()))
-    });
-    let limits = limits.filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());
-    limits.chain(machine_bytes()).min().unwrap_or(u64::MAX)
-}
-
-fn machine_bytes() -> Option<u64> {
-    let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
-    let total = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kibibytes: u64 = total.trim().strip_suffix(" kB")?.parse().ok()?;
-    Some(kibibytes << 10)
+    memory::available_bytes() / MEMORY_DIVISOR
 }
 
 #[cfg(test)]
@@ -455,11 +426,5 @@ mod tests {
             };
             assert_eq!(was_closed, is_closed, "{bytes_per_second} bytes a second");
         }
-    }
-
-    #[test]
-    fn available_memory_is_detected() {
-        let known = memory_bytes();
-        assert!((64 * MIB..1 << 60).contains(&known), "{known}");
     }
 }

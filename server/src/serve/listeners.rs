@@ -240,7 +240,14 @@ async fn publish_with_quorum(
         if let Ok(result) = tokio::time::timeout(START_EXTENSION / 2, &mut published).await {
             return result.map_err(|status| ServeError::Publish(status.message().to_owned()));
         }
-        tracing::warn!("no quorum yet; waiting for other members");
+        if member.leader() == 0 {
+            tracing::warn!("no quorum yet; waiting for other members");
+        } else {
+            tracing::info!(
+                "applied-index" = member.state().applied.index,
+                "not ready yet; catching up with the leader"
+            );
+        }
         notify.extend_timeout(START_EXTENSION);
     }
 }

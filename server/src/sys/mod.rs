@@ -3,6 +3,7 @@
 pub(crate) mod clock;
 pub mod console;
 pub(crate) mod inbox;
+pub(crate) mod memory;
 pub(crate) mod own_address;
 pub(crate) mod random;
 pub(crate) mod read_pool;

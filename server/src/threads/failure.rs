@@ -9,6 +9,13 @@ pub(crate) enum NodeFailure {
     /// The state machine failed.
     #[error(transparent)]
     State(#[from] state_machine::StateMachineError),
+    /// The data directory lacks entries that this member has acknowledged. The question is etcd's.
+    #[error(
+        "this member has lost entries that it had acknowledged: {0}. Was the raft log corrupted, truncated, or \
+         lost? An empty or older data directory may also lack votes, so it is not safe to use. Put the current \
+         directory back, or remove this member from the cluster and add it as a new one (`provision replace`)"
+    )]
+    LogLost(consensus::EnvelopeError),
     /// The cluster has removed this member.
     #[error(
         "the member has been permanently removed from the cluster; remove its data directory before \
@@ -26,6 +33,9 @@ pub(crate) enum NodeFailure {
 impl NodeFailure {
     /// Whether the disk has failed, or its data is invalid.
     pub(crate) fn is_of_data(&self) -> bool {
-        matches!(self, NodeFailure::Storage(_) | NodeFailure::State(_))
+        matches!(
+            self,
+            NodeFailure::Storage(_) | NodeFailure::State(_) | NodeFailure::LogLost(_)
+        )
     }
 }

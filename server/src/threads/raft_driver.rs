@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
-use consensus::{Envelope, Index, NodeId, Status};
+use consensus::{Envelope, EnvelopeError, Index, NodeId, Status};
 use member::{DiskHealth, ProposalContent, ProposalFailure, RaftLoop};
 use state_machine::RequestId;
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
 use crate::peer::Transport;
@@ -19,6 +20,7 @@ use crate::sys::clock;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::{CommittedEntries, LoggedBatch, Trace, UncommittedBatches};
 use crate::threads::encoded_request::EncodedRequest;
+use crate::threads::failure::NodeFailure;
 use crate::threads::group_commit::GroupCommit;
 use crate::threads::inputs::{ApplyInput, Proposal, RaftInput, ReadIndexSender};
 use crate::threads::log_writer::{DiskWork, Written};
@@ -41,6 +43,8 @@ pub(crate) struct RaftDriver {
     pub raft: RaftLoop<ReadIndexSender, Arc<Trace>>,
     /// Requests from other threads.
     pub inbox: RaftReceiver,
+    /// Stops the member. Once it is used, messages of other members are ignored.
+    pub failure: Option<UnboundedSender<NodeFailure>>,
     /// The channel that passes committed entries to `apply_thread`. The channel is unbounded, but consensus refuses
     /// proposals while too many entries are not applied.
     pub apply: Sender<ApplyInput>,
@@ -338,10 +342,19 @@ impl RaftDriver {
     }
 
     fn step(&mut self, envelope: Envelope) {
+        let Some(failure) = &self.failure else { return };
         let from = envelope.from();
-        if let Err(refusal) = self.raft.step(envelope) {
-            self.metrics.server.messages_refused.inc();
-            tracing::warn!(%from, %refusal, "rejected a message from another member");
+        match self.raft.step(envelope) {
+            Ok(()) => {}
+            Err(lost @ EnvelopeError::LogLost { .. }) => {
+                // Sending only fails if the member has already stopped.
+                let _ = failure.send(NodeFailure::LogLost(lost));
+                self.failure = None;
+            }
+            Err(refusal) => {
+                self.metrics.server.messages_refused.inc();
+                tracing::warn!(%from, %refusal, "rejected a message from another member");
+            }
         }
     }
 
@@ -426,6 +439,13 @@ impl RaftDriver {
     /// Publishes the status of consensus, and logs a change of the leader.
     fn publish(&self, status: &Status, before: Option<NodeId>) {
         let (id, term) = (status.id, status.term.0);
+        if status.is_replication_stalled && !self.state.is_replication_stalled() {
+            tracing::warn!(
+                "stepped-down" = status.leader.is_none(),
+                "this leader's entries reach no quorum although its heartbeats do; check the MTU and the packet \
+                 loss between the members"
+            );
+        }
         match (before, status.leader) {
             (Some(before), Some(leader)) if before != leader => {
                 tracing::info!(

@@ -160,6 +160,7 @@ pub(crate) struct ConsensusState {
     local_reads_from: AtomicU64,
     leader: AtomicU64,
     vote: AtomicU64,
+    is_replication_stalled: AtomicBool,
     /// Index of the last entry that this member has applied, and whose callers have their results.
     applied: AtomicU64,
     leaders: watch::Sender<u64>,
@@ -182,6 +183,11 @@ impl ConsensusState {
     /// The member that this member voted for in the current term; 0 if it has not voted.
     pub(crate) fn vote(&self) -> u64 {
         self.vote.load(Ordering::Acquire)
+    }
+
+    /// See [`consensus::Status::is_replication_stalled`].
+    pub(crate) fn is_replication_stalled(&self) -> bool {
+        self.is_replication_stalled.load(Ordering::Acquire)
     }
 
     /// The highest committed index.
@@ -224,6 +230,8 @@ impl ConsensusState {
     pub(crate) fn store(&self, status: &consensus::Status) {
         self.term.store(status.term.0, Ordering::Release);
         self.commit.store(status.commit.0, Ordering::Release);
+        self.is_replication_stalled
+            .store(status.is_replication_stalled, Ordering::Release);
         self.durable.advance(status.durable);
         let vote = status.vote.map_or(0, |id| id.0);
         self.vote.store(vote, Ordering::Release);

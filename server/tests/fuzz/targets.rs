@@ -243,6 +243,7 @@ fn step(envelope: Envelope) -> bool {
         election_ticks: 10,
         heartbeat_ticks: 1,
         commit_with_entries: false,
+        limits: consensus::Limits::DEFAULT,
         seed: 0,
         applied: Index(4),
     };

@@ -86,6 +86,7 @@ fn leader() -> Node {
         election_ticks: 10,
         heartbeat_ticks: 1,
         commit_with_entries: false,
+        limits: consensus::Limits::DEFAULT,
         seed: 0,
         applied: Index(0),
     };

@@ -118,6 +118,7 @@ impl Envelope {
 pub(crate) struct ReceiverState {
     pub(crate) id: NodeId,
     pub(crate) term: Term,
+    pub(crate) is_leader: bool,
     pub(crate) last_index: Index,
     pub(crate) committed: (Index, Term),
 }
@@ -142,6 +143,15 @@ pub enum EnvelopeError {
     /// Members do not send this type of message to each other.
     #[error("messages of type {0} are not accepted from other members")]
     UnexpectedType(i32),
+    /// A heartbeat commits entries that the receiver lacks. A leader does that only for entries that the receiver has
+    /// acknowledged, so they were durable once. The member must stop, because it may have forgotten a vote too.
+    #[error("the leader's heartbeat commits {commit}, but the log ends at {last}")]
+    LogLost {
+        /// The commit index in the heartbeat.
+        commit: Index,
+        /// The last index of the receiver.
+        last: Index,
+    },
     /// The message is inconsistent, or contradicts the log of the receiver.
     #[error("invalid message from {from}: {reason}")]
     Inconsistent {
@@ -160,7 +170,12 @@ fn check(message: &eraftpb::Message, receiver: &ReceiverState) -> Result<(), Env
             id: receiver.id,
         });
     }
-    if !from.is_valid() || from == receiver.id {
+    // A request that is forwarded during a leader change can return to its sender.
+    let is_request = matches!(
+        message.msg_type,
+        MessageType::MsgPropose | MessageType::MsgReadIndex
+    );
+    if !from.is_valid() || (from == receiver.id && !is_request) {
         return Err(EnvelopeError::InvalidSender(from));
     }
     let reason = numbers_error(message).or_else(|| match message.msg_type {
@@ -171,13 +186,10 @@ fn check(message: &eraftpb::Message, receiver: &ReceiverState) -> Result<(), Env
             (count != 1).then(|| format!("a read with {count} contexts"))
         }
         MessageType::MsgAppend => append_error(message),
-        MessageType::MsgHeartbeat => (message.commit > receiver.last_index.0).then(|| {
-            format!(
-                "heartbeat commits {}, but the log ends at {}",
-                message.commit, receiver.last_index
-            )
-        }),
-        MessageType::MsgAppendResponse => {
+        // A former leader ignores responses. It may have sent entries that a crash then removed from its own log.
+        MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
+            if receiver.is_leader =>
+        {
             let beyond = message.term == receiver.term.0 && message.index > receiver.last_index.0;
             beyond.then(|| {
                 format!(
@@ -192,6 +204,14 @@ fn check(message: &eraftpb::Message, receiver: &ReceiverState) -> Result<(), Env
         return Err(EnvelopeError::Inconsistent { from, reason });
     }
     match message.msg_type {
+        MessageType::MsgHeartbeat
+            if message.term >= receiver.term.0 && message.commit > receiver.last_index.0 =>
+        {
+            Err(EnvelopeError::LogLost {
+                commit: Index(message.commit),
+                last: receiver.last_index,
+            })
+        }
         MessageType::MsgPropose
         | MessageType::MsgAppend
         | MessageType::MsgAppendResponse
@@ -338,6 +358,7 @@ mod tests {
             election_ticks: 10,
             heartbeat_ticks: 1,
             commit_with_entries: false,
+            limits: crate::Limits::DEFAULT,
             seed: 0,
             applied: Index(4),
         };
@@ -381,7 +402,7 @@ mod tests {
     #[test]
     fn messages_that_would_panic_raft_are_rejected() {
         type Corrupt = fn(&mut eraftpb::Message);
-        let cases: [(MessageType, Corrupt, &str); 14] = [
+        let cases: [(MessageType, Corrupt, &str); 13] = [
             (MsgHeartbeat, |m| m.commit = 6, "heartbeat commits 6"),
             (MsgHeartbeat, |m| m.term = 0, "term 0"),
             (MsgPropose, |_| {}, "without entries"),
@@ -399,7 +420,6 @@ mod tests {
                 |m| m.entries = vec![raft_entry(1, 3)].into(),
                 "of term 3",
             ),
-            (MsgAppendResponse, |m| m.index = 6, "the log ends at 5"),
             (MsgSnapshot, |_| {}, "an empty snapshot"),
             (MsgReadIndex, |_| {}, "term 2"),
             (MsgReadIndexResp, |_| {}, "0 contexts"),
@@ -410,6 +430,19 @@ mod tests {
             corrupt(&mut corrupted);
             let error = node().step(Envelope(corrupted)).unwrap_err().to_string();
             assert!(error.contains(expected), "{kind:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn leader_rejects_responses_for_entries_beyond_its_log() {
+        for kind in [MsgAppendResponse, MsgHeartbeatResponse] {
+            let response = Envelope(eraftpb::Message {
+                term: 3,
+                index: 7,
+                ..message(kind)
+            });
+            let error = leader().step(response).unwrap_err().to_string();
+            assert!(error.contains("the log ends at 6"), "{kind:?}: {error}");
         }
     }
 

@@ -103,7 +103,7 @@ pub enum ProposeError {
     /// The leader is transferring leadership or was removed.
     #[error("the proposal was dropped; try again")]
     Dropped,
-    /// This member leads, and [`UNSYNCED_BYTES_MAX`](crate::UNSYNCED_BYTES_MAX) of entries wait for its disk.
+    /// This member leads, and [`crate::Limits::unsynced_bytes`] of entries wait for its disk.
     #[error("too many entries wait for the disk; try again")]
     DiskBacklog,
     /// The proposal is empty. Empty entries are reserved for the first entry of a leader's term.

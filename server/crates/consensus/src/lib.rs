@@ -16,6 +16,7 @@
 
 mod envelope;
 mod error;
+mod limits;
 mod log;
 mod members;
 mod node;
@@ -25,16 +26,14 @@ mod work;
 
 pub use envelope::{Envelope, EnvelopeError};
 pub use error::{ConsensusError, ProposeError, ReadError};
-pub use log::{
-    Entry, EntryKind, HardState, INDEX_MAX, Index, LOG_BYTES_KEPT,
-    LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, Term,
-};
+pub use limits::Limits;
+pub use log::{Entry, EntryKind, HardState, INDEX_MAX, Index, Term};
 pub use members::{
     ConfState, ConfigurationChange, ConfigurationChangeKind, MalformedChange, NodeId,
 };
 pub use node::{
     ENTRY_BYTES_MAX, InitialState, Node, Options, SnapshotMark, UNAPPLIED_BYTES_MAX,
-    UNAPPLIED_ENTRIES_MAX, UNSYNCED_BYTES_MAX,
+    UNAPPLIED_ENTRIES_MAX,
 };
 pub use wire::{
     AppendReader, AppendWriter, EnvelopeKind, Frame, MESSAGE_BYTES_MAX, MalformedMessage,

@@ -35,10 +35,6 @@ impl fmt::Display for Term {
 /// overflow checks. No real log comes close to the limit.
 pub const INDEX_MAX: u64 = 1 << 62;
 
-/// Maximum size in bytes of the applied entries that are kept in memory for slightly lagging followers. A follower that
-/// lags further needs a snapshot. A single-member cluster keeps no applied entries.
-pub const LOG_BYTES_KEPT: usize = 64 * 1024 * 1024;
-
 /// The type of an entry, with raft's enum values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EntryKind {
@@ -146,9 +142,21 @@ impl HardState {
     }
 }
 
-/// Entries that a lagging follower needs are kept beyond [`LOG_BYTES_KEPT`], up to this many bytes. The entries that
-/// follow a snapshot in transit must still exist when the snapshot arrives.
-pub const LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS: usize = 512 * 1024 * 1024;
+/// The applied entries that followers still need.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Retention {
+    /// They follow this index.
+    pub(crate) after: Index,
+    /// They are dropped all the same while all applied entries take more than this.
+    pub(crate) bytes: usize,
+}
+
+impl Retention {
+    pub(crate) const NONE: Retention = Retention {
+        after: Index(u64::MAX),
+        bytes: 0,
+    };
+}
 
 /// Invariants: `entries` are contiguous and start one above `compacted`; `applied` is in `compacted ..= last`; `bytes`
 /// is the size of all entries, and `unapplied_bytes` the size of the unapplied entries.
@@ -163,6 +171,8 @@ pub(crate) struct Log {
     conf_state: ConfState,
     /// The state that the raft crate reads once, when the node starts.
     initial: RaftState,
+    /// Whether the raft crate gets a snapshot when it requests one.
+    pub(crate) offers_snapshot: bool,
 }
 
 impl Log {
@@ -182,6 +192,7 @@ impl Log {
             unapplied_bytes: 0,
             conf_state: ConfState::from_raft(&initial.conf_state),
             initial,
+            offers_snapshot: false,
         };
         log.append(entries);
         log.advance_applied(applied);
@@ -260,21 +271,14 @@ impl Log {
         self.compacted
     }
 
-    /// Drops the oldest applied entries while they take more than `budget` bytes. Entries above `needed` are dropped
-    /// only while the size exceeds `budget_needed`. Entries above `persisted` stay, because the raft crate looks them
-    /// up when they become durable.
-    pub(crate) fn compact_to_budget(
-        &mut self,
-        persisted: Index,
-        budget: usize,
-        needed: Index,
-        budget_needed: usize,
-    ) {
+    /// Drops the oldest applied entries while they take more than `budget` bytes, unless they are `needed`. Entries
+    /// above `persisted` stay, because the raft crate looks them up when they become durable.
+    pub(crate) fn compact_to_budget(&mut self, persisted: Index, budget: usize, needed: Retention) {
         let mut applied_bytes = self.bytes - self.unapplied_bytes;
         let mut upto = self.compacted;
         for entry in &self.entries {
-            let budget = if entry.index > needed {
-                budget_needed
+            let budget = if entry.index > needed.after {
+                needed.bytes
             } else {
                 budget
             };
@@ -339,7 +343,7 @@ impl Storage for Log {
         }
         let positions = self.position(Index(low))..self.position(Index(high));
         let budget = max_size.into().unwrap_or(u64::MAX);
-        let mut entries = Vec::with_capacity(positions.len());
+        let mut entries = Vec::new();
         let mut size = 0u64;
         for entry in self.entries.range(positions) {
             size = size.saturating_add(entry.bytes() as u64);
@@ -375,7 +379,7 @@ impl Storage for Log {
     /// Returns the configuration and index of the applied state. [`crate::Envelope::with_snapshot`] adds the state
     /// itself when the message is sent.
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<eraftpb::Snapshot> {
-        if self.applied.0 == 0 {
+        if self.applied.0 == 0 || !self.offers_snapshot {
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
         let mut snapshot = eraftpb::Snapshot::default();

@@ -97,6 +97,8 @@ pub struct Status {
     pub durable: Index,
     /// Size of the entries that are not durable on this member.
     pub unsynced_bytes: usize,
+    /// See [`crate::Limits::unsynced_bytes`].
+    pub unsynced_bytes_max: usize,
     /// Highest index reported by [`crate::Node::applied`].
     pub applied: Index,
     /// Highest index reported durable by [`crate::Node::persisted`].
@@ -113,6 +115,8 @@ pub struct Status {
     pub learners: Vec<NodeId>,
     /// The member to which the leader is transferring leadership.
     pub transferee: Option<NodeId>,
+    /// Whether this member leads although its entries reach no quorum, or has just stepped down for that reason.
+    pub is_replication_stalled: bool,
 }
 
 /// The replication progress of a member, as known to the leader.
@@ -122,6 +126,4 @@ pub struct Progress {
     pub id: NodeId,
     /// The member's log matches the leader's log up to this index.
     pub matched: Index,
-    /// Whether the member has responded within the last election timeout.
-    pub is_active: bool,
 }

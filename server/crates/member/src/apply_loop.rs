@@ -463,7 +463,9 @@ impl<W> ApplyLoop<W> {
 
     /// Attaches the current snapshot to the queued snapshot messages and returns them.
     fn take_snapshot_messages(&mut self, position: LogPosition) -> Vec<Envelope> {
-        let waiting = std::mem::take(&mut self.snapshots_to_send);
+        let mut waiting = std::mem::take(&mut self.snapshots_to_send);
+        // The receiver would reject the message of an earlier term, but only after the whole transfer.
+        waiting.retain(|envelope| envelope.term().0 >= position.term);
         if waiting.is_empty() {
             return waiting;
         }

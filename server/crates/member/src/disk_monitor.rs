@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use consensus::{Index, Role, Status, UNSYNCED_BYTES_MAX};
+use consensus::{Index, Role, Status};
 
 /// A write that takes this long is slow: ten times etcd's advice for the 99th percentile.
 const SLOW_WRITE: Duration = Duration::from_millis(100);
@@ -103,7 +103,7 @@ impl DiskMonitor {
 
         let leader_commit = std::mem::replace(&mut self.leader_commit, status.leader_commit);
         let is_lagging =
-            status.unsynced_bytes >= UNSYNCED_BYTES_MAX || status.commit < leader_commit;
+            status.unsynced_bytes >= status.unsynced_bytes_max || status.commit < leader_commit;
         // A member with a fast disk also lags while it catches up, and its requests then rightly wait.
         self.lagging_since = match self.lagging_since {
             Some(since) if is_lagging && (is_slow || running.is_some() && !is_fast) => Some(since),
@@ -132,7 +132,7 @@ impl DiskMonitor {
         let is_behind = status.persisted < commit;
         count(&mut self.behind_samples, is_behind, had_advanced);
         let has_paused = |pause| self.transferred_at.is_none_or(|at| now >= at + pause);
-        let is_backlogged = is_behind && status.unsynced_bytes >= UNSYNCED_BYTES_MAX / 2;
+        let is_backlogged = is_behind && status.unsynced_bytes >= status.unsynced_bytes_max / 2;
         // A leader that cannot apply soon accepts no proposal, from any member.
         let is_urgent = is_backlogged || self.is_apply_stalled();
         is_behind && self.behind_samples >= BEHIND_SAMPLES && has_paused(TRANSFER_PAUSE)

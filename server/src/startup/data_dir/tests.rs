@@ -344,6 +344,7 @@ fn force_new_cluster_keeps_self_and_committed_entries() {
         election_ticks: 10,
         heartbeat_ticks: 1,
         commit_with_entries: false,
+        limits: consensus::Limits::DEFAULT,
         seed: 1,
         applied: consensus::Index(0),
     };

@@ -4,6 +4,7 @@
 //! committed entries before they are durable on this member, and refuses or delays calls on which the crate would panic.
 
 mod deferred;
+mod followers;
 mod unsynced;
 mod validate;
 
@@ -11,19 +12,17 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft::eraftpb::{self, EntryType, Message, MessageType};
-use raft::{INVALID_ID, ProgressState, RawNode, SnapshotStatus, StateRole};
+use raft::{INVALID_ID, RawNode, SnapshotStatus, StateRole};
 use slog::Logger;
 
 use self::deferred::DeferredRequests;
-pub use self::unsynced::UNSYNCED_BYTES_MAX;
+use self::followers::Followers;
 use self::unsynced::{SyncedParts, UnsyncedWork};
 use self::validate::{check_initial, check_members, check_options, check_skipped};
-use crate::envelope::{APPEND_BYTES_MAX, Envelope, EnvelopeError, ReceiverState};
+use crate::envelope::{Envelope, EnvelopeError, ReceiverState};
 use crate::error::{ConsensusError, ProposeError, ReadError};
-use crate::log::{
-    Entry, HardState, Index, LOG_BYTES_KEPT, LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, Log, Term,
-    hide_conf_change,
-};
+use crate::limits::Limits;
+use crate::log::{Entry, HardState, Index, Log, Term, hide_conf_change};
 use crate::members::{ConfState, ConfigurationChange, NodeId};
 use crate::reads::ReadIndexTracker;
 use crate::work::{Progress, ReadContext, Role, SnapshotReceived, Status, Work, WorkNumber};
@@ -39,9 +38,6 @@ pub const UNAPPLIED_ENTRIES_MAX: u64 = 5_000;
 /// keep growing if a disk stalls or the quorum is lost.
 pub const UNAPPLIED_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// Maximum number of unacknowledged messages in flight to a member; etcd's value.
-const MESSAGES_IN_FLIGHT_MAX: usize = 512;
-
 /// Maximum size of the committed entries in a [`Work`]. Limits how much a restart with a long log delivers at once.
 const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
@@ -53,8 +49,9 @@ const DEAD_LEADER_SILENCE_TICKS: usize = 3;
 /// change at the same time.
 const WAITING_CHANGES_MAX: usize = 16;
 
-/// A sentinel above every index, meaning that no entry is needed.
-const INDEX_NEVER: Index = Index(u64::MAX);
+/// After stepping down, a member leaves the election to the others for this many election timeouts. With the longest
+/// log, it would otherwise often win again.
+const CAMPAIGN_PAUSE_TIMEOUTS: usize = 10;
 
 /// Options of a node.
 #[derive(Clone, Debug)]
@@ -75,6 +72,8 @@ pub struct Options {
     /// the snapshot's index. With [`Node::new`], there must be no configuration change between the snapshot and this
     /// index.
     pub applied: Index,
+    /// The limits of replication.
+    pub limits: Limits,
 }
 
 /// The snapshot that a log starts from.
@@ -128,10 +127,12 @@ pub struct Node {
     leader_commit: Index,
     /// The last term whose election was started by a leadership transfer.
     transfer_term: Term,
-    /// The last term in which [`Node::early_acknowledgement`] was sent.
-    acknowledged_term: u64,
-    /// The term and index of this member's last acknowledgement of entries.
+    /// The term and index of this member's highest acknowledgement of entries, even if it still waits for the disk.
     acknowledged: (u64, u64),
+    followers: Followers,
+    /// The remaining ticks of [`CAMPAIGN_PAUSE_TIMEOUTS`].
+    campaign_pause: usize,
+    limits: Limits,
 }
 
 impl Node {
@@ -211,8 +212,10 @@ impl Node {
             vote: (hard_state.term.0, hard_state.vote),
             leader_commit: Index(0),
             transfer_term: Term(0),
-            acknowledged_term: 0,
             acknowledged: (0, 0),
+            followers: Followers::default(),
+            campaign_pause: 0,
+            limits: options.limits,
         };
         node.randomize_election_timeout();
         Ok(node)
@@ -221,12 +224,30 @@ impl Node {
     /// Advances the clock by one tick.
     pub fn tick(&mut self) {
         self.deferred.tick();
+        self.followers.tick(&self.raw.raft);
+        self.check_replication();
         if self.raw.raft.state != StateRole::Leader && self.must_not_campaign() {
             return;
         }
         self.raw.tick();
         self.check_suspected_leader();
         self.randomize_election_timeout();
+    }
+
+    /// Steps down if this member's entries reach no quorum, provided that the others can elect a leader. If they
+    /// cannot, it stays, so that reads and lease renewals continue.
+    fn check_replication(&mut self) {
+        let raft = &mut self.raw.raft;
+        if self.followers.is_replication_stalled(raft) && self.followers.form_quorum(raft) {
+            let term = raft.term;
+            raft.become_follower(term, INVALID_ID);
+            self.campaign_pause = CAMPAIGN_PAUSE_TIMEOUTS * self.election_ticks;
+            self.randomize_election_timeout();
+        } else if raft.leader_id == INVALID_ID {
+            self.campaign_pause = self.campaign_pause.saturating_sub(1);
+        } else {
+            self.campaign_pause = 0;
+        }
     }
 
     /// Starts an election now instead of waiting for the timeout. Has no effect on a leader or a learner, or while a
@@ -329,9 +350,10 @@ impl Node {
         let raft = &self.raw.raft;
         let committed = raft.raft_log.committed;
         let committed_term = raft.raft_log.term(committed).unwrap_or(0);
-        let mut message = envelope.validate(&ReceiverState {
+        let message = envelope.validate(&ReceiverState {
             id: NodeId(raft.id),
             term: Term(raft.term),
+            is_leader: raft.state == StateRole::Leader,
             last_index: Index(raft.raft_log.last_index()),
             committed: (Index(committed), Term(committed_term)),
         })?;
@@ -339,11 +361,11 @@ impl Node {
         let is_dropped = match message.msg_type {
             _ if self.unsynced.has_too_many() => true,
             MessageType::MsgPropose => self.unapplied_bytes() > UNAPPLIED_BYTES_MAX,
-            // Heartbeats are still accepted, so this member keeps following the leader, which sends the dropped entries
-            // again.
-            MessageType::MsgAppend if !message.entries.is_empty() => {
-                self.is_apply_backlogged() || self.is_disk_backlogged()
-            }
+            // Heartbeats are still accepted, so this member keeps following the leader. Empty appends are dropped too:
+            // their rejection would make the leader send the entries again before this member can take them.
+            MessageType::MsgAppend => self.is_apply_backlogged() || self.is_disk_backlogged(),
+            // The leader has changed since this member sent the request, so it has sent another one.
+            MessageType::MsgReadIndex => message.from == self.raw.raft.id,
             MessageType::MsgTimeoutNow => self.must_not_campaign(),
             // Only a leader should receive a transfer request. Other members drop it, because the raft crate would
             // panic when forwarding it.
@@ -357,7 +379,6 @@ impl Node {
             self.deferred.push(message, 2 * self.election_ticks);
             return Ok(());
         }
-        skip_committed_entries(&mut message, (committed, committed_term));
         self.step_valid(message)
     }
 
@@ -367,6 +388,9 @@ impl Node {
         match message.msg_type {
             MessageType::MsgAppend => {
                 self.leader_commit = self.leader_commit.max(Index(message.commit));
+            }
+            MessageType::MsgHeartbeat | MessageType::MsgReadIndexResp => {
+                self.leader_commit = self.leader_commit.max(Index(message.index));
             }
             MessageType::MsgTimeoutNow => {
                 self.transfer_term = self.transfer_term.max(Term(term.0 + 1));
@@ -434,11 +458,13 @@ impl Node {
         if is_proposal {
             self.append_suffix(&mut message);
         }
-        let (is_commit_only, queued) = (self.is_commit_only(&message), self.raw.raft.msgs.len());
+        self.followers.observe(&mut self.raw.raft, &message);
+        // Only a heartbeat response starts a snapshot, because only then is it known which entries the follower has.
+        // After a lost message, the raft crate assumes that it has just the acknowledged ones.
+        self.raw.mut_store().offers_snapshot =
+            message.msg_type == MessageType::MsgHeartbeatResponse;
         let stepped = self.raw.step(message);
-        if is_commit_only {
-            self.raw.raft.msgs.truncate(queued);
-        }
+        self.raw.mut_store().offers_snapshot = false;
         if is_proposal && self.leader_term().is_some() {
             self.last_forwarded_index = Index(self.raw.raft.raft_log.last_index());
         }
@@ -448,17 +474,6 @@ impl Node {
             Err(raft::Error::StepPeerNotFound) => Err(EnvelopeError::UnknownMember(from)),
             Ok(()) | Err(_) => Ok(()),
         }
-    }
-
-    /// Whether `message` only advances the commit index, so that its response would repeat the last acknowledgement. The
-    /// response is then omitted. If that acknowledgement was lost, the leader probes after its next heartbeat; the probe
-    /// has no new commit index or has entries, and is answered.
-    fn is_commit_only(&self, message: &Message) -> bool {
-        message.msg_type == MessageType::MsgAppend
-            && message.entries.is_empty()
-            && message.term == self.raw.raft.term
-            && (message.term, message.index) == self.acknowledged
-            && message.commit.min(message.index) > self.committed().0
     }
 
     /// Requests the index that must be applied before a linearizable read (ReadIndex). A follower requests the index
@@ -551,6 +566,7 @@ impl Node {
     /// Reports whether `id` has accepted a snapshot.
     pub fn report_snapshot(&mut self, id: NodeId, success: bool) {
         let status = if success {
+            self.followers.snapshot_delivered(&self.raw.raft, id.0);
             SnapshotStatus::Finish
         } else {
             SnapshotStatus::Failure
@@ -567,7 +583,6 @@ impl Node {
         prs.map(|(&id, progress)| Progress {
             id: NodeId(id),
             matched: Index(progress.matched),
-            is_active: id == self.raw.raft.id || progress.recent_active,
         })
         .collect()
     }
@@ -617,7 +632,6 @@ impl Node {
             has_vote: std::mem::replace(&mut self.vote, vote) != vote,
             has_snapshot: snapshot.is_some(),
         };
-        let was_syncing = !self.unsynced.is_empty();
         self.unsynced
             .add(number, ready.must_sync().then_some(parts));
         let mut work = Work {
@@ -634,9 +648,6 @@ impl Node {
         // The raft crate makes every message of a follower wait for the disk, and none of a leader.
         let messages = ready.take_messages().into_iter();
         for message in messages.chain(ready.take_persisted_messages()) {
-            if was_syncing && let Some(early) = self.early_acknowledgement(&message) {
-                self.add_envelopes(early, &mut work.messages);
-            }
             if self.unsynced.must_wait(&message) {
                 self.add_envelopes(message, &mut work.messages_after_sync);
             } else {
@@ -661,25 +672,6 @@ impl Node {
         let result = call(&mut self.raw);
         self.raw.raft.raft_log.persisted = persisted;
         result
-    }
-
-    /// An acknowledgement of the entries that are committed and durable here, once in each term.
-    ///
-    /// A new leader sends a follower only one message at a time until the first acknowledgement. If `message` is that
-    /// acknowledgement and waits for a stalled disk, this one lets the entries flow meanwhile. It needs no sync, because
-    /// no leader of any term can replace committed entries.
-    fn early_acknowledgement(&mut self, message: &Message) -> Option<Message> {
-        let is_acknowledgement =
-            message.msg_type == MessageType::MsgAppendResponse && !message.reject;
-        let index = message.index.min(self.durable().0);
-        if !is_acknowledgement || message.term <= self.acknowledged_term || index == 0 {
-            return None;
-        }
-        self.acknowledged_term = message.term;
-        Some(Message {
-            index,
-            ..message.clone()
-        })
     }
 
     /// The last entry that is both committed and durable on this member.
@@ -709,8 +701,12 @@ impl Node {
     /// # Panics
     /// If `index` was not delivered yet, or is lower than an index reported before.
     pub fn applied(&mut self, index: Index) {
-        let alone = self.is_sole_leader();
-        let needed = self.min_follower_index();
+        let budget = if self.is_sole_leader() {
+            0
+        } else {
+            self.limits.log_bytes
+        };
+        let needed = self.followers.retention(&self.raw.raft, &self.limits);
         let persisted = Index(self.raw.raft.raft_log.persisted);
         let had_pending_snapshot = self.has_pending_snapshot();
         self.with_committed_as_persisted(|raw| raw.advance_apply_to(index.0));
@@ -720,12 +716,7 @@ impl Node {
         }
         let log = self.raw.mut_store();
         log.advance_applied(index);
-        if alone {
-            log.compact_to_budget(persisted, 0, INDEX_NEVER, 0);
-        } else {
-            let budget_needed = LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS;
-            log.compact_to_budget(persisted, LOG_BYTES_KEPT, needed, budget_needed);
-        }
+        log.compact_to_budget(persisted, budget, needed);
     }
 
     /// Whether a proposal is a configuration change that the raft crate would drop now, but would accept once the
@@ -753,19 +744,14 @@ impl Node {
         }
     }
 
-    /// Drops applied entries up to `upto` from memory, and returns the index of the last dropped entry. Entries that an
-    /// active follower still needs are kept, because otherwise a follower that has just received a snapshot would need
-    /// another snapshot. The entries kept for followers are limited by [`LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS`].
+    /// Drops applied entries up to `upto` from memory, and returns the index of the last dropped entry. Entries that a
+    /// follower still needs are kept, within the [`Limits`] that [`Node::applied`] enforces.
     pub fn compact_log(&mut self, upto: Index) -> Index {
-        let needed = self.min_follower_index();
-        let upto = upto.min(Index(self.raw.raft.raft_log.persisted));
-        let log = self.raw.mut_store();
-        let upto = if log.bytes() <= LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS {
-            upto.min(needed)
-        } else {
-            upto
-        };
-        log.compact(upto)
+        let needed = self.followers.retention(&self.raw.raft, &self.limits);
+        let persisted = Index(self.raw.raft.raft_log.persisted);
+        self.raw
+            .mut_store()
+            .compact(upto.min(persisted).min(needed.after))
     }
 
     /// The status of the node.
@@ -788,6 +774,7 @@ impl Node {
             applied: Index(raft.raft_log.applied),
             durable: self.durable(),
             unsynced_bytes: self.unsynced.bytes(),
+            unsynced_bytes_max: self.limits.unsynced_bytes,
             persisted: Index(raft.raft_log.persisted),
             last_index: Index(raft.raft_log.last_index()),
             first_index: self.raw.store().first_retained_index(),
@@ -795,6 +782,8 @@ impl Node {
             voters,
             learners,
             transferee: raft.lead_transferee.and_then(NodeId::from_raft),
+            is_replication_stalled: self.campaign_pause > 0
+                || self.followers.is_replication_stalled(raft),
         }
     }
 
@@ -863,7 +852,8 @@ impl Node {
     }
 
     fn is_disk_backlogged(&self) -> bool {
-        self.unsynced.bytes() + self.raw.raft.raft_log.unstable.entries_size >= UNSYNCED_BYTES_MAX
+        self.unsynced.bytes() + self.raw.raft.raft_log.unstable.entries_size
+            >= self.limits.unsynced_bytes
     }
 
     /// Whether this member is the only voter and has entries that are not durable yet. It would win an election at
@@ -884,7 +874,9 @@ impl Node {
     }
 
     fn must_not_campaign(&self) -> bool {
-        self.is_sole_voter_with_unsynced_log() || self.has_pending_snapshot()
+        self.campaign_pause > 0
+            || self.is_sole_voter_with_unsynced_log()
+            || self.has_pending_snapshot()
     }
 
     /// Whether this member is the leader and the only member. Leadership is required because only a leader knows that
@@ -910,22 +902,6 @@ impl Node {
         (raft.state == StateRole::Leader).then_some(raft.term)
     }
 
-    /// Active followers may still need the entries above this index.
-    fn min_follower_index(&self) -> Index {
-        if self.leader_term().is_none() {
-            return INDEX_NEVER;
-        }
-        let active = self.raw.raft.prs().iter();
-        active
-            .filter(|(_, progress)| progress.recent_active)
-            .map(|(_, progress)| match progress.state {
-                ProgressState::Snapshot => progress.pending_snapshot,
-                ProgressState::Probe | ProgressState::Replicate => progress.matched,
-            })
-            .min()
-            .map_or(INDEX_NEVER, Index)
-    }
-
     fn confirm_reads(&mut self) {
         self.reads.set_leader_term(self.leader_term());
         let confirmed = std::mem::take(&mut self.raw.raft.read_states);
@@ -937,11 +913,25 @@ impl Node {
             MessageType::MsgReadIndexResp => self.reads.restore_context(&mut message),
             MessageType::MsgAppend => self.fix_previous_index(&mut message),
             MessageType::MsgAppendResponse if !message.reject => {
-                self.acknowledged = (message.term, message.index);
+                self.acknowledged = self.acknowledged.max((message.term, message.index));
+                true
+            }
+            MessageType::MsgHeartbeat => {
+                // The field `commit` is capped at the follower's last acknowledgement. This one, which etcd ignores,
+                // shows a follower that it lags even while it gets no entries.
+                message.index = self.committed().0;
+                true
+            }
+            MessageType::MsgHeartbeatResponse => {
+                // The received index; see `followers.rs`. Committed entries match the log of every later leader.
+                let (term, index) = self.acknowledged;
+                let acknowledged = if term == message.term { index } else { 0 };
+                message.index = message.commit.max(acknowledged);
                 true
             }
             MessageType::MsgPropose => {
-                // A proposal that is forwarded again may return to its first sender, who leads by now.
+                // A proposal that is forwarded again may return to its first sender, who leads by now. Earlier
+                // releases reject messages from themselves.
                 message.from = self.raw.raft.id;
                 true
             }
@@ -989,22 +979,6 @@ impl Node {
     }
 }
 
-/// Removes the entries up to `committed`, an index and its term, from an append message that also has later ones.
-///
-/// The raft crate ignores a message that starts below the commit index. A leader repeats such messages until it gets an
-/// acknowledgement, so a follower would not advance while its acknowledgements wait for the disk.
-fn skip_committed_entries(message: &mut Message, (index, term): (u64, u64)) {
-    if message.msg_type != MessageType::MsgAppend || message.index >= index {
-        return;
-    }
-    let known = usize::try_from(index - message.index).unwrap_or(usize::MAX);
-    if known < message.entries.len() && message.entries[known - 1].term == term {
-        let mut entries = message.take_entries().into_vec();
-        entries.drain(..known);
-        (message.index, message.log_term, message.entries) = (index, term, entries.into());
-    }
-}
-
 /// The finalizer of splitmix64.
 fn splitmix64(word: u64) -> u64 {
     let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -1033,8 +1007,8 @@ fn raft_config(options: &Options) -> raft::Config {
         min_election_tick: options.election_ticks,
         max_election_tick: 2 * options.election_ticks,
         applied: options.applied.0,
-        max_size_per_msg: APPEND_BYTES_MAX as u64,
-        max_inflight_msgs: MESSAGES_IN_FLIGHT_MAX,
+        max_size_per_msg: options.limits.append_bytes as u64,
+        max_inflight_msgs: options.limits.appends_in_flight,
         max_committed_size_per_ready: COMMITTED_BYTES_MAX,
         check_quorum: true,
         pre_vote: true,

@@ -6,10 +6,6 @@ use raft::eraftpb::{Message, MessageType};
 
 use crate::work::WorkNumber;
 
-/// Maximum size of the entries that wait for the disk. At the limit a leader accepts no proposals, and a follower no
-/// entries. At 10 MB/s it bridges a stall of 13 s.
-pub const UNSYNCED_BYTES_MAX: usize = 128 * 1024 * 1024;
-
 /// The raft crate keeps about 50 bytes for each work until it is durable, even for one that only answers a heartbeat.
 /// Beyond this number a member ignores all messages.
 const UNSYNCED_WORK_MAX: u64 = 1 << 20;
@@ -53,10 +49,6 @@ impl UnsyncedWork {
         while let Some((_, bytes)) = self.sizes.pop_front_if(|(work, _)| *work <= number) {
             self.bytes -= bytes;
         }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.sizes.is_empty()
     }
 
     pub(super) fn bytes(&self) -> usize {

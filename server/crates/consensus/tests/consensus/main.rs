@@ -7,4 +7,5 @@ mod members;
 mod message_counts;
 mod multi_node;
 mod pipeline;
+mod replication;
 mod restart;

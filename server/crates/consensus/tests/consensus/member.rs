@@ -82,6 +82,7 @@ pub(crate) fn options(id: u64, seed: u64) -> Options {
         election_ticks: 10,
         heartbeat_ticks: 1,
         commit_with_entries: false,
+        limits: consensus::Limits::DEFAULT,
         seed,
         applied: Index(0),
     }
@@ -96,6 +97,8 @@ pub(crate) struct Member {
     pub(crate) outbox: Vec<Envelope>,
     /// While this is set, delivered entries are not applied.
     pub(crate) is_stalled: bool,
+    /// While this is set, nothing becomes durable.
+    pub(crate) is_disk_stalled: bool,
     /// Confirmed reads.
     pub(crate) reads: Vec<ReadReady>,
     /// The last snapshot received from a leader.
@@ -116,6 +119,7 @@ impl Member {
             members: ConfState::default(),
             outbox: Vec::new(),
             is_stalled: false,
+            is_disk_stalled: false,
             reads: Vec::new(),
             snapshot: None,
             installing: None,
@@ -148,7 +152,7 @@ impl Member {
     pub(crate) fn run_until_idle(&mut self) {
         loop {
             let took = self.take_work();
-            let wrote = self.finish_write();
+            let wrote = !self.is_disk_stalled && self.finish_write();
             if !took && !wrote {
                 break;
             }

@@ -1,6 +1,6 @@
 //! The messages that reads and commits need, and those that they do without.
 
-use consensus::{Envelope, EnvelopeKind, NodeId, ReadContext, Term};
+use consensus::{Envelope, NodeId, ReadContext, Term};
 
 use crate::member::{Disk, Member};
 
@@ -87,28 +87,6 @@ fn only_another_voter_in_the_leaders_term_confirms_the_commit_index() {
     assert_eq!(
         members[1].node.commit_confirmed_by(NodeId(3), status.term),
         None
-    );
-}
-
-#[test]
-fn follower_does_not_acknowledge_a_new_commit_index_alone() {
-    let mut members = cluster(3);
-    members[0].propose("a");
-    let mut delivered = deliver(&mut members, |_| true);
-    members[0].node.broadcast_commit();
-    delivered.extend(deliver(&mut members, |_| true));
-    let count = |kind| delivered.iter().filter(|it| it.kind() == kind).count();
-    assert_eq!(
-        (
-            count(EnvelopeKind::Append),
-            count(EnvelopeKind::AppendResponse)
-        ),
-        (4, 2)
-    );
-    assert!(
-        members
-            .iter()
-            .all(|it| it.applied.len() == members[0].applied.len())
     );
 }
 

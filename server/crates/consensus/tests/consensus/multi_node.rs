@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use consensus::{
-    ConfState, ConfigurationChangeKind, Envelope, EnvelopeKind, Index,
-    LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, NodeId, ReadContext, ReadReady, Role, SnapshotMark, Term,
-    UNAPPLIED_BYTES_MAX,
+    ConfState, ConfigurationChangeKind, Envelope, EnvelopeKind, Index, Limits, NodeId, ReadContext,
+    ReadReady, Role, SnapshotMark, Term, UNAPPLIED_BYTES_MAX,
 };
 
 use crate::member::{Disk, Member, change, text};
@@ -12,7 +11,7 @@ use crate::member::{Disk, Member, change, text};
 const IDS: [u64; 3] = [1, 2, 3];
 
 /// Three members. The first one is the leader and has committed an entry in its term.
-fn three_members() -> [Member; 3] {
+pub(crate) fn three_members() -> [Member; 3] {
     let mut members = IDS.map(|id| Member::start(id, 5, Disk::bootstrapped(&IDS)));
     members.iter_mut().for_each(Member::run_until_idle);
     members[0].node.campaign();
@@ -22,7 +21,7 @@ fn three_members() -> [Member; 3] {
 }
 
 /// Delivers all messages for which `passes` is true, until there are none left.
-fn deliver(members: &mut [Member; 3], passes: impl Fn(&Envelope) -> bool) {
+pub(crate) fn deliver(members: &mut [Member; 3], passes: impl Fn(&Envelope) -> bool) {
     deliver_by(members, passes, step);
 }
 
@@ -44,7 +43,7 @@ fn deliver_by(
 }
 
 /// Encodes and decodes the message, as between real members.
-fn step(members: &mut [Member; 3], envelope: &Envelope) {
+pub(crate) fn step(members: &mut [Member; 3], envelope: &Envelope) {
     let envelope = Envelope::decode(envelope.encode()).expect("our own encoding is valid");
     step_without_copy(members, &envelope);
 }
@@ -71,7 +70,7 @@ fn take_messages(members: &mut [Member; 3]) -> Vec<Envelope> {
     outboxes.flat_map(std::mem::take).collect()
 }
 
-fn tick_all(members: &mut [Member; 3]) {
+pub(crate) fn tick_all(members: &mut [Member; 3]) {
     members.iter_mut().for_each(|member| member.node.tick());
 }
 
@@ -81,7 +80,7 @@ fn has_leader(members: &[Member]) -> bool {
 }
 
 /// Times out member 3 and compacts the leader's log, so that member 3 needs a snapshot. Returns that snapshot's mark.
-fn compact_past_member_3(members: &mut [Member; 3]) -> SnapshotMark {
+pub(crate) fn compact_past_member_3(members: &mut [Member; 3]) -> SnapshotMark {
     let status = members[0].node.status();
     time_out_member_3(members);
     members[0].node.compact_log(status.applied);
@@ -99,7 +98,7 @@ fn without_1(envelope: &Envelope) -> bool {
     envelope.from() != NodeId(1) && envelope.to() != NodeId(1)
 }
 
-fn without_3(envelope: &Envelope) -> bool {
+pub(crate) fn without_3(envelope: &Envelope) -> bool {
     envelope.from() != NodeId(3) && envelope.to() != NodeId(3)
 }
 
@@ -171,7 +170,7 @@ fn deposed_leader_confirms_no_read_when_a_read_index_context_is_reused() {
 }
 
 /// `MsgReadIndex` as bytes: type 15, to, from, term 0, one entry with the context as its data.
-fn read_index_request(from: u8, to: u8, context: ReadContext) -> bytes::Bytes {
+pub(crate) fn read_index_request(from: u8, to: u8, context: ReadContext) -> bytes::Bytes {
     let mut bytes = vec![0x08, 15, 0x10, to, 0x18, from, 0x20, 0, 0x3a, 10, 0x22, 8];
     bytes.extend(context.0.to_be_bytes());
     bytes.into()
@@ -292,7 +291,10 @@ fn log_retention_for_slow_follower_is_bounded() {
     let now = members[0].node.status().applied;
     members[0].node.compact_log(now);
     let held = members[0].node.status().log_bytes;
-    assert!(held <= LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, "{held}");
+    assert!(
+        held <= Limits::DEFAULT.log_bytes_for_slow_follower,
+        "{held}"
+    );
 }
 
 /// The follower's database disk is slow, but its WAL disk is not.

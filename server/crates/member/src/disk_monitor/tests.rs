@@ -30,12 +30,14 @@ impl Member {
             persisted: Index(0),
             durable: Index(0),
             unsynced_bytes: 0,
+            unsynced_bytes_max: 1000,
             last_index: Index(0),
             first_index: Index(1),
             log_bytes: 0,
             voters: Vec::new(),
             learners: Vec::new(),
             transferee: None,
+            is_replication_stalled: false,
         };
         Member {
             monitor: DiskMonitor::default(),
@@ -134,7 +136,7 @@ fn leader_stays_if_its_followers_are_no_faster() {
 fn leader_hands_over_at_once_before_its_backlog_is_full() {
     let mut member = Member::new(Role::Leader);
     member.run(20, 10..20, |status| {
-        status.unsynced_bytes = UNSYNCED_BYTES_MAX / 2;
+        status.unsynced_bytes = status.unsynced_bytes_max / 2;
     });
     assert_eq!(member.transfers, [11]);
 }

@@ -17,6 +17,7 @@ fn member(voters: &[u64]) -> Loop {
         election_ticks: 10,
         heartbeat_ticks: 1,
         commit_with_entries: true,
+        limits: consensus::Limits::DEFAULT,
         seed: 1,
         applied: Index(1),
     };
