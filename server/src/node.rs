@@ -35,7 +35,7 @@ use crate::auth::TokenProvider;
 use crate::config::identity::NodeIdentity;
 use crate::config::{Config, KeepFiles, Quota};
 use crate::handle::local_member::{LocalMember, MemberLimits, WalLocation};
-use crate::peer::{self, PeerClient, Transport};
+use crate::peer::{self, Transport};
 use crate::revision_log::stamp::Stamper;
 use crate::revision_log::{RecoveredPosition, RevisionLog};
 use crate::rpc::response_memory::{self, ResponseMemory};
@@ -319,12 +319,8 @@ impl Node {
             views,
             consensus: state,
             requests,
+            peer_client: Arc::new(transport.client()),
             transport,
-            peer_client: Arc::new(PeerClient::new(
-                config.peer_tls.clone(),
-                config.peer_local_address,
-                dial_timeout(config),
-            )),
             apply: apply.clone(),
             lessor,
             watches,

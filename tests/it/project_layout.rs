@@ -11,13 +11,14 @@ const TEXT_BYTES_MAX: u64 = 1024 * 1024;
 
 #[test]
 fn crate_dependencies_follow_the_layering() {
-    // server -> all; member -> state_machine, consensus; state_machine -> mvcc -> storage; watchers -> mvcc; the others
-    // use none of our crates.
+    // server -> all; member -> state_machine, consensus; state_machine -> mvcc -> storage; watchers -> mvcc; dialer ->
+    // certificates; the others use none of our crates.
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
         ("consensus", &[][..]),
         ("prerequisites", &[]),
         ("proto", &[]),
         ("certificates", &[]),
+        ("dialer", &["certificates"]),
         ("timespec", &[]),
         ("storage", &[]),
         ("transport", &[]),
@@ -30,6 +31,7 @@ fn crate_dependencies_follow_the_layering() {
             &[
                 "certificates",
                 "consensus",
+                "dialer",
                 "member",
                 "timespec",
                 "mvcc",
@@ -44,11 +46,17 @@ fn crate_dependencies_follow_the_layering() {
         ("provision-image", &["provision-base", "timespec"]),
         (
             "provision",
-            &["certificates", "provision-base", "timespec", "proto"],
+            &[
+                "certificates",
+                "dialer",
+                "provision-base",
+                "timespec",
+                "proto",
+            ],
         ),
         (
             "holdfast-tests",
-            &["certificates", "prerequisites", "proto"],
+            &["certificates", "dialer", "prerequisites", "proto"],
         ),
         ("test-drivers", &["holdfast-tests", "proto"]),
         ("test-runner", &[]),

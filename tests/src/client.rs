@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use certificates::Connector;
+use dialer::Connector;
 use proto::authpb::UserAddOptions;
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;
@@ -74,7 +74,7 @@ impl Client {
         let channel = endpoint
             .timeout(timeout)
             .connect_timeout(timeout)
-            .connect_with_connector_lazy(Connector::new(tls));
+            .connect_with_connector_lazy(Connector::new(tls, Duration::MAX));
         Client {
             channel: channel.clone(),
             kv: KvClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),

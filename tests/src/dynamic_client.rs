@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use certificates::Connector;
+use dialer::Connector;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request, Response};
@@ -174,7 +174,9 @@ impl DynamicClient {
         let address = endpoint.trim_start_matches("https://");
         let tls = (address != endpoint).then(|| pki::client_config(Identity::Root));
         let uri = address.parse().expect("host:port");
-        let connection = Connector::new(tls).call(uri).await;
+        let connection = Connector::new(tls, std::time::Duration::MAX)
+            .call(uri)
+            .await;
         let handshake =
             h2::client::handshake(connection.expect("the server listens").into_inner()).await;
         let (client, connection) = handshake.expect("the server speaks HTTP/2");

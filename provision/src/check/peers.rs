@@ -139,10 +139,14 @@ pub(crate) fn peers(members: &[MemberAddress]) -> Vec<PeerLink> {
 
 fn peer(member: &MemberAddress) -> PeerLink {
     let url = &member.url;
-    let resolved = url
-        .authority()
-        .to_socket_addrs()
-        .map(|mut found| found.next());
+    // Measure the address that members would use. While nothing listens there, take the first one.
+    let resolved = crate::net::connect(url, HANDSHAKE_TIMEOUT)
+        .and_then(|socket| socket.peer_addr().map(Some))
+        .or_else(|_| {
+            url.authority()
+                .to_socket_addrs()
+                .map(|mut found| found.next())
+        });
     let address = match resolved {
         Ok(Some(address)) => address,
         Ok(None) => return unreachable_link(url, "the name has no address".to_owned()),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use certificates::Connector;
+use dialer::Connector;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{
     AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, SnapshotRequest, StatusRequest,
@@ -29,37 +29,12 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection to one member.
 #[derive(Debug)]
 pub(crate) struct MemberClient {
-    runtime: DetachedRuntime,
+    runtime: tokio::runtime::Runtime,
     channel: Channel,
     maintenance: MaintenanceClient<Channel>,
     url: String,
     /// Timeout for read-only calls.
     read_timeout: Duration,
-}
-
-/// A runtime that does not wait for running tasks when dropped. A pending name resolution may take a long time, and its
-/// result is no longer needed.
-#[derive(Debug)]
-struct DetachedRuntime(Option<tokio::runtime::Runtime>);
-
-impl DetachedRuntime {
-    fn new() -> std::io::Result<DetachedRuntime> {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        Ok(DetachedRuntime(Some(builder.enable_all().build()?)))
-    }
-
-    fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        let runtime = self.0.as_ref().expect("the runtime is taken only in drop");
-        runtime.block_on(future)
-    }
-}
-
-impl Drop for DetachedRuntime {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
 }
 
 /// The status that a member reports.
@@ -177,21 +152,19 @@ impl MemberClient {
         timeout: Duration,
     ) -> Result<MemberClient, MemberError> {
         let url = address.to_string();
-        let runtime = DetachedRuntime::new().map_err(MemberError::Runtime)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(MemberError::Runtime)?;
         let unreachable = |cause: String| MemberError::Unreachable {
             url: url.clone(),
             cause,
         };
         let endpoint =
             Endpoint::from_shared(url.clone()).map_err(|error| unreachable(root_cause(&error)))?;
-        let connector = Connector::new(address.client_config()?);
-        // The endpoint's own timeout does not cover the TLS handshake, so the whole connection attempt gets an outer
-        // timeout.
+        let connector = Connector::new(address.client_config()?, timeout);
         let channel = runtime
-            .block_on(async {
-                tokio::time::timeout(timeout, endpoint.connect_with_connector(connector)).await
-            })
-            .map_err(|_| unreachable(format!("no connection within {} s", timeout.as_secs())))?
+            .block_on(endpoint.connect_with_connector(connector))
             .map_err(|error| unreachable(root_cause(&error)))?;
         Ok(MemberClient {
             runtime,

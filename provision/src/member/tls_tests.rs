@@ -82,7 +82,7 @@ fn tls_failures_report_their_cause() {
     let wrong_ca = with_tls(&address, |files| files.ca_file = other.bundle_path());
     let error = health(&wrong_ca).expect_err("refused").to_string();
     assert!(
-        error.contains("UnknownIssuer") || error.contains("BadSignature"),
+        error.contains("TLS handshake failed") && error.contains("unknown authority"),
         "{error}"
     );
     let error = MemberClient::connect(&wrong_ca)

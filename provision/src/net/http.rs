@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dialer::{Attempt, ConnectError, Stream};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::http::request;
@@ -14,14 +15,11 @@ use hyper::{HeaderMap, Method, Request, Response, header};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 use url::Url;
 
-use crate::clock::Deadline;
-use crate::spec::{Host, HttpUrl};
+use crate::spec::HttpUrl;
 
 /// A server's address and its expected identity.
 #[derive(Clone)]
@@ -30,7 +28,7 @@ pub(crate) struct HttpEndpoint {
     port: u16,
     /// The value of the `Host` header.
     authority: String,
-    tls: Option<(TlsConnector, ServerName<'static>)>,
+    tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     /// Host and port of a proxy that connects to the server.
     proxy: Option<(String, u16)>,
 }
@@ -44,7 +42,7 @@ pub(crate) struct HttpRequest<'a> {
     pub(crate) header: Option<(&'a str, &'a str)>,
     /// The request body, which is JSON or empty.
     pub(crate) body: &'a str,
-    /// Timeout for the whole exchange, from name resolution to the last byte of the response.
+    /// Timeout for the whole exchange, from the end of name resolution to the last byte of the response.
     pub(crate) timeout: Duration,
     /// Size limit of the response body.
     pub(crate) bytes_max: usize,
@@ -75,10 +73,6 @@ pub(crate) enum HttpError {
 
 /// A connection with or without TLS.
 pub(crate) type BoxedStream = Box<dyn Stream>;
-
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl fmt::Debug for HttpEndpoint {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -120,7 +114,7 @@ impl HttpEndpoint {
             host: host.to_owned(),
             port,
             authority,
-            tls: tls.map(|(config, name)| (TlsConnector::from(config), name)),
+            tls,
             proxy: None,
         }
     }
@@ -138,11 +132,7 @@ impl HttpEndpoint {
         url: &HttpUrl,
         tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     ) -> HttpEndpoint {
-        let host = match url.host() {
-            Host::Ip(ip) => ip.to_string(),
-            Host::Name(name) => name.clone(),
-        };
-        HttpEndpoint::new((&host, url.port()), url.authority(), tls)
+        HttpEndpoint::new((&super::host_of(url), url.port()), url.authority(), tls)
     }
 
     /// Sends a request and reads the complete response.
@@ -154,21 +144,22 @@ impl HttpEndpoint {
             .enable_all()
             .build()
             .map_err(|error| HttpError::exchange_failed(&error))?;
-        let response = runtime.block_on(self.round_trip(outgoing));
-        // Name resolution cannot be cancelled; let it finish in the background.
-        runtime.shutdown_background();
-        response
+        runtime.block_on(self.round_trip(outgoing))
     }
 
     async fn round_trip(&self, outgoing: &HttpRequest<'_>) -> Result<HttpResponse, HttpError> {
-        let deadline = Deadline::within(outgoing.timeout);
-        let socket = timeout(deadline.remaining(), self.connect_tcp())
+        let (attempt, socket) = self
+            .connect_tcp(outgoing.timeout)
             .await
-            .map_err(|_| HttpError::Unreachable("the connection timed out".to_owned()))?
             .map_err(|error| HttpError::Unreachable(error.to_string()))?;
+        let stream = self
+            .tls_handshake(&attempt, socket)
+            .await
+            .map_err(|error| HttpError::Exchange {
+                why: error.to_string(),
+                tls: error.tls_error().cloned(),
+            })?;
         let exchange = async {
-            let stream = self.tls_handshake(socket).await;
-            let stream = stream.map_err(|error| HttpError::exchange_failed(&error))?;
             let mut request = self.request(outgoing.method, outgoing.path);
             if let Some((name, value)) = outgoing.header {
                 request = request.header(name, value);
@@ -189,7 +180,7 @@ impl HttpEndpoint {
                 body: String::from_utf8_lossy(&body.to_bytes()).into_owned(),
             })
         };
-        let result = timeout(deadline.remaining(), exchange).await;
+        let result = timeout(attempt.remaining(), exchange).await;
         result.unwrap_or_else(|_| Err(HttpError::timed_out(outgoing.timeout)))
     }
 
@@ -197,21 +188,25 @@ impl HttpEndpoint {
     ///
     /// # Errors
     /// When the connection is not accepted, or the handshake fails.
-    pub(crate) async fn connect(&self) -> std::io::Result<BoxedStream> {
-        self.tls_handshake(self.connect_tcp().await?).await
+    pub(crate) async fn connect(&self, limit: Duration) -> std::io::Result<BoxedStream> {
+        let (attempt, socket) = self.connect_tcp(limit).await?;
+        Ok(self.tls_handshake(&attempt, socket).await?)
     }
 
-    async fn connect_tcp(&self) -> std::io::Result<BoxedStream> {
+    async fn connect_tcp(&self, limit: Duration) -> std::io::Result<(Attempt, BoxedStream)> {
         let (host, port) = match &self.proxy {
             Some((host, port)) => (&**host, *port),
             None => (&*self.host, self.port),
         };
-        let socket = TcpStream::connect((host, port)).await?;
-        socket.set_nodelay(true)?;
-        match &self.proxy {
-            Some(_) => self.tunnel(socket).await,
-            None => Ok(Box::new(socket)),
-        }
+        let attempt = Attempt::after_lookup(host, limit).await?;
+        let socket = attempt.tcp(host, port).await?;
+        let stream = match &self.proxy {
+            Some(_) => timeout(attempt.remaining(), self.tunnel(socket))
+                .await
+                .map_err(|_| std::io::Error::other("the proxy timed out"))??,
+            None => Box::new(socket),
+        };
+        Ok((attempt, stream))
     }
 
     /// Opens a CONNECT tunnel to the server through the proxy.
@@ -241,9 +236,15 @@ impl HttpEndpoint {
         Ok(Box::new(TokioIo::new(tunnel)))
     }
 
-    async fn tls_handshake(&self, socket: BoxedStream) -> std::io::Result<BoxedStream> {
+    async fn tls_handshake(
+        &self,
+        attempt: &Attempt,
+        socket: BoxedStream,
+    ) -> Result<BoxedStream, ConnectError> {
         Ok(match &self.tls {
-            Some((connector, name)) => Box::new(connector.connect(name.clone(), socket).await?),
+            Some((config, name)) => {
+                Box::new(attempt.tls(config.clone(), &name.to_str(), socket).await?)
+            }
             None => socket,
         })
     }

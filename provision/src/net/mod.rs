@@ -4,8 +4,38 @@
 mod deadline_socket;
 mod http;
 
+use std::io;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use dialer::Attempt;
+
+use crate::spec::{Host, HttpUrl};
+
 pub(crate) use deadline_socket::DeadlineSocket;
 pub(crate) use http::{HttpEndpoint, HttpError, HttpRequest, HttpResponse, root_cause, send};
+
+/// Opens a blocking TCP connection to the host and port of `url`.
+pub(crate) fn connect(url: &HttpUrl, timeout: Duration) -> io::Result<TcpStream> {
+    let host = host_of(url);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        let attempt = Attempt::after_lookup(&host, timeout).await?;
+        let socket = attempt.tcp(&host, url.port()).await?.into_std()?;
+        socket.set_nonblocking(false)?;
+        Ok(socket)
+    })
+}
+
+/// The name, or the address without brackets.
+fn host_of(url: &HttpUrl) -> String {
+    match url.host() {
+        Host::Ip(ip) => ip.to_string(),
+        Host::Name(name) => name.clone(),
+    }
+}
 
 /// Reserves a local port that refuses connections for as long as the returned socket exists. No other process can
 /// listen on the port during that time.

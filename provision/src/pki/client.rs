@@ -1,7 +1,6 @@
 //! The client side of certificate signing: joining with a token, and renewing with the certificate of a member.
 
 use std::fmt;
-use std::net::{TcpStream, ToSocketAddrs};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -323,11 +322,7 @@ fn round_trip(
     body: String,
     credential: Credential<'_>,
 ) -> std::io::Result<SigningResponse> {
-    let address = signer.authority().to_socket_addrs()?.next();
-    let address = address.ok_or_else(|| {
-        std::io::Error::new(std::io::ErrorKind::NotFound, "the host name has no address")
-    })?;
-    let socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+    let socket = crate::net::connect(signer, CONNECT_TIMEOUT)?;
     let name = match signer.host() {
         Host::Ip(ip) => ServerName::from(*ip),
         Host::Name(name) => ServerName::try_from(name.clone()).map_err(std::io::Error::other)?,

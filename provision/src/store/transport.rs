@@ -144,9 +144,9 @@ impl HttpTransport {
             CONNECT_TIMEOUT
         };
         let connect_error = |why: String| (HttpErrorKind::Connect, why);
-        let stream = timeout(limit, endpoint.connect()).await;
-        let stream = stream
-            .map_err(|_| connect_error("the connection timed out".to_owned()))?
+        let stream = endpoint
+            .connect(limit)
+            .await
             .map_err(|error| connect_error(root_cause(&error)))?;
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let mut request = endpoint.request(&head.method, path);

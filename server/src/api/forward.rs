@@ -189,7 +189,9 @@ impl LocalMember {
     fn leader_urls(&self) -> Vec<String> {
         let state = self.state();
         let leader = state.members.get(MemberId(self.leader()));
-        leader.map_or_else(Vec::new, |leader| leader.peer_urls.clone())
+        leader.map_or_else(Vec::new, |leader| {
+            self.peer_client.ordered(&leader.peer_urls)
+        })
     }
 }
 

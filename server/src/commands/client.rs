@@ -149,6 +149,8 @@ impl ClientArguments {
         let channel = channel.map_err(|error| {
             let advice = if error.contains("certificate") {
                 "check --cacert, and the names in the member's certificate"
+} else if error.contains("DNS lookup") {
+"check the name and the nameservers; slow ones need a longer --dial-timeout and --command-timeout"
             } else if host::defaults().is_ok_and(|host| host.is_own(endpoint)) {
                 "this is the member of this host; check it with `systemctl status holdfast`"
             } else {

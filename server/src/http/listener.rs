@@ -1,11 +1,12 @@
 //! Listening sockets with the same options as in Go and etcd, and outgoing connections.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
+use dialer::{Attempt, ConnectError};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{Ipv6V6Only, KeepAlive, TcpKeepIdle, TcpKeepInterval};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixSocket, UnixStream};
@@ -99,38 +100,15 @@ pub(crate) fn reregister(connection: &mut Connection, runtime: &Handle) -> io::R
     Ok(())
 }
 
-/// Connects to the target of a URL. A TCP connection uses `local` as its source address, if `local` is set.
-pub(crate) async fn dial(target: &UrlTarget, local: Option<IpAddr>) -> io::Result<Connection> {
-    match (target, local) {
-        (UrlTarget::Port(host, port), None) => TcpStream::connect((host.as_str(), *port))
-            .await
-            .map(Either::Left),
-        (UrlTarget::Port(host, port), Some(local)) => {
-            let connected = connect_from(local, host, *port).await;
-            connected.map(Either::Left)
-        }
-        (UrlTarget::File(path), _) => UnixStream::connect(path).await.map(Either::Right),
+/// Connects to the target of a URL.
+pub(crate) async fn dial(
+    attempt: &Attempt,
+    target: &UrlTarget,
+) -> Result<Connection, ConnectError> {
+    match target {
+        UrlTarget::Port(host, port) => attempt.tcp(host, *port).await.map(Either::Left),
+        UrlTarget::File(path) => attempt.unix(path).await.map(Either::Right),
     }
-}
-
-async fn connect_from(local: IpAddr, host: &str, port: u16) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(
-        ErrorKind::AddrNotAvailable,
-        format!("no address of {host} is reachable from {local}"),
-    );
-    for address in tokio::net::lookup_host((host, port)).await? {
-        let socket = match (address, local) {
-            (SocketAddr::V4(_), IpAddr::V4(_)) => TcpSocket::new_v4()?,
-            (SocketAddr::V6(_), IpAddr::V6(_)) => TcpSocket::new_v6()?,
-            _ => continue,
-        };
-        socket.bind(SocketAddr::new(local, 0))?;
-        match socket.connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
 }
 
 fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {

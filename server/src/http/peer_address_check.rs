@@ -3,6 +3,8 @@
 
 use std::net::IpAddr;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
 use rustls::pki_types::CertificateDer;
@@ -69,9 +71,14 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 /// Whether one of `hosts` resolves to `address`. Wildcards such as `*.x` cannot be resolved, so they are matched
 /// against the names from a reverse lookup of the address.
 async fn matches_any_host(hosts: &[String], address: IpAddr) -> bool {
-    for host in hosts.iter().filter(|host| !host.starts_with("*.")) {
-        let resolved = tokio::net::lookup_host((host.as_str(), 0)).await;
-        if resolved.is_ok_and(|mut all| all.any(|found| found.ip().to_canonical() == address)) {
+    // The lookups run at the same time, so that a slow one for another name does not exceed the peer's timeout.
+    let mut lookups: FuturesUnordered<_> = hosts
+        .iter()
+        .filter(|host| !host.starts_with("*."))
+        .map(|host| dialer::lookup(host, 0))
+        .collect();
+    while let Some(resolved) = lookups.next().await {
+        if resolved.is_ok_and(|all| all.iter().any(|found| found.ip().to_canonical() == address)) {
             return true;
         }
     }

@@ -1,8 +1,7 @@
 //! Requests to other members, over pooled HTTP/1.1 connections.
 
-use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
@@ -13,9 +12,11 @@ use hyper::client::conn::http1::SendRequest;
 use tokio::sync::Semaphore;
 
 use super::connect::{DialError, Dialer, authority};
+use super::url_health::UrlHealth;
 use super::{BoxBody, CLUSTER_ID, full_body};
 use crate::config::ListenTls;
 use crate::config::identity::ClusterId;
+use crate::sys::clock;
 
 /// Maximum size of a response. The largest response is the list of members, because this client never requests the keys
 /// of a lease.
@@ -27,6 +28,8 @@ const RENEWAL_CONNECTIONS_MAX: usize = 16;
 const CALL_CONNECTIONS_MAX: usize = 4;
 /// Connections for this member's own queries: one or two to each member.
 const QUERY_CONNECTIONS_MAX: usize = 16;
+/// A request that its caller cancels after this long counts as a timeout of its URL.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(500);
 
 /// A client for requests to other members. Each kind of request has its own connection pool, so that lease renewals
 /// never queue behind slow calls.
@@ -42,8 +45,38 @@ pub(crate) struct PeerClient {
 struct Pool {
     size: usize,
     permits: Semaphore,
-    /// The idle connections with their URLs, least recently used first.
-    idle: Mutex<Vec<(String, SendRequest<BoxBody>)>>,
+    /// The idle connections, least recently used first.
+    idle: Mutex<Vec<IdleConnection>>,
+}
+
+struct IdleConnection {
+    url: String,
+    since: Instant,
+    sender: SendRequest<BoxBody>,
+}
+
+/// Records the outcome of a request when it is dropped. Callers apply their timeouts by cancelling the request.
+struct Outcome<'a> {
+    health: &'a UrlHealth,
+    url: &'a str,
+    started: Instant,
+    has_response: Option<bool>,
+}
+
+impl Outcome<'_> {
+    fn finish(mut self, has_response: bool) {
+        self.has_response = Some(has_response);
+    }
+}
+
+impl Drop for Outcome<'_> {
+    fn drop(&mut self) {
+        match self.has_response {
+            Some(true) => self.health.record_success(self.url),
+            None if clock::monotonic() - self.started < UNRESPONSIVE_AFTER => {}
+            Some(false) | None => self.health.record_failure(self.url),
+        }
+    }
 }
 
 impl Pool {
@@ -55,10 +88,11 @@ impl Pool {
         }
     }
 
-    fn take(&self, url: &str) -> Option<SendRequest<BoxBody>> {
+    fn take(&self, url: &str, health: &UrlHealth) -> Option<SendRequest<BoxBody>> {
         let mut idle = self.idle();
-        let index = idle.iter().rposition(|(to, _)| to == url)?;
-        Some(idle.remove(index).1)
+        idle.retain(|it| health.allows_reuse(&it.url, it.since));
+        let index = idle.iter().rposition(|it| it.url == url)?;
+        Some(idle.remove(index).sender)
     }
 
     fn put(&self, url: &str, connection: SendRequest<BoxBody>) {
@@ -66,10 +100,14 @@ impl Pool {
         if idle.len() == self.size {
             idle.remove(0);
         }
-        idle.push((url.to_owned(), connection));
+        idle.push(IdleConnection {
+            url: url.to_owned(),
+            since: clock::monotonic(),
+            sender: connection,
+        });
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<(String, SendRequest<BoxBody>)>> {
+    fn idle(&self) -> MutexGuard<'_, Vec<IdleConnection>> {
         // A panic cannot leave the list inconsistent, so a poisoned lock can be used.
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -95,20 +133,24 @@ impl PeerRequest {
 }
 
 impl PeerClient {
-    /// Creates a client that uses the settings `tls` for https URLs. The client connects from `local_address` if that
-    /// is set, with the timeout `dial_timeout`.
-    pub(crate) fn new(
-        tls: Option<ListenTls>,
-        local_address: Option<IpAddr>,
-        dial_timeout: Duration,
-    ) -> PeerClient {
+    /// Creates a client that uses the settings `tls` for https URLs.
+    pub(crate) fn new(tls: Option<ListenTls>, dial_timeout: Duration) -> PeerClient {
+        PeerClient::with_dialer(Dialer::new(tls, dial_timeout))
+    }
+
+    pub(super) fn with_dialer(dialer: Dialer) -> PeerClient {
         PeerClient {
-            dialer: Dialer::new(tls, dial_timeout).with_local_address(local_address),
+            dialer: dialer.for_small_requests(),
             renewal_batches: Pool::new(1),
             renewals: Pool::new(RENEWAL_CONNECTIONS_MAX),
             calls: Pool::new(CALL_CONNECTIONS_MAX),
             queries: Pool::new(QUERY_CONNECTIONS_MAX),
         }
+    }
+
+    /// The URLs of a member, starting with the one that last worked.
+    pub(crate) fn ordered(&self, urls: &[String]) -> Vec<String> {
+        self.dialer.urls.ordered(urls)
     }
 
     /// Sends a POST request. The peer may receive the request twice, because the request is sent again if a pooled
@@ -196,12 +238,30 @@ impl PeerClient {
         let request = request.body(body);
         let request = request.map_err(|error| DialError::permanent(error.to_string()))?;
         let _permit = pool.permits.acquire().await.expect("never closed");
-        // The peer may have closed the idle connection or restarted, so a failure is retried on a new connection.
-        if let Some(mut connection) = pool.take(url)
-            && let Ok(response) = exchange(&mut connection, request.clone()).await
-        {
-            pool.put(url, connection);
-            return Ok(response);
+        let outcome = Outcome {
+            health: &self.dialer.urls,
+            url,
+            started: clock::monotonic(),
+            has_response: None,
+        };
+        let response = self.send_on_any_connection(pool, url, request).await;
+        outcome.finish(response.is_ok());
+        response
+    }
+
+    async fn send_on_any_connection(
+        &self,
+        pool: &Pool,
+        url: &str,
+        request: Request<Bytes>,
+    ) -> Result<Response<Bytes>, DialError> {
+        if let Some(mut connection) = pool.take(url, &self.dialer.urls) {
+            if let Ok(response) = exchange(&mut connection, request.clone()).await {
+                pool.put(url, connection);
+                return Ok(response);
+            }
+            // The peer may have closed the idle connection or restarted, so the request is repeated on a new one.
+            self.dialer.urls.record_failure(url);
         }
         let mut connection = self.dialer.connect(url).await?;
         let response = exchange(&mut connection, request).await?;

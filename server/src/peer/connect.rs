@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certificates::CertVerifier;
+use dialer::{Attempt, ConnectError, Stage};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::setsockopt;
@@ -18,9 +19,9 @@ use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio_rustls::TlsConnector;
 
 use super::BoxBody;
+use super::url_health::UrlHealth;
 use crate::config::{DiscoveryTls, ListenTls, PeerUrl};
 use crate::http::{Connection, dial, load_trusted_cas, reregister, set_nodelay_and_keepalive};
 
@@ -39,6 +40,9 @@ pub(crate) struct Dialer {
     tls: Option<ListenTls>,
     local_address: Option<IpAddr>,
     timeout: Duration,
+    tcp_user_timeout_ms: u32,
+    /// Shared by all clones.
+    pub(super) urls: Arc<UrlHealth>,
 }
 
 impl Dialer {
@@ -48,6 +52,8 @@ impl Dialer {
             tls,
             local_address: None,
             timeout,
+            tcp_user_timeout_ms: TCP_USER_TIMEOUT_MS,
+            urls: Arc::default(),
         }
     }
 
@@ -55,6 +61,16 @@ impl Dialer {
     pub(crate) fn with_local_address(self, local_address: Option<IpAddr>) -> Dialer {
         Dialer {
             local_address,
+            ..self
+        }
+    }
+
+    /// For small requests, which the peer's kernel acknowledges at once. If it does not within the dial timeout, the
+    /// connection fails: a firewall has forgotten it, or the peer has moved.
+    pub(super) fn for_small_requests(self) -> Dialer {
+        let timeout = u32::try_from(self.timeout.as_millis()).unwrap_or(u32::MAX);
+        Dialer {
+            tcp_user_timeout_ms: timeout.min(TCP_USER_TIMEOUT_MS),
             ..self
         }
     }
@@ -70,32 +86,20 @@ impl Dialer {
         runtime: &Handle,
         url: &str,
     ) -> Result<SendRequest<BoxBody>, DialError> {
-        let connected = tokio::time::timeout(self.timeout, self.connect_to(runtime, url)).await;
-        connected
-            .map_err(|_| DialError::from(format!("no connection within {:?}", self.timeout)))?
-    }
-
-    async fn connect_to(
-        &self,
-        runtime: &Handle,
-        url: &str,
-    ) -> Result<SendRequest<BoxBody>, DialError> {
         let url = PeerUrl::to_advertise(url).map_err(|error| error.to_string())?;
-        let stream = dial(url.target(), self.local_address).await;
-        let mut stream = stream.map_err(|error| DialError::from_io(&error))?;
+        let attempt = Attempt::new(self.timeout).with_local_address(self.local_address);
+        let mut stream = dial(&attempt, url.target()).await?;
         if let Connection::Left(stream) = &stream {
-            set_socket_options(stream).map_err(|error| error.to_string())?;
+            set_socket_options(stream, self.tcp_user_timeout_ms)
+                .map_err(|error| error.to_string())?;
         }
         if !url.is_secure() {
             reregister(&mut stream, runtime).map_err(|error| error.to_string())?;
             return Ok(http1_handshake(stream, runtime).await?);
         }
-        let connector = TlsConnector::from(peer_client_config(self.tls.as_ref())?);
-        let name =
-            ServerName::try_from(url.host().to_owned()).map_err(|error| error.to_string())?;
+        let config = peer_client_config(self.tls.as_ref())?;
         let stream = BufReader::with_capacity(TLS_READ_BYTES, stream);
-        let stream = connector.connect(name, stream).await;
-        let mut stream = stream.map_err(|error| DialError::from_handshake(&error))?;
+        let mut stream = attempt.tls(config, url.host(), stream).await?;
         reregister(stream.get_mut().0.get_mut(), runtime).map_err(|error| error.to_string())?;
         Ok(http1_handshake(stream, runtime).await?)
     }
@@ -103,9 +107,9 @@ impl Dialer {
 
 /// Enables `TCP_NODELAY`, and sets the options that detect a dead host even while this member is only waiting for a
 /// response.
-pub(super) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
+pub(super) fn set_socket_options(stream: &TcpStream, user_timeout_ms: u32) -> io::Result<()> {
     set_nodelay_and_keepalive(stream, KEEPALIVE_SECONDS)?;
-    setsockopt(stream, TcpUserTimeout, &TCP_USER_TIMEOUT_MS)?;
+    setsockopt(stream, TcpUserTimeout, &user_timeout_ms)?;
     Ok(())
 }
 
@@ -130,28 +134,27 @@ pub(crate) enum DialFailure {
     Other,
 }
 
+impl From<ConnectError> for DialError {
+    fn from(error: ConnectError) -> DialError {
+        let reason = match (&error.stage, error.cause.kind()) {
+            // A server removes the file of its Unix socket when it stops, so a missing file counts as a refused
+            // connection.
+            (_, ErrorKind::ConnectionRefused) | (Stage::Unix(_), ErrorKind::NotFound) => {
+                DialFailure::Refused
+            }
+            (Stage::Tls, kind) if kind != ErrorKind::TimedOut => DialFailure::Rejected,
+            _ => DialFailure::Other,
+        };
+        DialError {
+            message: error.to_string(),
+            reason,
+            // A handshake also fails when the other member stops in the middle of it.
+            is_permanent: error.tls_error().is_some(),
+        }
+    }
+}
+
 impl DialError {
-    fn from_io(error: &io::Error) -> DialError {
-        DialError {
-            reason: match error.kind() {
-                // A server removes the file of its Unix socket when it stops, so a missing file counts as a refused
-                // connection.
-                ErrorKind::ConnectionRefused | ErrorKind::NotFound => DialFailure::Refused,
-                _ => DialFailure::Other,
-            },
-            ..DialError::from(error.to_string())
-        }
-    }
-
-    /// Converts a failed TLS handshake. Only TLS errors are permanent, because a handshake also fails when the other
-    /// member stops in the middle of it.
-    fn from_handshake(error: &io::Error) -> DialError {
-        DialError {
-            is_permanent: is_tls_error(error),
-            ..DialError::rejected(certificates::describe_handshake_error(error))
-        }
-    }
-
     /// An error because one side rejects the other.
     pub(super) fn rejected(message: String) -> DialError {
         DialError {

@@ -21,6 +21,7 @@ mod queue;
 mod snapshot;
 mod streams;
 mod transport;
+mod url_health;
 
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,7 @@ use super::connect::{DialError, DialFailure};
 use super::streams::{describe_error, next_backoff, with_raft_headers};
 use super::transport::{Peer, TransportState};
 use super::{BoxBody, full_body};
+use crate::sys::clock;
 
 /// Timeout for a POST request; etcd's value for connections.
 pub(super) const POST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,6 +25,8 @@ pub(super) async fn run_pipeline(
     queue: Arc<Mutex<mpsc::Receiver<Envelope>>>,
 ) {
     let mut connection = None;
+    // The URL of `connection`, and when it was last used.
+    let mut last_use = (String::new(), clock::monotonic());
     let mut pause = next_backoff(None, Duration::ZERO);
     loop {
         let envelope = queue.lock().await.recv().await;
@@ -33,6 +36,10 @@ pub(super) async fn run_pipeline(
         let Some(url) = peer.url() else {
             continue;
         };
+        if last_use.0 != url || !peer.url_health.allows_reuse(&url, last_use.1) {
+            connection = None;
+        }
+        last_use = (url.clone(), clock::monotonic());
         let sent = post_one(&shared, &mut connection, &url, &envelope);
         let sent = tokio::time::timeout(POST_TIMEOUT, sent).await;
         let sent = sent.unwrap_or_else(|_| Err("no answer".to_owned().into()));
@@ -42,7 +49,7 @@ pub(super) async fn run_pipeline(
             connection = None;
             tracing::debug!(peer = %peer.id, url, why, "cannot post a message");
             shared.metrics().record_send_failure(peer.id);
-            peer.mark_url_failed(&url);
+            peer.url_health.record_failure(&url);
             shared.handler.report_unreachable(peer.id);
         }
         pause = next_backoff(reason, pause);

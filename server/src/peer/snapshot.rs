@@ -70,7 +70,7 @@ pub(super) async fn send_snapshot(
                 error = why,
                 "failed to send database snapshot"
             );
-            peer.mark_url_failed(&url);
+            peer.url_health.record_failure(&url);
             shared.handler.report_unreachable(peer.id);
         }
     }

@@ -36,6 +36,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1667);
 /// Read timeout of a stream; etcd's value.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const READ_TIMED_OUT: &str = "the read timed out";
 /// Interval between connection attempts; etcd's value.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum backoff when one member rejects the other. Frequent retries would be wasteful: each attempt costs both
@@ -183,6 +184,8 @@ pub(super) async fn read(shared: Arc<TransportState>, peer: Arc<Peer>, kind: Str
         pause = next_backoff(reason, pause);
         let ended = match dialed {
             Ok(body) => {
+                peer.url_health.record_success(&url);
+                last_warning.clear();
                 let (state, from) = (shared.clone(), peer.clone());
                 let receiving = async move { receive_messages(&state, &from, kind, body).await };
                 let ended = AbortOnDropHandle::new(shared.stream_runtime.spawn(receiving)).await;
@@ -194,12 +197,19 @@ pub(super) async fn read(shared: Arc<TransportState>, peer: Arc<Peer>, kind: Str
             shared.set_active(&peer, false, &ended);
         }
         tracing::debug!(peer = %peer.id, ?kind, url, why = ended, "a stream ended");
-        if !was_connected {
-            if kind == StreamKind::Messages && last_warning != ended {
+        let has_timed_out = ended == READ_TIMED_OUT;
+        if !was_connected || has_timed_out {
+            peer.url_health.record_failure(&url);
+        }
+        match kind {
+            StreamKind::Messages if !was_connected && last_warning != ended => {
                 tracing::warn!(peer = %peer.id, url, why = ended, "cannot reach a peer");
                 last_warning = ended;
             }
-            peer.mark_url_failed(&url);
+            StreamKind::Appends if has_timed_out => {
+                tracing::warn!(peer = %peer.id, url, "the stream of entries from a peer timed out");
+            }
+            _ => {}
         }
         // The pause counts from the start of the attempt, so a long-lived stream is reconnected immediately. That
         // quickly shows whether the member is down.
@@ -287,7 +297,7 @@ async fn receive_messages(
     let mut received = BytesMut::new();
     loop {
         let bytes = match tokio::time::timeout(READ_TIMEOUT, body.frame()).await {
-            Err(_) => return "the read timed out".to_owned(),
+            Err(_) => return READ_TIMED_OUT.to_owned(),
             Ok(None) => return "the peer closed the stream".to_owned(),
             Ok(Some(Err(error))) => return error.to_string(),
             Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),

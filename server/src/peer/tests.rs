@@ -568,7 +568,7 @@ async fn peer_sockets_have_keepalive_and_user_timeout() {
     let silent = SilentServer::start().await;
     let address = silent.url.trim_start_matches("http://");
     let stream = TcpStream::connect(address).await.unwrap();
-    connect::set_socket_options(&stream).unwrap();
+    connect::set_socket_options(&stream, connect::TCP_USER_TIMEOUT_MS).unwrap();
     assert!(getsockopt(&stream, sockopt::KeepAlive).unwrap());
     let idle = getsockopt(&stream, sockopt::TcpKeepIdle).unwrap();
     let user_timeout = getsockopt(&stream, sockopt::TcpUserTimeout).unwrap();

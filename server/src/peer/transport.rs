@@ -15,7 +15,8 @@ use super::clock_correction::next_correction;
 use super::connect::Dialer;
 use super::snapshot::{self, SNAPSHOTS_MAX};
 use super::streams::{self, OutboundStream, StreamKind};
-use super::{TransportHandler, TransportSettings, pipeline, probe};
+use super::url_health::UrlHealth;
+use super::{PeerClient, TransportHandler, TransportSettings, pipeline, probe};
 use crate::http::ConnectionWorkers;
 use crate::sys::clock;
 use crate::telemetry::logging::json_list;
@@ -51,7 +52,8 @@ pub(super) struct TransportState {
 /// Another member.
 pub(super) struct Peer {
     pub(super) id: NodeId,
-    urls: Mutex<UrlPicker>,
+    urls: Mutex<Vec<String>>,
+    pub(super) url_health: Arc<UrlHealth>,
     /// The stream, opened by the peer, on which log entries are sent.
     pub(super) appends: OutboundStream,
     /// The stream, opened by the peer, on which all other messages are sent.
@@ -66,11 +68,6 @@ pub(super) struct Peer {
     pub(super) is_remote: bool,
     /// Milliseconds by which the peer's clock is ahead of this member's; 0 if unknown.
     clock_offset: AtomicI64,
-}
-
-struct UrlPicker {
-    all: Vec<String>,
-    picked: usize,
 }
 
 impl Transport {
@@ -96,6 +93,11 @@ impl Transport {
         });
         shared.set_known(shared.settings.id, true);
         Transport { shared }
+    }
+
+    /// A client that shares the dialer of the streams.
+    pub(crate) fn client(&self) -> PeerClient {
+        PeerClient::with_dialer(self.shared.dialer.clone())
     }
 
     /// Makes a peer listener serve streams and batches of renewals on the runtime of consensus.
@@ -181,10 +183,7 @@ impl Transport {
     /// Changes the URLs of a member.
     pub(crate) fn update_peer(&self, id: NodeId, peer_urls: &[String]) {
         if let Some(peer) = self.shared.peers().get(&id) {
-            *lock(&peer.urls) = UrlPicker {
-                all: peer_urls.to_vec(),
-                picked: 0,
-            };
+            *lock(&peer.urls) = peer_urls.to_vec();
             tracing::info!(
                 "local-member-id" = %self.shared.settings.id,
                 "updated-remote-peer-id" = %id,
@@ -271,10 +270,8 @@ impl TransportState {
         let (posts, queue) = mpsc::channel(PIPELINE_QUEUE_MAX);
         let peer = Arc::new(Peer {
             id,
-            urls: Mutex::new(UrlPicker {
-                all: urls.to_vec(),
-                picked: 0,
-            }),
+            urls: Mutex::new(urls.to_vec()),
+            url_health: self.dialer.urls.clone(),
             appends: OutboundStream::default(),
             messages: OutboundStream::default(),
             posts,
@@ -349,16 +346,10 @@ impl Peer {
 
     /// The URL for the next attempt.
     pub(super) fn url(&self) -> Option<String> {
-        let urls = lock(&self.urls);
-        urls.all.get(urls.picked).cloned()
-    }
-
-    /// Switches to the next URL after `url` failed.
-    pub(super) fn mark_url_failed(&self, url: &str) {
-        let mut urls = lock(&self.urls);
-        if urls.all.get(urls.picked).map(String::as_str) == Some(url) {
-            urls.picked = (urls.picked + 1) % urls.all.len();
-        }
+        self.url_health
+            .ordered(&lock(&self.urls))
+            .into_iter()
+            .next()
     }
 
     /// Runs a task until it completes or the peer is removed.

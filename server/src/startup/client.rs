@@ -1,17 +1,15 @@
 //! Client connections to a server with etcd's API.
 
 use std::future::Future;
-use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use dialer::{Attempt, ConnectError};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
-use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 use tonic::transport::{Channel, Endpoint};
@@ -88,10 +86,13 @@ impl DialTarget {
         let url = url("http").map_err(|error| error.to_string())?;
         let channel = Endpoint::from(url)
             .origin(origin.map_err(|error| error.to_string())?)
-            .connect_timeout(timeouts.connect)
             .http2_keep_alive_interval(timeouts.keepalive.max(KEEPALIVE_MIN))
             .keep_alive_timeout(timeouts.keepalive_timeout);
-        let connected = channel.connect_with_connector(self).await;
+        let connector = TargetConnector {
+            target: self,
+            timeout: timeouts.connect,
+        };
+        let connected = channel.connect_with_connector(connector).await;
         connected.map_err(|error| error_chain(&error))
     }
 }
@@ -128,28 +129,29 @@ pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
 
 type Stream = TokioIo<Either<Connection, TlsStream<Connection>>>;
 
-impl tower_service::Service<Uri> for DialTarget {
-    type Response = Stream;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
+struct TargetConnector {
+    target: DialTarget,
+    timeout: Duration,
+}
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+impl tower_service::Service<Uri> for TargetConnector {
+    type Response = Stream;
+    type Error = ConnectError;
+    type Future = Pin<Box<dyn Future<Output = Result<Stream, ConnectError>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ConnectError>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let (address, tls) = (self.address.clone(), self.tls.clone());
+        let (address, tls) = (self.target.address.clone(), self.target.tls.clone());
+        let attempt = Attempt::new(self.timeout);
         Box::pin(async move {
-            let stream = dial(address.target(), None).await?;
-            if let Connection::Left(stream) = &stream {
-                stream.set_nodelay(true)?;
-            }
-            let Some(tls) = tls else {
-                return Ok(TokioIo::new(Either::Left(stream)));
-            };
-            let name = ServerName::try_from(address.host().to_owned()).map_err(io::Error::other)?;
-            let stream = TlsConnector::from(tls).connect(name, stream).await?;
-            Ok(TokioIo::new(Either::Right(stream)))
+            let stream = dial(&attempt, address.target()).await?;
+            Ok(TokioIo::new(match tls {
+                Some(config) => Either::Right(attempt.tls(config, address.host(), stream).await?),
+                None => Either::Left(stream),
+            }))
         })
     }
 }

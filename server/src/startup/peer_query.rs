@@ -43,7 +43,7 @@ impl NetworkQuerier {
     }
 
     fn get(&self, url: &str, path: &str, timeout: Duration) -> Result<PeerReply, QueryError> {
-        let client = PeerClient::new(self.tls.clone(), None, timeout);
+        let client = PeerClient::new(self.tls.clone(), timeout);
         let result = self.runtime.block_on(client.get(url, path, timeout));
         let failed = |reason: String| query_error(format!("{url}{path}"), reason);
         let (head, body) = result.map_err(failed)?.into_parts();
@@ -100,8 +100,8 @@ impl ClusterQuerier for NetworkQuerier {
             let mut tries = 0;
             loop {
                 tries += 1;
-                match tokio::net::lookup_host((host, port)).await {
-                    Ok(addresses) => return Ok(addresses.collect()),
+                match dialer::lookup(host, port).await {
+                    Ok(addresses) => return Ok(addresses),
                     Err(error) if tries == RESOLVE_TRIES => return Err(error),
                     Err(error) => {
                         tracing::warn!(host, %error, "cannot resolve the name of a member yet");

@@ -128,7 +128,7 @@ impl LocalMember {
     }
 
     async fn get(&self, urls: &[String], route: &str, number: u64) -> PeerResponse {
-        for url in urls {
+        for url in &self.peer_client.ordered(urls) {
             let (cluster, body) = (self.identity.cluster, number.to_string().into());
             let response =
                 self.peer_client

@@ -268,7 +268,7 @@ async fn server_version(
         etcdserver: String,
     }
     let client = member.peer_client();
-    for url in &server.peer_urls {
+    for url in &client.ordered(&server.peer_urls) {
         match client.get(url, "/version", VERSION_TIMEOUT).await {
             Ok(response) => {
                 let header = response.headers().get(SERVER);

@@ -211,7 +211,7 @@ async fn fetch_peer_hashes(member: &LocalMember, revision: Revision) -> Vec<(Mem
     let request = Bytes::from(format!("{{\"revision\":{}}}", revision.0));
     let mut responses = Vec::new();
     for other in state.members.iter().filter(|other| other.id != own.member) {
-        for url in &other.peer_urls {
+        for url in &member.peer_client().ordered(&other.peer_urls) {
             let request = request.clone();
             let result = member
                 .peer_client()

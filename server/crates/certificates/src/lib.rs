@@ -2,7 +2,6 @@
 //! peers' certificates. The server uses this crate for client and peer connections, and the provisioner for its
 //! connections to client and peer URLs.
 
-mod connector;
 mod error_text;
 mod files;
 mod key_pair;
@@ -16,7 +15,6 @@ use std::sync::Arc;
 use rustls::ClientConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-pub use connector::{Connector, Stream};
 pub use error_text::describe_handshake_error;
 pub use files::{FileError, read_certificates, read_private_key};
 pub use key_pair::{KeyPairError, certified_key, load_key_pair};

@@ -3,7 +3,7 @@
 //! A rebuilt host boots from its old seed too, and `provision deploy` must be able to take it over. So the waits here do
 //! not lock the host, and end when another command installs a CA.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use super::cluster_seed::DEPLOY_HINT;
@@ -242,6 +242,5 @@ fn listen() -> Result<TcpListener, CommandError> {
 }
 
 fn is_listening(url: &HttpUrl) -> bool {
-    let mut addresses = url.authority().to_socket_addrs().into_iter().flatten();
-    addresses.any(|address| TcpStream::connect_timeout(&address, PEER_CONNECT_TIMEOUT).is_ok())
+    crate::net::connect(url, PEER_CONNECT_TIMEOUT).is_ok()
 }
