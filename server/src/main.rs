@@ -9,7 +9,7 @@ use std::time::Duration;
 use holdfast::commands;
 use holdfast::config::{Config, ConfigError, Invocation};
 use holdfast::console::{print, print_error};
-use holdfast::serve;
+use holdfast::serve::{self, Signals};
 use holdfast::tools::{self, Tool};
 
 /// mimalloc replaces glibc's allocator, which stalls for up to 0.2 s after a compaction frees a large part of the key
@@ -36,16 +36,19 @@ fn purge_free_memory() {
 
 /// Runs everything on a thread whose stack is large enough for deeply nested transactions in the log.
 fn main() -> ExitCode {
+    Signals::block();
     let main = thread::Builder::new().stack_size(state_machine::TXN_STACK_BYTES);
     match main.spawn(run).map(thread::JoinHandle::join) {
         Ok(Ok(code)) => code,
         // The panic message has already been printed, so only the exit code is left to set.
         Ok(Err(_)) => ExitCode::from(101),
-        Err(error) => {
-            print_error(&format!("holdfast: cannot start a thread: {error}"));
-            ExitCode::FAILURE
-        }
+        Err(error) => cannot_start_thread(&error),
     }
+}
+
+fn cannot_start_thread(error: &std::io::Error) -> ExitCode {
+    print_error(&format!("holdfast: cannot start a thread: {error}"));
+    ExitCode::FAILURE
 }
 
 /// The container image has links with these names. They must never start a server.
@@ -65,6 +68,7 @@ fn run() -> ExitCode {
     }
     if let Some((word, rest)) = tools::split_command(&arguments) {
         if let Some(tool) = Tool::from_name(word) {
+            Signals::unblock();
             return commands::run(tool, &rest);
         }
         if let Some(advice) = tools::advice_for(word).filter(|_| !is_called_as_client()) {
@@ -81,6 +85,10 @@ fn run() -> ExitCode {
     if arguments.first().is_some_and(|word| word == "serve") {
         arguments.remove(0);
     }
+    let signals = match Signals::handle() {
+        Ok(signals) => signals,
+        Err(error) => return cannot_start_thread(&error),
+    };
     let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();
     match Config::from_process(&arguments, &environment) {
         Ok(Invocation::Serve(config)) => {
@@ -88,7 +96,7 @@ fn run() -> ExitCode {
             let _ = thread::Builder::new()
                 .name("purge".to_owned())
                 .spawn(purge_free_memory);
-            serve::run(*config)
+            serve::run(*config, &signals)
         }
         Ok(Invocation::Print(text)) => print(&format!("{text}\n")),
         Err(refusal) => {

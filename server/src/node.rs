@@ -132,6 +132,10 @@ impl Node {
         let (compaction_steps, steps) = sync_channel(1);
         let (scan_results, compaction_results) = channel();
         let (failure, failures) = unbounded_channel();
+        let starter = ThreadStarter {
+            failures: failure.clone(),
+            apply: apply.clone(),
+        };
         let started = u64::try_from(clock::since_unix_epoch().as_millis()).unwrap_or_default();
         let limits = limits(config);
         let requests = Arc::new(RequestTracker::new(
@@ -288,25 +292,25 @@ impl Node {
             raft_threads(driver, runtime).map_err(cannot_start_thread)?;
         let writer = LogWriter::new(Journal::new(log, kept_files(config, disk)), metrics.clone());
         let threads = vec![
-            spawn("raft", &failure, move || Ok(raft_thread.run(writer)?))?,
-            spawn("raft-standby", &failure, move || {
+            starter.spawn("raft", move || Ok(raft_thread.run(writer)?))?,
+            starter.spawn("raft-standby", move || {
                 standby_thread.run();
                 Ok(())
             })?,
-            spawn("apply", &failure, move || Ok(apply_thread.run()?))?,
-            spawn("commit", &failure, move || {
+            starter.spawn("apply", move || Ok(apply_thread.run()?))?,
+            starter.spawn("commit", move || {
                 commit_thread.run();
                 Ok(())
             })?,
-            spawn("compaction", &failure, move || {
+            starter.spawn("compaction", move || {
                 compaction_thread.run();
                 Ok(())
             })?,
-            spawn("checkpoint", &failure, move || {
+            starter.spawn("checkpoint", move || {
                 checkpoint_thread.run();
                 Ok(())
             })?,
-            spawn("watch", &failure, {
+            starter.spawn("watch", {
                 let watches = watches.clone();
                 move || {
                     watches.run();
@@ -499,30 +503,42 @@ fn kept_files(config: &Config, disk: &Arc<dyn Disk>) -> RetentionOptions {
     }
 }
 
-/// Starts a thread. If the thread fails or panics, the failure is sent to `failures`.
-fn spawn(
-    name: &'static str,
-    failures: &UnboundedSender<NodeFailure>,
-    work: impl FnOnce() -> Result<(), NodeFailure> + Send + 'static,
-) -> Result<JoinHandle<()>, StartError> {
-    let failures = failures.clone();
-    let run = move || {
-        // The thread's state is not used again after a panic, so `AssertUnwindSafe` is correct.
-        let result = std::panic::catch_unwind(AssertUnwindSafe(work));
-        let failure = match result {
-            Ok(Ok(())) => return,
-            Ok(Err(failure)) => failure,
-            Err(_) => NodeFailure::Panic { thread: name },
+/// Starts the threads of a member.
+struct ThreadStarter {
+    failures: UnboundedSender<NodeFailure>,
+    apply: Sender<ApplyInput>,
+}
+
+impl ThreadStarter {
+    /// If the thread fails or panics, that is reported, and `apply_thread` is stopped. Its callers would otherwise wait for
+    /// a commit that never ends.
+    fn spawn(
+        &self,
+        name: &'static str,
+        work: impl FnOnce() -> Result<(), NodeFailure> + Send + 'static,
+    ) -> Result<JoinHandle<()>, StartError> {
+        let (failures, apply) = (self.failures.clone(), self.apply.clone());
+        let run = move || {
+            // The thread's state is not used again after a panic, so `AssertUnwindSafe` is correct.
+            let result = std::panic::catch_unwind(AssertUnwindSafe(work));
+            let failure = match result {
+                Ok(Ok(())) => return,
+                Ok(Err(failure)) => failure,
+                Err(_) => NodeFailure::Panic { thread: name },
+            };
+            // The shutdown may wait for the same disk, so the cause is logged first.
+            tracing::error!(thread = name, error = %failure, "a thread has failed; stopping");
+            // A receiver is gone only if it has stopped, so send errors can be ignored.
+            let _ = failures.send(failure);
+            let _ = apply.send(ApplyInput::Stop);
         };
-        // The receiver is dropped only when the member has stopped, so a send error can be ignored.
-        let _ = failures.send(failure);
-    };
-    std::thread::Builder::new()
-        .name(name.to_owned())
-        // A large stack is cheap, because only the pages that are touched use memory.
-        .stack_size(state_machine::TXN_STACK_BYTES)
-        .spawn(run)
-        .map_err(cannot_start_thread)
+        std::thread::Builder::new()
+            .name(name.to_owned())
+            // A large stack is cheap, because only the pages that are touched use memory.
+            .stack_size(state_machine::TXN_STACK_BYTES)
+            .spawn(run)
+            .map_err(cannot_start_thread)
+    }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]

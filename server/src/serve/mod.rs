@@ -14,7 +14,7 @@ use storage::disk::real::RealDisk;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use self::listeners::{Listeners, listen_and_publish, listen_to_peers};
-use self::signals::{Signals, ignore_sighup};
+pub use self::signals::Signals;
 use crate::config::{Config, Notice};
 use crate::handle::local_member::LocalMember;
 use crate::http::ConnectionBudget;
@@ -37,8 +37,10 @@ pub const EXIT_STORAGE: u8 = 3;
 const START_EXTENSION: Duration = Duration::from_secs(30);
 /// How long a member keeps running after its removal; etcd's value.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// The interval of the warning that a shutdown waits for the disk.
+/// The interval of the warning that a shutdown waits for the disk. After a failure, it waits only this long.
 const SLOW_STOP: Duration = Duration::from_secs(10);
+/// How long the exit waits for the blocking tasks of each runtime. They hold no data, and may wait for a failed disk.
+const BLOCKING_TASKS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why the server stopped.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +83,9 @@ impl ServeError {
 }
 
 /// Runs a member until SIGTERM or SIGINT, or until it fails.
-pub fn run(mut config: Config) -> ExitCode {
+///
+/// The calling thread opens the log, so its stack must have [`state_machine::TXN_STACK_BYTES`].
+pub fn run(mut config: Config, signals: &Signals) -> ExitCode {
     let unknown_keys = Notice::unknown_keys(&config.notes);
     let _log = match logging::start(config.log_level, config.log_format, &config.log_outputs) {
         Ok(guard) => guard,
@@ -101,7 +105,7 @@ pub fn run(mut config: Config) -> ExitCode {
         Some(_) => {}
         None => tracing::info!("failed to detect default host"),
     }
-    match serve_on_runtimes(config) {
+    match serve_on_runtimes(config, signals) {
         Ok(()) => ExitCode::SUCCESS,
         Err(ServeError::Removed(removed)) => {
             tracing::warn!("{removed}");
@@ -128,7 +132,7 @@ struct ClientRuntimes {
     calls: Handle,
 }
 
-fn serve_on_runtimes(config: Config) -> Result<(), ServeError> {
+fn serve_on_runtimes(config: Config, signals: &Signals) -> Result<(), ServeError> {
     let control = runtime("control")?;
     let listeners = runtime("listeners")?;
     let calls = runtime("calls")?;
@@ -136,7 +140,11 @@ fn serve_on_runtimes(config: Config) -> Result<(), ServeError> {
         listeners: listeners.handle().clone(),
         calls: calls.handle().clone(),
     };
-    control.block_on(serve(config, &runtimes))
+    let result = control.block_on(serve(config, &runtimes, signals));
+    for runtime in [calls, listeners, control] {
+        runtime.shutdown_timeout(BLOCKING_TASKS_TIMEOUT);
+    }
+    result
 }
 
 fn runtime(name: &str) -> Result<Runtime, ServeError> {
@@ -147,8 +155,11 @@ fn runtime(name: &str) -> Result<Runtime, ServeError> {
     runtime.map_err(ServeError::system("start the runtime"))
 }
 
-async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeError> {
-    ignore_sighup()?;
+async fn serve(
+    config: Config,
+    runtimes: &ClientRuntimes,
+    signals: &Signals,
+) -> Result<(), ServeError> {
     let notify =
         ServiceNotify::from_env().map_err(ServeError::system("reach the service manager"))?;
     settings_log::log(&config);
@@ -158,13 +169,7 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
     notify.extend_timeout(START_EXTENSION);
     let metrics = Arc::new(Metrics::with_detail(config.metrics));
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let (node, config) = tokio::task::spawn_blocking({
-        let metrics = metrics.clone();
-        move || (Node::start(&config, &disk, metrics), config)
-    })
-    .await
-    .expect("opening does not panic");
-    let mut node = node?;
+    let mut node = tokio::task::block_in_place(|| Node::start(&config, &disk, metrics.clone()))?;
     let identity = node.member().identity();
     metrics.server.set_member_id(identity.member.0);
     report_features(&config, &metrics);
@@ -181,7 +186,7 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
 
     // 2. Serve and report readiness, until a signal or a failure. Before this point, a signal terminates the process
     // immediately.
-    let mut signals = Signals::install()?;
+    let stop_signal = signals.stop_gracefully();
     let (mut client_listeners, mut peer_listeners) = (Listeners::new(), Listeners::new());
     let member = node.member().clone();
     let result = {
@@ -203,7 +208,7 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
         tokio::select! {
             result = serving => result,
             failure = node.failure() => Err(handle_failure(failure).await),
-            signal = signals.next() => {
+            signal = stop_signal => {
                 tracing::info!(signal, "received a signal; stopping");
                 member.transfer_leadership_on_shutdown().await;
                 Ok(())
@@ -228,6 +233,8 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
     let stopped = loop {
         match tokio::time::timeout(SLOW_STOP, &mut stopping).await {
             Ok(stopped) => break stopped.expect("stopping does not panic"),
+            // Exiting is as safe as a crash.
+            Err(_) if result.is_err() => return result,
             Err(_) => tracing::warn!("still stopping: waiting for the disk to complete its writes"),
         }
     };

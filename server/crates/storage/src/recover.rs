@@ -86,9 +86,6 @@ fn walk_page(
     reachable: &mut ReachablePages,
     depth: usize,
 ) -> Result<(), StorageError> {
-    if depth > DEPTH_MAX {
-        return Err(state.too_deep_error());
-    }
     let extent = state.page_extent(number)?;
     for page in 0..extent.length as u64 / u64::from(state.meta.page_size) {
         if !reachable.insert(number.0 + page) {
@@ -117,6 +114,9 @@ fn walk_node(
     reachable: &mut ReachablePages,
     depth: usize,
 ) -> Result<(), StorageError> {
+    if depth > DEPTH_MAX {
+        return Err(state.too_deep_error());
+    }
     let node = state.node(extent)?;
     for index in 0..node.count() {
         match node.kind() {
