@@ -25,6 +25,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::config::{LogFormat, LogLevel, LogOutput};
 use crate::sys::clock;
 use crate::telemetry::log_queue::LogQueue;
+use crate::telemetry::warning_limit::WarningLimit;
 
 /// The crates whose debug lines are logged. Debug lines of libraries would flood the log.
 const OWN_CRATES: [&str; 5] = ["holdfast", "consensus", "state_machine", "mvcc", "storage"];
@@ -69,6 +70,7 @@ pub(crate) fn start(
         let queue = LogQueue::start(target).map_err(LogError::Thread)?;
         guard.0.push(queue.clone());
         let lines = LineLayer {
+            limit: WarningLimit::default(),
             format,
             to_journal,
             queue,
@@ -136,6 +138,7 @@ fn targets(level: LogLevel) -> Targets {
 
 /// Queues each event as a line.
 struct LineLayer {
+    limit: WarningLimit,
     format: LogFormat,
     to_journal: bool,
     queue: Arc<LogQueue>,
@@ -143,20 +146,28 @@ struct LineLayer {
 
 impl<S: Subscriber> Layer<S> for LineLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        self.queue.push(self.line(event, clock::since_unix_epoch()));
+        if let Some(suppressed) = self.limit.admit(event.metadata(), clock::monotonic()) {
+            self.queue
+                .push(self.line(event, suppressed, clock::since_unix_epoch()));
+        }
     }
 }
 
 impl LineLayer {
-    fn line(&self, event: &Event<'_>, now: Duration) -> String {
+    fn line(&self, event: &Event<'_>, suppressed: u64, now: Duration) -> String {
         let mut line = String::with_capacity(256);
         let level = *event.metadata().level();
         if self.to_journal {
             line.push_str(priority(level));
         }
         let written = match self.format {
-            LogFormat::Json => write_json(&mut line, event, now),
-            LogFormat::Text => write_text(&mut line, event, (!self.to_journal).then_some(now)),
+            LogFormat::Json => write_json(&mut line, event, suppressed, now),
+            LogFormat::Text => write_text(
+                &mut line,
+                event,
+                suppressed,
+                (!self.to_journal).then_some(now),
+            ),
         };
         written.expect("writing to a String succeeds");
         line.push('\n');
@@ -185,9 +196,9 @@ fn level_name(level: Level) -> &'static str {
 }
 
 /// Writes an event as `{"level":"info","ts":"…","caller":"file.rs:1","msg":"…",fields}`, with the keys in this order.
-fn write_json(line: &mut String, event: &Event<'_>, now: Duration) -> fmt::Result {
+fn write_json(line: &mut String, event: &Event<'_>, suppressed: u64, now: Duration) -> fmt::Result {
     let metadata = event.metadata();
-    let parts = EventFields::of(event, as_json);
+    let parts = EventFields::of(event, suppressed, as_json);
     let level = level_name(*metadata.level());
     write!(line, "{{\"level\":\"{level}\",\"ts\":\"")?;
     write_time(line, now)?;
@@ -205,8 +216,13 @@ fn write_json(line: &mut String, event: &Event<'_>, now: Duration) -> fmt::Resul
 }
 
 /// Writes an event as `2026-01-01T00:00:00.000000Z info msg key=value`. The time is omitted if `now` is `None`.
-fn write_text(line: &mut String, event: &Event<'_>, now: Option<Duration>) -> fmt::Result {
-    let parts = EventFields::of(event, as_text);
+fn write_text(
+    line: &mut String,
+    event: &Event<'_>,
+    suppressed: u64,
+    now: Option<Duration>,
+) -> fmt::Result {
+    let parts = EventFields::of(event, suppressed, as_text);
     if let Some(now) = now {
         write_time(line, now)?;
         write!(line, " {:5} ", level_name(*event.metadata().level()))?;
@@ -239,13 +255,22 @@ struct EventFields {
 }
 
 impl EventFields {
-    fn of(event: &Event<'_>, format_value: fn(&FieldValue<'_>) -> String) -> EventFields {
+    fn of(
+        event: &Event<'_>,
+        suppressed: u64,
+        format_value: fn(&FieldValue<'_>) -> String,
+    ) -> EventFields {
         let mut parts = EventFields {
             message: String::new(),
             fields: Vec::new(),
             format_value,
         };
         event.record(&mut parts);
+        if suppressed > 0 {
+            parts
+                .fields
+                .push(("suppressed".into(), suppressed.to_string()));
+        }
         parts
     }
 
@@ -415,6 +440,7 @@ mod tests {
         let memory = SharedBuffer::default();
         let queue = LogQueue::start(memory.clone()).expect("a thread");
         let lines = LineLayer {
+            limit: WarningLimit::default(),
             format,
             to_journal,
             queue: queue.clone(),

@@ -7,3 +7,4 @@ pub(crate) mod request_format;
 pub(crate) mod slow_request;
 pub(crate) mod trace;
 pub(crate) mod usage;
+mod warning_limit;
