@@ -469,3 +469,30 @@ async fn an_observer_sees_every_leader() {
         assert_eq!(next().await, ("two".to_owned(), 5), "{product:?}");
     }
 }
+
+/// [EL-1] etcd would keep the second candidate waiting, and then elect it together with the third.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn campaign_fails_as_soon_as_its_key_is_gone() {
+    let member = PRODUCTION.start(Product::Holdfast).await;
+    let client = member.client();
+    for lease in [1, 2, 3] {
+        grant(&client, lease).await;
+    }
+    let begin = |lease: i64| {
+        let client = member.client();
+        tokio::spawn(async move { campaign(&client, lease, "value").await })
+    };
+    campaign(&client, 1, "value").await.expect("elected");
+    let second = begin(2);
+    wait_for_key(&client, "e/2").await;
+    let third = begin(3);
+    wait_for_key(&client, "e/3").await;
+    client.revoke_lease(2).await.expect("revoked");
+    assert_unknown(
+        second.await.expect("no panic"),
+        "election: session is expired",
+    );
+    assert!(!third.is_finished());
+    client.revoke_lease(1).await.expect("revoked");
+    third.await.expect("no panic").expect("elected");
+}

@@ -53,9 +53,10 @@ impl election_server::Election for ElectionService {
         if queued.existing.as_ref().is_some_and(other_value) {
             proclaim(&call, &leader, request.value.clone()).await?;
         }
-        call.wait_for_turn(&request.name, queued.revision).await?;
         let header = queued.header;
-        queued.keep();
+        if call.wait_for_turn(&request.name, queued).await?.is_none() {
+            return Err(Status::unknown("election: session is expired"));
+        }
         let leader = Some(leader);
         Ok(Response::new(CampaignResponse { header, leader }))
     }

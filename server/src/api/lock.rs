@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::etcdserverpb::RangeRequest;
 use proto::v3lockpb::lock_server;
 use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status, async_trait};
@@ -34,24 +33,12 @@ impl lock_server::Lock for LockService {
             queued.keep();
             return Ok(Response::new(LockResponse { header, key }));
         }
-        call.wait_for_turn(&request.name, queued.revision).await?;
-        let now = call.range(RangeRequest {
-            key: key.clone(),
-            ..Default::default()
-        });
-        let now = now.await?;
-        let created = now.kvs.first().map(|pair| pair.create_revision);
-        let is_ours = created == Some(queued.revision);
-        // Never delete the key from here on. Either this call holds the lock, or its key is gone and any key with the
-        // same name belongs to a later call.
-        queued.keep();
-        if is_ours {
-            Ok(Response::new(LockResponse {
-                header: now.header,
+        match call.wait_for_turn(&request.name, queued).await? {
+            Some(own) => Ok(Response::new(LockResponse {
+                header: own.header,
                 key,
-            }))
-        } else {
-            Err(Status::unknown("mutex: session is expired"))
+            })),
+            None => Err(Status::unknown("mutex: session is expired")),
         }
     }
 
