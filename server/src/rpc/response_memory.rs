@@ -1,7 +1,7 @@
 //! Limits the memory for responses that are being sent. The response to a range request may be as large as the
 //! database, and stays in memory until the client has read it, which may take a long time. Responses beyond the limit
 //! wait for memory, in order and for a limited time. While responses wait, clients that read too slowly are
-//! disconnected.
+//! disconnected. Small responses have a reserve with a queue of its own.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,6 +24,10 @@ pub(crate) const UNCOUNTED_BYTES_MAX: u64 = COUNTED_FROM_BYTES - 1;
 const MEMORY_DIVISOR: u64 = 4;
 /// A response whose size the server chooses uses at most the free memory divided by this.
 const SPARE_DIVISOR: u64 = 4;
+/// The reserve for small responses is the limit divided by this.
+const RESERVE_DIVISOR: u32 = 8;
+/// A small response takes at most half of the reserve, and at most this much. That covers any single value.
+const SMALL_BYTES_MAX: u64 = 2 << 20;
 const UNIT_BYTES: u64 = 1 << 10;
 /// The largest message that clients in Go accept, and that etcd sends.
 const RESPONSE_BYTES_MAX: u64 = i32::MAX as u64;
@@ -45,10 +49,46 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 /// The memory for all responses.
 #[derive(Debug)]
 pub(crate) struct ResponseMemory {
+    shared: Pool,
+    reserve: Pool,
+    in_flight: Arc<InFlightResponses>,
+}
+
+/// A part of the memory. Its first waiter collects all that becomes free.
+#[derive(Debug)]
+struct Pool {
     free: Arc<Semaphore>,
     units: u32,
-    in_flight: Arc<InFlightResponses>,
     waiters: Mutex<Waiters>,
+}
+
+impl Pool {
+    fn new(units: u32) -> Pool {
+        Pool {
+            free: Arc::new(Semaphore::new(units as usize)),
+            units,
+            waiters: Mutex::default(),
+        }
+    }
+
+    fn try_take(&self, units: u32) -> Option<OwnedSemaphorePermit> {
+        self.free.clone().try_acquire_many_owned(units).ok()
+    }
+
+    /// Adds a waiter, unless the queue is stalled.
+    fn enqueue(&self) -> Option<Waiter<'_>> {
+        let mut waiters = self.waiters();
+        let since = waiters.last_progress.get_or_insert_with(time::Instant::now);
+        if since.elapsed() >= STALL_MAX {
+            return None;
+        }
+        waiters.count += 1;
+        Some(Waiter(self))
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, Waiters> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The responses that wait for memory.
@@ -60,7 +100,7 @@ struct Waiters {
 }
 
 /// A guard that is counted in [`Waiters`] until the guard is dropped.
-struct Waiter<'a>(&'a ResponseMemory);
+struct Waiter<'a>(&'a Pool);
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
@@ -137,18 +177,18 @@ impl ResponseMemory {
     /// Creates a limit of `bytes` for all responses together.
     pub(crate) fn new(bytes: u64) -> ResponseMemory {
         let units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).max(1);
+        let reserved = units / RESERVE_DIVISOR;
         ResponseMemory {
-            free: Arc::new(Semaphore::new(units as usize)),
-            units,
+            shared: Pool::new(units - reserved),
+            reserve: Pool::new(reserved),
             in_flight: Arc::default(),
-            waiters: Mutex::default(),
         }
     }
 
     /// The size to aim for when the server can choose the size of a response. It depends on how much memory is free
     /// now.
     pub(crate) fn spare_bytes(&self) -> u64 {
-        let free = self.free.available_permits() as u64 * UNIT_BYTES;
+        let free = self.shared.free.available_permits() as u64 * UNIT_BYTES;
         (free / SPARE_DIVISOR).max(UNCOUNTED_BYTES_MAX)
     }
 
@@ -163,7 +203,10 @@ impl ResponseMemory {
         let Some(units) = self.units(bytes)? else {
             return Ok(Some(MemoryPermit::default()));
         };
-        let taken = self.free.clone().try_acquire_many_owned(units).ok();
+        let taken = self
+            .shared
+            .try_take(units)
+            .or_else(|| self.pool_for(units).try_take(units));
         Ok(taken.map(|permit| self.wrap_permit(permit)))
     }
 
@@ -177,16 +220,19 @@ impl ResponseMemory {
             return Ok(permit);
         }
         let units = self.units(bytes)?.expect("a small response never waits");
-        let limit = u64::from(self.units) * UNIT_BYTES;
+        let limit = u64::from(self.shared.units + self.reserve.units) * UNIT_BYTES;
         let refusal = ResponseMemoryError::Exhausted { bytes, limit };
-        let _waiter = self.enqueue().ok_or(refusal)?;
+        let pool = self.pool_for(units);
+        let is_small = std::ptr::eq(pool, &self.reserve);
+        let _waiter = pool.enqueue().ok_or(refusal)?;
         let permit = tokio::select! {
             biased;
-            permit = self.free.clone().acquire_many_owned(units) => permit,
+            permit = self.shared.free.clone().acquire_many_owned(units) => permit,
+            permit = self.reserve.free.clone().acquire_many_owned(units), if is_small => permit,
             () = time::sleep(WAIT_MAX) => return Err(refusal),
             never = self.evict_slow_clients() => match never {},
         };
-        self.waiters().last_progress = Some(time::Instant::now());
+        pool.waiters().last_progress = Some(time::Instant::now());
         Ok(self.wrap_permit(permit.expect("the semaphore is never closed")))
     }
 
@@ -207,19 +253,15 @@ impl ResponseMemory {
         }
     }
 
-    /// Adds a waiter, unless the queue is stalled.
-    fn enqueue(&self) -> Option<Waiter<'_>> {
-        let mut waiters = self.waiters();
-        let since = waiters.last_progress.get_or_insert_with(time::Instant::now);
-        if since.elapsed() >= STALL_MAX {
-            return None;
+    /// The pool in whose queue a response waits.
+    fn pool_for(&self, units: u32) -> &Pool {
+        let is_small =
+            units <= self.reserve.units / 2 && u64::from(units) * UNIT_BYTES <= SMALL_BYTES_MAX;
+        if is_small {
+            &self.reserve
+        } else {
+            &self.shared
         }
-        waiters.count += 1;
-        Some(Waiter(self))
-    }
-
-    fn waiters(&self) -> MutexGuard<'_, Waiters> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn wrap_permit(&self, permit: OwnedSemaphorePermit) -> MemoryPermit {
@@ -241,7 +283,7 @@ impl ResponseMemory {
             0..COUNTED_FROM_BYTES => Ok(None),
             COUNTED_FROM_BYTES..=RESPONSE_BYTES_MAX => {
                 let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("at most 31 bits");
-                Ok(Some(units.min(self.units)))
+                Ok(Some(units.min(self.shared.units)))
             }
             _ => Err(ResponseMemoryError::TooLarge { bytes }),
         }
@@ -334,7 +376,7 @@ mod tests {
 
     #[tokio::test]
     async fn permits_reserve_and_release_memory() {
-        let memory = ResponseMemory::new(3 * MIB);
+        let memory = ResponseMemory::new(4 * MIB);
         let first = memory.acquire(2 * MIB).await.expect("free");
         assert!(memory.try_acquire(2 * MIB).expect("valid").is_none());
         let small = memory.try_acquire(COUNTED_FROM_BYTES - 1).expect("small");
@@ -384,6 +426,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn small_response_does_not_wait_behind_a_large_one() {
+        let memory = ResponseMemory::new(32 * MIB);
+        let _unread = memory.acquire(20 * MIB).await.expect("free");
+        let small = async {
+            time::sleep(2 * STALL_MAX).await;
+            memory.try_acquire(MIB)
+        };
+        let (large, small) = tokio::join!(memory.acquire(20 * MIB), small);
+        assert!(large.is_err());
+        assert!(small.expect("valid").is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn wait_for_memory_times_out() {
         let memory = ResponseMemory::new(MIB);
         let held = memory.acquire(MIB).await.expect("free");
@@ -402,7 +457,7 @@ mod tests {
         };
         let (taken, ()) = tokio::join!(memory.acquire_with_retry(MIB), release);
         assert!(taken.expect("it waits").is_reserved());
-        assert!(memory.waiters().last_progress.is_none());
+        assert!(memory.shared.waiters().last_progress.is_none());
     }
 
     #[tokio::test(start_paused = true)]
