@@ -370,7 +370,7 @@ impl Node {
     pub(crate) async fn failure(&mut self) -> NodeFailure {
         match self.failures.recv().await {
             Some(failure) => {
-                self.is_damaged |= failure.is_of_data();
+                self.is_damaged |= failure.needs_full_check();
                 failure
             }
             None => std::future::pending().await,
@@ -407,7 +407,7 @@ impl Node {
         }
         member.requests.stop();
         let failure = failures.try_recv().ok();
-        if is_damaged || failure.as_ref().is_some_and(NodeFailure::is_of_data) {
+        if is_damaged || failure.as_ref().is_some_and(NodeFailure::needs_full_check) {
             // The next start then reads the whole database, and refuses it if it is damaged.
             checkpoint_file.discard();
         }

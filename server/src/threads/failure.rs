@@ -31,6 +31,18 @@ pub(crate) enum NodeFailure {
 }
 
 impl NodeFailure {
+    /// Whether the next start should read the whole database. That would accept a changed key, which only the index
+    /// checkpoint reveals.
+    pub(crate) fn needs_full_check(&self) -> bool {
+        let is_changed_key = matches!(
+            self,
+            NodeFailure::State(state_machine::StateMachineError::Mvcc(
+                mvcc::MvccError::ChangedKey { .. }
+            ))
+        );
+        self.is_of_data() && !is_changed_key
+    }
+
     /// Whether the disk has failed, or its data is invalid.
     pub(crate) fn is_of_data(&self) -> bool {
         matches!(

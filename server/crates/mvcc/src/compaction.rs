@@ -14,13 +14,16 @@
 //! Each step reads the newest committed state and starts after the last record of the previous step. As a result, the
 //! compaction keeps no old state of the file alive, and does not revisit records whose deletion is not committed yet.
 
-use std::sync::Arc;
+use std::ops::ControlFlow;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use crate::error::{MvccError, RevisionError};
 use crate::hash::{Digest, HASHES_MAX, KeyHash};
 use crate::history::{KeyChange, record_survives};
+use crate::key_index::Direction;
+use crate::range::KeyRange;
 use crate::record::KeyValue;
 use crate::revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, encode_mark};
 use crate::state::{KEY_BUCKET, StoreState, decode_record_key};
@@ -56,7 +59,11 @@ struct CompactionJob {
     /// because it was scheduled before the previous compaction had finished.
     hash_after: Option<Option<Revision>>,
     progress: CompactionPhase,
+    live: LivePositions,
 }
+
+/// The sorted positions of the values that exist at the compaction's revision. The first step that reads collects them.
+type LivePositions = Arc<OnceLock<Vec<ChangePosition>>>;
 
 #[derive(Debug, Clone)]
 enum CompactionPhase {
@@ -71,6 +78,7 @@ enum CompactionPhase {
 /// A compaction step that reads records.
 pub struct CompactionStep {
     state: Box<StoreState>,
+    live: LivePositions,
     at: Revision,
     from: ChangePosition,
     digest: Option<Digest>,
@@ -131,6 +139,7 @@ impl Store {
             batch: self.batches.current,
             hash_after: self.compaction.is_idle().then_some(before),
             progress: CompactionPhase::Index(Vec::new()),
+            live: LivePositions::default(),
         };
         self.put_mark(SCHEDULED_MARK, at);
         self.state.compacted = Some(at);
@@ -203,6 +212,7 @@ impl Store {
                 job.progress = CompactionPhase::Reading;
                 Some(CompactionStep {
                     state: Box::new(self.state.view()),
+                    live: job.live.clone(),
                     at: job.at,
                     from,
                     digest,
@@ -285,6 +295,7 @@ impl Compaction {
                 batch: 0,
                 hash_after: None,
                 progress: CompactionPhase::Index(Vec::new()),
+                live: LivePositions::default(),
             });
         Compaction {
             running,
@@ -337,7 +348,9 @@ impl CompactionStep {
             at,
             from,
             mut digest,
+            live,
         } = self;
+        let live = live.get_or_init(|| live_positions(&state, at));
         let mut deletions = Vec::new();
         let mut next = None;
         let mut bytes = 0;
@@ -366,6 +379,10 @@ impl CompactionStep {
                 digest.add(key, &record, |any_survives| Ok(survives || !any_survives))?;
             }
             if !survives {
+                // The index does not know a changed key, so its record would look obsolete.
+                if live.binary_search(&position).is_ok() {
+                    return Err(MvccError::ChangedKey { position });
+                }
                 // Copy the key, so that the deletion does not keep the old state of the file alive.
                 deletions.push(Bytes::copy_from_slice(&stored_key));
             }
@@ -376,6 +393,18 @@ impl CompactionStep {
             digest,
         })
     }
+}
+
+fn live_positions(state: &StoreState, at: Revision) -> Vec<ChangePosition> {
+    let mut positions = Vec::new();
+    state
+        .index
+        .walk(&KeyRange::All, at, Direction::Ascending, |_, position| {
+            positions.push(position);
+            ControlFlow::Continue(())
+        });
+    positions.sort_unstable();
+    positions
 }
 
 fn record_hash(hashes: &mut Arc<Vec<KeyHash>>, hash: KeyHash) {

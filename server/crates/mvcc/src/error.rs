@@ -50,6 +50,15 @@ pub enum MvccError {
         /// What is wrong with the record.
         source: MalformedRecord,
     },
+    /// A record's key is not the one that the index has for it.
+    #[error(
+        "the key in the record at revision {position} has changed on disk; \
+         restore this member from a backup or replace it"
+    )]
+    ChangedKey {
+        /// Position of the record in the history.
+        position: ChangePosition,
+    },
     /// The index refers to a record that does not exist.
     #[error(
         "the record at revision {position} is missing; \

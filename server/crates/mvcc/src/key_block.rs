@@ -241,6 +241,10 @@ impl KeyParts<'_> {
     /// Replaces the content of `buffer` with the key.
     pub(crate) fn copy_to(self, buffer: &mut Vec<u8>) {
         buffer.clear();
+        self.append_to(buffer);
+    }
+
+    pub(crate) fn append_to(self, buffer: &mut Vec<u8>) {
         buffer.extend_from_slice(self.keys.prefix());
         buffer.extend_from_slice(self.keys.suffix(self.position));
     }

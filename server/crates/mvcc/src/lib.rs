@@ -5,6 +5,7 @@
 //! compaction.
 
 mod error;
+mod located;
 mod range;
 mod record;
 mod revision;

@@ -219,11 +219,12 @@ impl<'a> RecordFields<'a> {
     }
 
     /// Checks that a record can be decoded. Records from a correct writer take a fast path of a few instructions.
+    /// Returns its key.
     #[inline]
-    pub(crate) fn check(record: &[u8]) -> Result<(), MalformedRecord> {
+    pub(crate) fn check(record: &[u8]) -> Result<&[u8], MalformedRecord> {
         match Cursor(record).skip_common_layout() {
-            Some(()) => Ok(()),
-            None => RecordFields::decode(record).map(drop),
+            Some(key) => Ok(key),
+            None => RecordFields::decode(record).map(|fields| fields.key),
         }
     }
 
@@ -347,8 +348,8 @@ impl<'a> Cursor<'a> {
     /// Skips a whole record that has a key, three varints, a value and an optional lease. Returns `None` if the record
     /// has any other layout.
     #[inline]
-    fn skip_common_layout(&mut self) -> Option<()> {
-        self.expect_tag(KEY)?.length_delimited().ok()?;
+    fn skip_common_layout(&mut self) -> Option<&'a [u8]> {
+        let key = self.expect_tag(KEY)?.length_delimited().ok()?;
         for tag in [CREATE_REVISION, MOD_REVISION, VERSION] {
             self.expect_tag(tag)?.skip_varint()?;
         }
@@ -356,7 +357,7 @@ impl<'a> Cursor<'a> {
         if !self.0.is_empty() {
             self.expect_tag(LEASE)?.varint().ok()?;
         }
-        self.0.is_empty().then_some(())
+        self.0.is_empty().then_some(key)
     }
 
     #[inline]
@@ -545,7 +546,7 @@ mod tests {
             prop_assert_eq!(&read, &written);
             prop_assert_eq!(read.key(), &key[..]);
             prop_assert_eq!(read.value(), &value[..]);
-            prop_assert_eq!(RecordFields::check(written.record()), Ok(()));
+            prop_assert_eq!(RecordFields::check(written.record()), Ok(written.key()));
             let blank = read.without_value();
             prop_assert_eq!(&KeyValue::decode(blank.record().clone()).unwrap(), &blank);
             prop_assert!(blank.value().is_empty() && blank.lease == read.lease);

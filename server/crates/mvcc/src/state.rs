@@ -10,6 +10,7 @@ use storage::{Bucket, Committed, ValueRef};
 use crate::error::{MvccError, ReadError, RevisionError};
 use crate::hash::KeyHash;
 use crate::key_index::Direction;
+use crate::located::{LocatedKey, LocatedKeys};
 use crate::range::{
     KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters,
     SortBy,
@@ -87,8 +88,14 @@ impl StoreState {
     ) -> Result<Option<KeyValue>, MvccError> {
         self.index
             .get(key, revision)
-            .map(|position| self.pair(position))
+            .map(|position| self.checked_pair(LocatedKey { key, position }))
             .transpose()
+    }
+
+    fn checked_pair(&self, located: LocatedKey<'_>) -> Result<KeyValue, MvccError> {
+        let pair = self.pair(located.position)?;
+        located.check(pair.key())?;
+        Ok(pair)
     }
 
     /// The pair whose record is at `position`, which must come from the index.
@@ -159,8 +166,8 @@ impl StoreState {
         let mut positions = self.positions(&query.keys, at, direction, as_usize(count));
         positions.retain(|position| matches_mod_revision(&query.filters, *position));
         let mut pairs = Vec::new();
-        for position in positions {
-            let pair = self.pair(position)?;
+        for located in positions.iter() {
+            let pair = self.checked_pair(located)?;
             if !query.filters.matches(&pair) {
                 continue;
             }
@@ -213,13 +220,13 @@ impl StoreState {
         at: Revision,
         direction: Direction,
         limit_keys: usize,
-    ) -> Vec<ChangePosition> {
+    ) -> LocatedKeys {
+        let mut positions = LocatedKeys::default();
         if limit_keys == 0 {
-            return Vec::new();
+            return positions;
         }
-        let mut positions = Vec::with_capacity(limit_keys);
-        self.index.walk(keys, at, direction, |_, position| {
-            positions.push(position);
+        self.index.walk(keys, at, direction, |key, position| {
+            positions.push(key, position);
             if positions.len() < limit_keys {
                 ControlFlow::Continue(())
             } else {
@@ -240,10 +247,11 @@ impl StoreState {
         let limit = query.limit.map_or(usize::MAX, |limit| limit.get());
         let limit_keys = limit.min(as_usize(count));
         let positions = self.positions(&query.keys, at, Direction::Ascending, limit_keys);
-        let records = self.read_each(&positions, |position, record| {
-            let bytes = record.bytes();
-            RecordFields::check(bytes)
+        let records = self.read_each(&positions, |located, record| {
+            let (bytes, position) = (record.bytes(), located.position);
+            let key = RecordFields::check(bytes)
                 .map_err(|source| MvccError::InvalidRecord { position, source })?;
+            located.check(key)?;
             Ok(bytes)
         })?;
         Ok(RecordList {
@@ -254,22 +262,24 @@ impl StoreState {
         })
     }
 
-    fn pairs(&self, positions: &[ChangePosition]) -> Result<Vec<KeyValue>, MvccError> {
-        self.read_each(positions, |position, record| {
-            decode_pair(position, Some(record.share()))
+    fn pairs(&self, positions: &LocatedKeys) -> Result<Vec<KeyValue>, MvccError> {
+        self.read_each(positions, |located, record| {
+            let pair = decode_pair(located.position, Some(record.share()))?;
+            located.check(pair.key())?;
+            Ok(pair)
         })
     }
 
     /// Reads the records at these positions.
     fn read_each<'s, T>(
         &'s self,
-        positions: &[ChangePosition],
-        read: impl Fn(ChangePosition, RecordRef<'s>) -> Result<T, MvccError>,
+        positions: &LocatedKeys,
+        read: impl Fn(LocatedKey<'_>, RecordRef<'s>) -> Result<T, MvccError>,
     ) -> Result<Vec<T>, MvccError> {
         // The file stores records in revision order, so read them in that order.
         let numbered = positions.iter().enumerate();
         let mut order: Vec<(Revision, usize)> = numbered
-            .map(|(at, position)| (position.revision, at))
+            .map(|(at, located)| (located.position.revision, at))
             .collect();
         order.sort_unstable_by_key(|(revision, _)| *revision);
         let is_stored = |(revision, _): &(Revision, usize)| {
@@ -279,21 +289,23 @@ impl StoreState {
         let mut all: Vec<Option<T>> = Vec::new();
         all.resize_with(positions.len(), || None);
         if let Some(records) = &self.records {
-            let keys = stored.iter().map(|(_, at)| encode_live(positions[*at]));
+            let keys = stored
+                .iter()
+                .map(|(_, at)| encode_live(positions.get(*at).position));
             let mut slots = stored.iter().map(|(_, at)| *at);
             records.get_each(keys, |record| {
                 let at = slots.next().expect("one for each key");
-                let position = positions[at];
+                let position = positions.get(at).position;
                 let record = record.ok_or(MvccError::MissingRecord { position })?;
-                all[at] = Some(read(position, RecordRef::Stored(record))?);
+                all[at] = Some(read(positions.get(at), RecordRef::Stored(record))?);
                 Ok::<_, MvccError>(())
             })?;
         }
         for (_, at) in others {
-            let position = positions[*at];
+            let position = positions.get(*at).position;
             let found = self.recent.get(position);
             let found = found.ok_or(MvccError::MissingRecord { position })?;
-            all[*at] = Some(read(position, RecordRef::Recent(&found.record))?);
+            all[*at] = Some(read(positions.get(*at), RecordRef::Recent(&found.record))?);
         }
         let all = all.into_iter();
         Ok(all.map(|one| one.expect("every slot is filled")).collect())

@@ -433,3 +433,33 @@ fn a_compaction_waits_when_its_deletions_fill_a_batch() {
     member.commit();
     assert_eq!(member.stored_positions().len(), 1);
 }
+
+#[test]
+fn record_with_a_changed_key_is_neither_returned_nor_deleted() {
+    let mut fixture = Fixture::new();
+    let at = fixture.put("tenant-a", "secret");
+    fixture.commit();
+    let (position, record) = fixture.entries().remove(0);
+    let mut changed = record.to_vec();
+    changed[record.iter().position(|byte| *byte == b'-').unwrap() + 1] = b'c';
+    fixture
+        .store
+        .batch_mut()
+        .put("key", position, bytes::Bytes::from(changed));
+    fixture.store.schedule_compaction(at).unwrap();
+    fixture.commit();
+
+    let (view, all) = (
+        fixture.store.view(),
+        mvcc::RangeQuery::new(mvcc::KeyRange::All),
+    );
+    let compaction = (0..10).find_map(|_| fixture.store.compact_step(100).err());
+    for error in [
+        view.get(b"tenant-a", None).unwrap_err().to_string(),
+        view.range(&all).unwrap_err().to_string(),
+        view.records(&all).unwrap_err().to_string(),
+        compaction.expect("it stops").to_string(),
+    ] {
+        assert!(error.contains("has changed on disk"), "{error}");
+    }
+}
