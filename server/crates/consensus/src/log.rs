@@ -212,6 +212,10 @@ impl Log {
             self.applied,
             self.last_index(),
         );
+        assert!(
+            entries.is_sorted_by(|a, b| a.index.0 + 1 == b.index.0 && a.term <= b.term),
+            "entries are consecutive"
+        );
         let keep = self.position(first.index);
         for dropped in self.entries.drain(keep..) {
             self.bytes -= dropped.bytes();
@@ -250,6 +254,10 @@ impl Log {
         if applied <= self.applied {
             return;
         }
+        assert!(
+            applied <= self.last_index(),
+            "only known entries are applied"
+        );
         let positions =
             self.position(Index(self.applied.0 + 1))..self.position(Index(applied.0 + 1));
         let done: usize = self.entries.range(positions).map(Entry::bytes).sum();
@@ -268,6 +276,9 @@ impl Log {
             }
             self.compacted = upto;
         }
+        assert!(self.compacted <= self.applied);
+        assert!(self.unapplied_bytes <= self.bytes);
+        assert_eq!(self.entries.is_empty(), self.bytes == 0);
         self.compacted
     }
 

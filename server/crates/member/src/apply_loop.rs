@@ -421,6 +421,10 @@ impl<W> ApplyLoop<W> {
     pub fn commit(&mut self) -> PendingCommit<W> {
         let position = self.machine.applied();
         let snapshot = self.is_snapshot_due(position).then(|| {
+            assert!(
+                position.index > self.snapshot_index,
+                "raft snapshots advance"
+            );
             self.snapshot_index = position.index;
             RaftSnapshot {
                 index: wal::Index(position.index),
@@ -569,6 +573,10 @@ impl<W> ApplyLoop<W> {
             term: mark.term.0,
         });
         rebuild_members(&mut self.machine, &mark.conf_state, data, []);
+        assert!(
+            mark.index > self.last_entry,
+            "a snapshot never undoes an entry"
+        );
         self.configuration = mark.conf_state.clone();
         self.snapshot_index = mark.index.0;
         self.version = self.machine.members().version_numbers();

@@ -70,6 +70,20 @@ impl Journal {
         if let Some(received) = &write.snapshot {
             self.save_received(received, write.hard_state, on_step)?;
         }
+        if let Some(first) = write.entries.first() {
+            assert!(
+                first.index.0 > self.log.hard_state().commit.0,
+                "committed entries are never overwritten"
+            );
+        }
+        if let Some(state) = write.hard_state {
+            let stored = self.log.hard_state();
+            assert!(state.term.0 >= stored.term.0, "the term never decreases");
+            assert!(
+                state.term.0 > stored.term.0 || [0, state.vote].contains(&stored.vote.0),
+                "a member votes once in a term"
+            );
+        }
         let entries: Vec<wal::Entry> = write.entries.iter().map(to_wal_entry).collect();
         self.log
             .append(&entries, write.hard_state.map(to_wal_state).as_ref())

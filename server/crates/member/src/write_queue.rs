@@ -106,6 +106,15 @@ impl WriteQueue {
         if self.is_writing || !is_due {
             return None;
         }
+        assert!(
+            self.after_current.is_none(),
+            "the previous batch has finished"
+        );
+        assert_eq!(
+            self.after_next.is_some(),
+            self.next.must_sync,
+            "acknowledgements follow a sync"
+        );
         (self.is_writing, self.is_flush_due) = (true, false);
         self.after_current = self.after_next.take();
         Some(std::mem::take(&mut self.next))
@@ -121,6 +130,7 @@ impl WriteQueue {
 
 impl AfterSync {
     fn extend(&mut self, later: AfterSync) {
+        assert!(later.number > self.number, "work is persisted in order");
         self.number = later.number;
         self.snapshots.extend(later.snapshots);
         for message in later.messages {

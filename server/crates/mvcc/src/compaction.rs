@@ -235,6 +235,14 @@ impl Store {
             matches!(job.progress, CompactionPhase::Reading),
             "no compaction step is in progress"
         );
+        assert!(
+            job.batch <= self.batches.durable(),
+            "the mark is durable before any deletion"
+        );
+        assert!(
+            Some(job.at) <= self.state.compacted,
+            "readable revisions are never deleted"
+        );
         for key in scanned.deletions {
             self.batch.delete(KEY_BUCKET, key);
         }

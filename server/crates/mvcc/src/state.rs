@@ -57,6 +57,10 @@ impl StoreState {
         committed: Committed,
         revision: Revision,
     ) -> Result<(), MvccError> {
+        assert!(
+            (self.committed_revision..=self.revision).contains(&revision),
+            "commits follow the applied revisions"
+        );
         self.records = committed.bucket(KEY_BUCKET)?;
         self.committed = committed;
         self.committed_revision = revision;

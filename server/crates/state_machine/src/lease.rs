@@ -176,6 +176,7 @@ impl Leases {
                 lease.keys.is_empty(),
                 "the keys of a lease must be deleted first"
             );
+            assert_eq!(lease.key_bytes, 0);
             self.by_id.remove_mut(&id);
             batch.delete(schema::LEASE, record_key(id));
         }
@@ -223,7 +224,8 @@ impl Leases {
         };
         self.lease_by_key.remove_mut(key);
         if let Some(lease) = self.by_id.get_mut(&id) {
-            lease.keys.remove_mut(key);
+            let was_attached = lease.keys.remove_mut(key);
+            assert!(was_attached, "both maps have the same attachments");
             lease.key_bytes -= key.len();
         }
     }

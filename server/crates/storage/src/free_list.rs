@@ -85,6 +85,7 @@ impl FreeList {
     /// Frees the released pages that `transaction`, which is about to begin, may reuse. `readers` lists the states held
     /// by readers, in ascending order.
     pub(crate) fn release_pending(&mut self, transaction: u64, readers: &[u64]) {
+        assert!(readers.is_sorted());
         let is_closed =
             |reader: &u64, _: &mut Vec<FreedPages>| readers.binary_search(reader).is_err();
         let closed = self.held_by_readers.extract_if(.., is_closed);
@@ -176,13 +177,18 @@ impl FreeList {
     }
 
     fn add(&mut self, first: u64, length: u64) {
-        self.runs.insert(first, length);
-        self.by_length.insert((length, first));
+        let replaced = self.runs.insert(first, length);
+        let is_new = self.by_length.insert((length, first));
+        assert!(replaced.is_none() && is_new, "page {first} starts two runs");
     }
 
     fn remove(&mut self, first: u64, length: u64) {
-        self.runs.remove(&first);
-        self.by_length.remove(&(length, first));
+        let removed = self.runs.remove(&first);
+        let was_listed = self.by_length.remove(&(length, first));
+        assert!(
+            removed == Some(length) && was_listed,
+            "both maps have the same runs"
+        );
     }
 }
 

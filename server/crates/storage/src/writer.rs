@@ -474,6 +474,10 @@ impl Store {
         let mut run = Vec::with_capacity(size.min(WRITE_SIZE_MAX));
         let mut run_first = 0;
         for (first, bytes) in written {
+            assert!(
+                (bytes.len() as u64).is_multiple_of(page_size),
+                "pages are written whole"
+            );
             let next_in_run = run_first + run.len() as u64 / page_size;
             if !run.is_empty() && (next_in_run != first.0 || run.len() >= WRITE_SIZE_MAX) {
                 write(&run, run_first)?;
@@ -492,6 +496,8 @@ impl Store {
 
     fn publish(&mut self, meta: Meta, slack: u64) -> Result<(), StorageError> {
         let old = &self.committed.state;
+        assert_eq!(meta.transaction, old.meta.transaction + 1);
+        assert!(meta.high_water.0 * u64::from(meta.page_size) <= self.file_size);
         let map = if self.file_size <= old.map.size() {
             old.map.clone()
         } else {

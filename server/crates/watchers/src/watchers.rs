@@ -94,6 +94,11 @@ impl Watchers {
             return;
         };
         let (first, last) = (first.revision, last.revision);
+        assert!(
+            changes.is_sorted_by(|a, b| a.revision.next() == b.revision),
+            "no revision is skipped"
+        );
+        assert!(last <= view.revision(), "events follow their state");
         if self.skip_if_no_streams(last) {
             return;
         }

@@ -645,6 +645,19 @@ impl Node {
             snapshot,
             entries,
         };
+        assert!(
+            work.must_sync || (work.entries.is_empty() && work.snapshot.is_none()),
+            "new data is synced"
+        );
+        assert!(
+            work.snapshot.is_none() || work.committed.is_empty(),
+            "a snapshot is applied first"
+        );
+        assert!(
+            work.committed
+                .last()
+                .is_none_or(|last| last.index <= self.committed())
+        );
         // The raft crate makes every message of a follower wait for the disk, and none of a leader.
         let messages = ready.take_messages().into_iter();
         for message in messages.chain(ready.take_persisted_messages()) {

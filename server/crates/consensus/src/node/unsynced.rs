@@ -32,6 +32,7 @@ pub(super) struct SyncedParts {
 
 impl UnsyncedWork {
     pub(super) fn add(&mut self, WorkNumber(number): WorkNumber, parts: Option<SyncedParts>) {
+        assert!(number > self.last, "work is numbered in order");
         self.last = number;
         let Some(parts) = parts else { return };
         self.sizes.push_back((number, parts.entry_bytes));
@@ -45,6 +46,7 @@ impl UnsyncedWork {
     }
 
     pub(super) fn persisted(&mut self, WorkNumber(number): WorkNumber) {
+        assert!(number <= self.last, "only known work becomes durable");
         self.durable = self.durable.max(number);
         while let Some((_, bytes)) = self.sizes.pop_front_if(|(work, _)| *work <= number) {
             self.bytes -= bytes;
