@@ -15,6 +15,7 @@ mod deployed;
 mod fan_out;
 mod history;
 mod housekeeping;
+mod join;
 mod large;
 mod measurement;
 mod noisy_neighbour;
@@ -161,6 +162,7 @@ async fn main() {
     compare_single_members(&options).await;
     noisy_neighbour::run(&options).await;
     slow_disks::run(&options).await;
+    join::run(&options).await;
     for mebibytes in &options.large {
         large::run(*mebibytes).await;
     }

@@ -19,8 +19,8 @@ use crate::measurement::percentile;
 use crate::noisy_neighbour::renew;
 
 const NAME: &str = "slow disks";
-/// Each member gets one put and one get in this time.
-const INTERVAL: Duration = Duration::from_millis(48);
+/// The puts a second of each table, spread over the members. There are as many gets.
+const RATES: [u32; 2] = [60, 2000];
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Each member renews one lease, every third of its TTL.
 const LEASE_SECONDS: u64 = 3;
@@ -67,19 +67,24 @@ struct Call {
     has_failed: bool,
 }
 
-#[expect(clippy::print_stdout, reason = "a program that reports figures")]
 pub(crate) async fn run(options: &Options) {
-    if !NAME.contains(&options.only) {
-        return;
+    for rate in RATES {
+        if format!("{NAME} at {rate}").contains(&options.only) {
+            print_table(rate).await;
+        }
     }
+}
+
+#[expect(clippy::print_stdout, reason = "a program that reports figures")]
+async fn print_table(rate: u32) {
     println!(
-        "\n| fault | server | others: put | others: get | affected: put | affected: get | elections | expired leases |\n\
+        "\n| fault, at {rate} puts/s | server | others: put | others: get | affected: put | affected: get | elections | expired leases |\n\
          |---|---|--:|--:|--:|--:|--:|--:|"
     );
     let etcd = Product::Etcd(EtcdVersion::V3_7);
     for fault in FAULTS {
         for (name, product) in [("Holdfast", Product::subject()), ("etcd 3.7", etcd)] {
-            let Some(cells) = measure(product, fault).await else {
+            let Some(cells) = measure(product, fault, rate).await else {
                 return;
             };
             println!("| {} | {name} | {} |", fault.0, cells.join(" | "));
@@ -88,7 +93,11 @@ pub(crate) async fn run(options: &Options) {
 }
 
 /// The cells of one row, or `None` if FUSE is not available.
-async fn measure(product: Product, (_, affected, effect, seconds): Fault) -> Option<Vec<String>> {
+async fn measure(
+    product: Product,
+    (_, affected, effect, seconds): Fault,
+    rate: u32,
+) -> Option<Vec<String>> {
     let disks: Option<Vec<_>> = ALL.iter().map(|_| LossyFileSystem::new()).collect();
     let disks = disks?;
     let data: Vec<PathBuf> = disks.iter().map(|it| it.path().join("data")).collect();
@@ -124,7 +133,7 @@ async fn measure(product: Product, (_, affected, effect, seconds): Fault) -> Opt
             Effect::Terminate => cluster.members[member].signal(Signal::SIGTERM),
         }
     }
-    let calls = send_calls(&clients, Duration::from_secs(seconds)).await;
+    let calls = send_calls(&clients, rate, Duration::from_secs(seconds)).await;
     disks.iter().for_each(|it| it.slow_down(Duration::ZERO));
     let calls = calls.join_all().await;
     // Each renewer ends at its next renewal if its lease has expired.
@@ -139,9 +148,9 @@ async fn measure(product: Product, (_, affected, effect, seconds): Fault) -> Opt
 }
 
 /// Starts calls at even intervals for `duration`.
-async fn send_calls(clients: &[(Client, bool)], duration: Duration) -> JoinSet<Call> {
+async fn send_calls(clients: &[(Client, bool)], rate: u32, duration: Duration) -> JoinSet<Call> {
     let turns = clients.iter().flat_map(|it| [(it, true), (it, false)]);
-    let gap = INTERVAL / (2 * clients.len() as u32);
+    let gap = Duration::from_secs(1) / (2 * rate);
     let count = duration.div_duration_f64(gap) as usize;
     let (mut ticks, mut calls) = (tokio::time::interval(gap), JoinSet::new());
     for (target, is_put) in turns.cycle().take(count) {
