@@ -49,6 +49,7 @@ mod permissions;
 mod project_layout;
 mod random_requests;
 mod range_stream;
+mod rejoining;
 mod replay;
 mod service;
 mod single_voter;

@@ -169,6 +169,27 @@ async fn member_that_cannot_keep_up_is_not_ready_and_refuses() {
     fixture.cluster.wait_for_same_hash().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_log_sync_ends_a_member_whose_raft_snapshot_is_due() {
+    let Some(mut fixture) = Fixture::start(1, 1).await else {
+        return;
+    };
+    let client = fixture.cluster.members[1].client();
+    let victim = &mut fixture.cluster.members[VICTIM];
+    // With this interval, only a raft snapshot starts a commit.
+    victim.add_flags(&["--snapshot-count=50", "--backend-batch-interval=1h"]);
+    victim.restart().await;
+    fixture.disks[VICTIM].slow_down(STALL);
+    for _ in 0..60 {
+        client.put("key", "value").await.expect("a put");
+    }
+    assert_eq!(victim.client().value_of("key").await, Some("value".into()));
+    fixture.disks[VICTIM].lose_power_at_next_sync();
+    fixture.disks[VICTIM].slow_down(Duration::ZERO);
+    assert_eq!(victim.wait_for_exit(60).code(), Some(3));
+    assert!(victim.log().contains("a thread has failed"));
+}
+
 /// The logs are on healthy disks, so only the commits of one database stall. Its member leads at first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_whose_database_stalls_reports_it_and_refuses_once_it_cannot_apply() {

@@ -48,7 +48,7 @@ impl Signals {
                 // automatically, and systemd would treat termination by SIGHUP as a clean exit.
                 Signal::SIGHUP => tracing::info!("received SIGHUP; there is nothing to reload"),
                 signal if is_graceful.load(Ordering::Acquire) => {
-                    sender.send_modify(|it| *it = Some(signal))
+                    sender.send_modify(|it| *it = Some(signal));
                 }
                 signal => terminate(signal),
             }
