@@ -190,6 +190,32 @@ async fn failed_log_sync_ends_a_member_whose_raft_snapshot_is_due() {
     assert!(victim.log().contains("a thread has failed"));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_that_refuses_requests_still_renews_leases() {
+    let Some(fixture) = Fixture::start(VICTIM, 3).await else {
+        return;
+    };
+    let (leader, client) = (fixture.victim(), fixture.victim().client());
+    client.grant_lease(LEASE, 600).await.expect("a lease");
+    fixture.disks.iter().for_each(|it| it.slow_down(STALL));
+    let (writer, mut puts) = (leader.client(), tokio::task::JoinSet::new());
+    while !leader.log().contains("refusing writes") {
+        assert!(
+            puts.len() < 4 * (Limits::DEFAULT.unsynced_bytes >> 20),
+            "it never refuses"
+        );
+        let writer = writer.clone();
+        puts.spawn(async move { writer.put("key", vec![b'v'; 1 << 20]).await });
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let renewed = renew(&client, &[LEASE]).await;
+    fixture
+        .disks
+        .iter()
+        .for_each(|it| it.slow_down(Duration::ZERO));
+    assert_eq!(renewed.expect("a renewal"), [600]);
+}
+
 /// The logs are on healthy disks, so only the commits of one database stall. Its member leads at first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_whose_database_stalls_reports_it_and_refuses_once_it_cannot_apply() {

@@ -652,3 +652,29 @@ fn database_can_have_a_bare_file_name() {
     opened.expect("opened");
     assert!(fixture.path().is_file());
 }
+
+#[test]
+fn deeply_nested_inline_buckets_are_refused() {
+    const NAME: &[u8] = b"outermost";
+    const LEVEL_BYTES: u32 = 49;
+    // A bucket header with root page 0, and the header of a leaf page.
+    let headers = |elements: u8| [&[0; 24][..], &[2, 0, elements, 0, 0, 0, 0, 0]].concat();
+    let mut value = Vec::new();
+    for inside in (0..40_000).rev() {
+        // The flag of a bucket, the offset and length of its name, and the length of its value.
+        let element = [1, 16, 1, 32 + inside * LEVEL_BYTES];
+        value.extend(headers(1));
+        value.extend(element.into_iter().flat_map(u32::to_le_bytes));
+        value.push(b'b');
+    }
+    value.extend(headers(0));
+    let fixture = Fixture::new();
+    put_all(&mut fixture.create(), [(NAME, value)].into_iter());
+    // The only element of the page precedes its key. Its flag turns the value into a bucket.
+    let mut file = std::fs::read(fixture.path()).expect("read");
+    let key = file.windows(NAME.len()).position(|it| it == NAME);
+    file[key.expect("the key") - 16] = 1;
+    std::fs::write(fixture.path(), file).expect("written");
+    let error = fixture.open().err().expect("refused").to_string();
+    assert!(error.contains("too deep"), "{error}");
+}
