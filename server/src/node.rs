@@ -510,8 +510,8 @@ struct ThreadStarter {
 }
 
 impl ThreadStarter {
-    /// If the thread fails or panics, that is reported, and `apply_thread` is stopped. Its callers would otherwise wait for
-    /// a commit that never ends.
+    /// If the thread fails or panics, that is reported, and `apply_thread` is stopped. Its callers would otherwise wait
+    /// for a commit that never ends.
     fn spawn(
         &self,
         name: &'static str,

@@ -146,8 +146,8 @@ impl Member {
     pub(crate) fn receive(&mut self, envelope: Envelope) {
         self.inbox
             .push_back(Box::new(|member| match member.raft.step(envelope) {
-                // A member that has just started may not know the sender yet. Nothing else is rejected in a cluster whose
-                // disks keep what they have synced.
+                // A member that has just started may not know the sender yet. Nothing else is rejected in a cluster
+                // whose disks keep what they have synced.
                 Ok(()) | Err(EnvelopeError::UnknownMember(_)) => Ok(()),
                 Err(error) => Err(error.into()),
             }));

@@ -132,8 +132,8 @@ impl World {
         })
     }
 
-    /// Within a second, the `healthy` members apply new writes. So does one with a `stalled` disk, unless its backlog is
-    /// full. It must then refuse requests.
+    /// Within a second, the `healthy` members apply new writes. So does one with a `stalled` disk, unless its backlog
+    /// is full. It must then refuse requests.
     fn check_one_second(&mut self, healthy: &[u64], stalled: Option<u64>) -> Result<(), Failure> {
         let committed = self.model.last_index();
         self.run_until(self.now + SECOND)?;

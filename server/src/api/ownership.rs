@@ -193,8 +193,8 @@ impl OwnershipCall {
         Ok(response.map_err(strip_etcd_code)?.into_inner().id)
     }
 
-    /// Waits until no key under a name is older than `queued`. Returns a read of that key, made afterwards, or `None` as
-    /// soon as the key is gone.
+    /// Waits until no key under a name is older than `queued`. Returns a read of that key, made afterwards, or `None`
+    /// as soon as the key is gone.
     pub(super) async fn wait_for_turn(
         &self,
         name: &[u8],

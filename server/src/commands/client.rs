@@ -335,10 +335,7 @@ pub(super) fn block_on<T>(
         .build();
     let runtime = runtime
         .map_err(|error| CommandError::environment(format!("cannot start the client: {error}")))?;
-    let result = runtime.block_on(work);
-    // Do not wait for the DNS lookups of endpoints that were skipped.
-    runtime.shutdown_background();
-    result
+    runtime.block_on(work)
 }
 
 async fn authenticate(

@@ -1,6 +1,7 @@
 //! Selects a member that responds, and decides which failed calls may be repeated.
 
 use std::cell::RefCell;
+use std::convert::Infallible;
 use std::error::Error as _;
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use tonic::{Code, Response, Status};
 
 use super::CommandError;
 use super::client::{ClientArguments, Connection};
+use crate::config::UrlTarget;
+use crate::startup::client::DialTarget;
 use crate::sys::clock;
 
 /// The head start of each endpoint over the next one (RFC 8305 uses the same for addresses).
@@ -154,7 +157,12 @@ impl ClientArguments {
             Requirement::Read(key, consistency) => (key, consistency, false),
             Requirement::Response => (&ANY_KEY, Consistency::Serializable, true),
         };
-        let mut connection = match self.dial(endpoint).await {
+        let dialed = tokio::select! {
+            dialed = self.dial(endpoint) => dialed,
+            never = self.report_pending_lookup(endpoint, cause) => match never {},
+        };
+        cause.replace(self.timed_out(endpoint));
+        let mut connection = match dialed {
             Ok(connection) => connection,
             Err(error) => {
                 cause.replace(error.to_string());
@@ -180,6 +188,22 @@ impl ClientArguments {
             }
             sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    /// Names DNS as the `cause` while the dialer's lookup is in progress, because the command may time out first.
+    async fn report_pending_lookup(&self, endpoint: &str, cause: &RefCell<String>) -> Infallible {
+        if let Ok(address) = DialTarget::address(endpoint, false)
+            && let UrlTarget::Port(host, port) = address.target()
+        {
+            let timeout = self.command_timeout;
+            let afterwards = cause.replace(format!(
+                "DNS lookup of {host} did not end within {timeout:?} (--command-timeout)"
+            ));
+            // The dialer reports a failure of this shared lookup.
+            let _ = dialer::lookup(host, *port).await;
+            cause.replace(afterwards);
+        }
+        std::future::pending().await
     }
 
     /// Makes a call that changes nothing, and repeats it after a transient error.

@@ -188,7 +188,10 @@ impl From<hyper::Error> for DialError {
             }
             cause = inner.source();
         }
-        DialError::from(error.to_string())
+        DialError::from(match error.source() {
+            Some(cause) => format!("{error}: {cause}"),
+            None => error.to_string(),
+        })
     }
 }
 

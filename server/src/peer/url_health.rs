@@ -50,8 +50,8 @@ impl UrlHealth {
         failures.insert(url.to_owned(), failure);
     }
 
-    /// Whether a connection that has been idle since that time may be used. After a failure it is probably dead too, and
-    /// finding that out would cost a request its timeout.
+    /// Whether a connection that has been idle since that time may be used. After a failure it is probably dead too,
+    /// and finding that out would cost a request its timeout.
     pub(super) fn allows_reuse(&self, url: &str, idle_since: Instant) -> bool {
         self.lock()
             .get(url)

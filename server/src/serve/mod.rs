@@ -206,8 +206,10 @@ async fn serve(
             Box::pin(run_background_tasks(&config, &member, &notify)).await
         };
         tokio::select! {
-            result = serving => result,
+            // A failure comes first, because it also makes serving fail, with a less specific error.
+            biased;
             failure = node.failure() => Err(handle_failure(failure).await),
+            result = serving => result,
             signal = stop_signal => {
                 tracing::info!(signal, "received a signal; stopping");
                 member.transfer_leadership_on_shutdown().await;

@@ -12,8 +12,9 @@ pub(crate) enum NodeFailure {
     /// The data directory lacks entries that this member has acknowledged. The question is etcd's.
     #[error(
         "this member has lost entries that it had acknowledged: {0}. Was the raft log corrupted, truncated, or \
-         lost? An empty or older data directory may also lack votes, so it is not safe to use. Put the current \
-         directory back, or remove this member from the cluster and add it as a new one (`provision replace`)"
+         lost? An empty or older data directory may also lack votes, so it is not safe to use. Either put \
+         its latest data directory back, or run `provision replace`. By hand: `etcdctl member remove`, \
+         `etcdctl member add`, empty the data directory, which still has the old member id, and start again"
     )]
     LogLost(consensus::EnvelopeError),
     /// The cluster has removed this member.

@@ -1,7 +1,7 @@
 //! Opens the outgoing connections of the server, its tools and the provisioner.
 //!
-//! A connection has up to three stages: the DNS lookup, TCP and TLS. An [`Attempt`] runs them under one timeout, and its
-//! error names the stage that has failed.
+//! A connection has up to three stages: the DNS lookup, TCP and TLS. An [`Attempt`] runs them under one timeout, and
+//! its error names the stage that has failed.
 
 mod addresses;
 mod connector;
@@ -48,8 +48,8 @@ impl Attempt {
         }
     }
 
-    /// Starts an attempt once `host` is resolved. It is for callers that try only once, and so would never connect while
-    /// the first nameserver is down.
+    /// Starts an attempt once `host` is resolved. It is for callers that try only once, and so would never connect
+    /// while the first nameserver is down.
     pub async fn after_lookup(host: &str, timeout: Duration) -> Result<Attempt, ConnectError> {
         Attempt::new(LOOKUP_TIMEOUT).resolve(host, 0).await?;
         Ok(Attempt::new(timeout))

@@ -15,8 +15,8 @@ use crate::log::{Index, Log, Retention};
 
 /// Replication has stalled if no further entry reaches a quorum for this many election timeouts.
 const STALL_TIMEOUTS: usize = 5;
-/// After a snapshot, entries are kept for a follower that is silent for up to this many election timeouts. etcd does not
-/// respond while it loads a database.
+/// After a snapshot, entries are kept for a follower that is silent for up to this many election timeouts. etcd does
+/// not respond while it loads a database.
 const CATCH_UP_TIMEOUTS: usize = 60;
 
 /// The state of one term.
