@@ -194,40 +194,35 @@ impl OwnershipCall {
     }
 
     /// Waits until no key under a name is older than `queued`. Returns a read of that key, made afterwards, or `None`
-    /// as soon as the key is gone.
+    /// if the key is gone.
     pub(super) async fn wait_for_turn(
         &self,
         name: &[u8],
         queued: QueuedKey,
     ) -> Result<Option<RangeResponse>, Status> {
-        let outcome = loop {
+        loop {
             let before = RangeRequest {
                 sort_order: SortOrder::Descend.into(),
                 max_create_revision: queued.revision - 1,
                 ..first_under(name)
             };
             let mut older = self.range(before).await?;
-            let own = self
-                .range(RangeRequest {
-                    key: queued.key.clone(),
-                    ..Default::default()
-                })
-                .await?;
-            if own.kvs.first().map(|pair| pair.create_revision) != Some(queued.revision) {
-                break None;
-            }
             let Some(previous) = older.kvs.pop() else {
-                break Some(own);
+                break;
             };
             let now = older.header.map_or(0, |header| header.revision);
-            tokio::select! {
-                deleted = self.wait_for_delete(previous.key, now) => deleted?,
-                deleted = self.wait_for_delete(queued.key.clone(), now) => deleted?,
-            }
-        };
+            self.wait_for_delete(previous.key, now).await?;
+        }
+        let own = self
+            .range(RangeRequest {
+                key: queued.key.clone(),
+                ..Default::default()
+            })
+            .await?;
+        let is_owner = own.kvs.first().map(|pair| pair.create_revision) == Some(queued.revision);
         // Either this call owns the name, or its key is gone and any key with the same name belongs to a later call.
         queued.keep();
-        Ok(outcome)
+        Ok(is_owner.then_some(own))
     }
 
     async fn wait_for_delete(&self, key: Bytes, from: i64) -> Result<(), Status> {
