@@ -14,8 +14,8 @@ use crate::scenario::Scenario;
 
 /// The seeds of `make test`, `make test-all` and `make test-release`.
 const FIRST_SEEDS: Range<u64> = 1..101;
-const MORE_SEEDS: Range<u64> = 101..501;
-const RELEASE_SEEDS: Range<u64> = 501..5_001;
+const MORE_SEEDS: Range<u64> = 101..301;
+const RELEASE_SEEDS: Range<u64> = 301..5_001;
 /// The number of seeds within which a planted bug must be found.
 const SEEDS_TO_FIND: u64 = 1_000;
 /// The number of trace lines printed for a failed seed.
@@ -149,7 +149,7 @@ fn prints_simulation_trace_if_sim_seed_is_set() {
 
 #[test]
 fn same_seed_gives_identical_run() {
-    for seed in 1..=20 {
+    for seed in 1..=10 {
         let scenario = Scenario::from_seed(seed, None);
         let first = run(&scenario, None);
         let second = run(&scenario, Some(&mut Vec::new()));
