@@ -161,7 +161,9 @@ async fn deposed_leader_stops_revoking_leases() {
             }
             let (index, next) = ((before + 1) % 3, (before + 2) % 3);
             let witness = cluster.members[next].client();
-            let revision = client.all_keys().await.header.expect("a header").revision;
+            // On a slow machine, the first leases have expired already.
+            let remaining = client.all_keys().await;
+            let revision = remaining.header.expect("a header").revision;
             let mut watching =
                 WatchSession::open(&witness, watch("leased/", "leased0", revision + 1)).await;
             watching.created().await;
@@ -169,7 +171,7 @@ async fn deposed_leader_stops_revoking_leases() {
 
             // 2. Depose the leader while it revokes them.
             let mut ended = 0;
-            while ended < step {
+            while ended < remaining.kvs.len().min(step) {
                 ended += watching.next().await.events.len();
             }
             match end {

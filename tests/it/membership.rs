@@ -21,6 +21,10 @@ use proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
+/// More entries than a leader sends to a paused member (`consensus::Limits::appends_in_flight`). With fewer, the member
+/// finds them all in its socket when it resumes, and needs no snapshot.
+const PUTS_BEYOND_WINDOW: i64 = 2048 + 200;
+
 const HOLDFAST: Product = Product::Holdfast;
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
 
@@ -255,8 +259,6 @@ async fn removed_member_cannot_rejoin_with_old_data() {
 /// with a snapshot from the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_miss_no_events_across_snapshot_install() {
-    // More entries than the leader sends without an acknowledgement, and more than it keeps in memory.
-    const PUTS: i64 = 1200;
     let cluster = PRODUCTION
         .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG)
         .await;
@@ -275,17 +277,17 @@ async fn watchers_miss_no_events_across_snapshot_install() {
     let mut watching = WatchSession::open(&lagging.client(), create(1, first)).await;
     watching.created().await;
     // A future revision that the member receives only as part of the snapshot.
-    let future = first + 200;
+    let future = first + PUTS_BEYOND_WINDOW - 100;
     watching.create(create(2, future));
     watching.created().await;
     // A future revision after the snapshot.
-    let later = first + PUTS + 50;
+    let later = first + PUTS_BEYOND_WINDOW + 50;
     watching.create(create(3, later));
     watching.created().await;
 
     lagging.signal(Signal::SIGSTOP);
     wait_until_considered_inactive().await;
-    for number in 1..=PUTS {
+    for number in 1..=PUTS_BEYOND_WINDOW {
         let key = format!("w/{}", number % 7);
         client.put(key, format!("{number}")).await.expect("a put");
     }
@@ -293,7 +295,7 @@ async fn watchers_miss_no_events_across_snapshot_install() {
     let mut seen = [(first, Vec::new()), (future, Vec::new())];
     while seen
         .iter()
-        .any(|(_, events)| events.last() != Some(&(first + PUTS)))
+        .any(|(_, events)| events.last() != Some(&(first + PUTS_BEYOND_WINDOW)))
     {
         let response = watching.next().await;
         assert!(!response.canceled, "{response:?}");
@@ -306,7 +308,7 @@ async fn watchers_miss_no_events_across_snapshot_install() {
         );
     }
     for (from, events) in seen {
-        let expected: Vec<i64> = (from..=first + PUTS).collect();
+        let expected: Vec<i64> = (from..=first + PUTS_BEYOND_WINDOW).collect();
         assert_eq!(events, expected);
     }
     for number in 0..60 {
@@ -329,10 +331,8 @@ async fn watchers_miss_no_events_across_snapshot_install() {
 /// went to a deleted file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defrag_during_snapshot_install_loses_no_data() {
-    // More entries than the leader sends without an acknowledgement, and more than it keeps in memory.
-    const PUTS: usize = 1200;
     // More entries than between two raft snapshots.
-    const PUTS_AFTER: usize = 120;
+    const PUTS_BEYOND_WINDOW_AFTER: usize = 120;
     let mut cluster = PRODUCTION
         .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG)
         .await;
@@ -343,7 +343,7 @@ async fn defrag_during_snapshot_install_loses_no_data() {
         cluster.members[lagging].signal(Signal::SIGSTOP);
         wait_until_considered_inactive().await;
         let mut revision = 0;
-        for number in 0..PUTS {
+        for number in 0..PUTS_BEYOND_WINDOW {
             // Some keys are overwritten, so that there is space to reclaim.
             let key = format!("{}", number % 400);
             let put = client.put(key, vec![b'v'; 2048]).await.expect("a put");
@@ -373,7 +373,7 @@ async fn defrag_during_snapshot_install_loses_no_data() {
             cluster.members[lagging].kill_process();
             cluster.members[lagging].launch();
         }
-        for number in 0..PUTS_AFTER {
+        for number in 0..PUTS_BEYOND_WINDOW_AFTER {
             let key = format!("after {number}");
             client.put(key, format!("{round}")).await.expect("a put");
         }
