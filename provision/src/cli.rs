@@ -6,8 +6,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use nix::sys::stat::{Mode, umask};
 
 use crate::commands::shared::arguments::{
-    ApplyArguments, BootstrapArguments, GlobalArguments, JoinArguments, MembersArguments,
-    PlanArguments, RenderArguments, ReplaceArguments,
+    ApplyArguments, BootstrapArguments, GlobalArguments, JoinArguments, MembersArguments, PlanArguments,
+    RenderArguments, ReplaceArguments,
 };
 use crate::commands::{adopt, backup, cluster, defrag, deploy, host, pki, remote};
 use crate::exit_code::Exit;
@@ -175,18 +175,14 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Lock(command) => cluster::lock::run(global, command, &output),
         Command::Backup(command) => backup::run(global, command, &output),
         Command::Restore(arguments) => backup::restore::run(global, arguments, &output),
-        Command::RecoverQuorum(arguments) => {
-            cluster::recover_quorum::run(global, arguments, &output)
-        }
+        Command::RecoverQuorum(arguments) => cluster::recover_quorum::run(global, arguments, &output),
         Command::Metrics(arguments) => host::metrics::run(global, arguments, &output),
         Command::Pki(command) => pki::run(global, command, &output),
         Command::Token(command) => pki::token::run(global, command, &output),
         Command::Image(command) => host::image::run(command, &arguments, &output),
         Command::Package(arguments) => host::package::run(arguments, &definition(), &output),
         Command::Explain(arguments) => host::explain::run(arguments, &output),
-        Command::Completion(arguments) => {
-            host::manual::completion(arguments, &definition(), &output)
-        }
+        Command::Completion(arguments) => host::manual::completion(arguments, &definition(), &output),
         Command::Man(arguments) => host::manual::man(arguments, &definition(), &output),
     };
     let exit = result.unwrap_or_else(|error| {

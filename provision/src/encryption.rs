@@ -34,10 +34,7 @@ pub(crate) fn parse_recipient(text: &str) -> Result<Recipient, String> {
 ///
 /// # Errors
 /// When the header cannot be written.
-pub(crate) fn encrypt<W: Write>(
-    recipients: &[String],
-    output: W,
-) -> std::io::Result<StreamWriter<W>> {
+pub(crate) fn encrypt<W: Write>(recipients: &[String], output: W) -> std::io::Result<StreamWriter<W>> {
     let recipients: Vec<Recipient> = recipients
         .iter()
         .map(|text| parse_recipient(text))
@@ -53,12 +50,8 @@ pub(crate) fn encrypt<W: Write>(
 ///
 /// # Errors
 /// When `identities` contains no valid identity, or none that matches.
-pub(crate) fn decrypt<R: Read>(
-    input: R,
-    identities: &str,
-) -> Result<StreamReader<R>, EncryptionError> {
-    let no_identity =
-        |error: &dyn std::fmt::Display| EncryptionError::InvalidIdentity(error.to_string());
+pub(crate) fn decrypt<R: Read>(input: R, identities: &str) -> Result<StreamReader<R>, EncryptionError> {
+    let no_identity = |error: &dyn std::fmt::Display| EncryptionError::InvalidIdentity(error.to_string());
     let identities = IdentityFile::from_buffer(identities.as_bytes())
         .map_err(|error| no_identity(&error))?
         .into_identities()
@@ -87,9 +80,7 @@ mod tests {
             let text = identity.to_string();
             let mut reader = decrypt(sealed, text.expose_secret()).map_err(|e| e.to_string())?;
             let mut content = Vec::new();
-            reader
-                .read_to_end(&mut content)
-                .map_err(|error| error.to_string())?;
+            reader.read_to_end(&mut content).map_err(|error| error.to_string())?;
             Ok::<_, String>(content)
         };
         assert_eq!(open(&sealed, &pair), Ok(content));

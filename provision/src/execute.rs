@@ -72,21 +72,10 @@ fn bullet_list(items: &[String]) -> String {
 /// How to undo a step.
 #[derive(Debug)]
 enum Undo {
-    RestoreFile {
-        path: String,
-        before: Entry,
-    },
-    RestoreAttributes {
-        path: String,
-        attributes: FileAttributes,
-    },
-    RemoveDir {
-        path: String,
-    },
-    ActOnUnit {
-        unit: String,
-        action: UnitAction,
-    },
+    RestoreFile { path: String, before: Entry },
+    RestoreAttributes { path: String, attributes: FileAttributes },
+    RemoveDir { path: String },
+    ActOnUnit { unit: String, action: UnitAction },
     ReloadManager,
 }
 
@@ -102,10 +91,7 @@ pub(crate) fn execute(
     plan: &Plan,
     report: &mut dyn FnMut(&ExecutedStep<'_>),
 ) -> Result<(), ApplyError> {
-    assert!(
-        plan.conflicts.is_empty(),
-        "a plan with conflicts must not be executed"
-    );
+    assert!(plan.conflicts.is_empty(), "a plan with conflicts must not be executed");
     let before = recorded_state(host)?;
     if !plan.steps.is_empty() {
         record_intent(host, &before, plan)?;
@@ -173,10 +159,7 @@ fn make_state_dir(host: &mut dyn Host, undos: &mut Vec<Undo>) -> Result<(), Host
 }
 
 /// Records this host's cluster membership in the state file.
-pub(crate) fn record_cluster(
-    host: &mut dyn Host,
-    cluster: Option<ClusterRecord>,
-) -> Result<(), FactsError> {
+pub(crate) fn record_cluster(host: &mut dyn Host, cluster: Option<ClusterRecord>) -> Result<(), FactsError> {
     let before = recorded_state(host)?;
     make_state_dir(host, &mut Vec::new())?;
     write_state(host, &State { cluster, ..before })?;
@@ -336,9 +319,7 @@ fn handle_failure(
             let made_user = plan.steps[..index].contains(&Step::CreateAccounts);
             let kept = made_user.then(|| format!("the user {}", paths::SERVICE_ACCOUNT));
             let certificates = plan.steps[..index].iter().find_map(|step| match step {
-                Step::MakeCertificates(wanted) => {
-                    Some(format!("the certificates in {}", wanted.spec.tls.dir))
-                }
+                Step::MakeCertificates(wanted) => Some(format!("the certificates in {}", wanted.spec.tls.dir)),
                 _ => None,
             });
             let kept = kept.into_iter().chain(certificates).collect();
@@ -359,14 +340,10 @@ fn handle_failure(
     // The server may not have been started with the new inputs, so keep the previously recorded inputs.
     let inputs = before.server_started_with.clone();
     let hint = match finish(host, desired, plan, before, inputs) {
-        Ok(()) => {
-            "Correct the cause (journalctl -u holdfast), then run: provision bootstrap. It resumes here"
-        }
+        Ok(()) => "Correct the cause (journalctl -u holdfast), then run: provision bootstrap. It resumes here",
         // The state file still has the record of the unfinished run, so the next run recognises the files that this run
         // wrote.
-        Err(_) => {
-            "The completed steps could not be recorded. Correct the cause, then run: provision bootstrap"
-        }
+        Err(_) => "The completed steps could not be recorded. Correct the cause, then run: provision bootstrap",
     };
     ApplyError::PartlyDone(Box::new(PartlyDone {
         step: step.clone(),
@@ -417,10 +394,7 @@ fn restore(host: &mut dyn Host, path: &str, before: &Entry) -> Result<(), HostEr
         return Ok(());
     }
     match before {
-        Entry::File {
-            content,
-            attributes,
-        } => {
+        Entry::File { content, attributes } => {
             host.replace_file(path, content, Access::root(attributes.mode))?;
             host.restore_attributes(path, *attributes)
         }

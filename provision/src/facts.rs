@@ -50,20 +50,14 @@ impl Facts {
         }
         let mut units = BTreeMap::new();
         let recorded_units = state.files.keys().filter_map(|path| unit_name(path));
-        for name in desired
-            .units
-            .iter()
-            .map(|unit| unit.name)
-            .chain(recorded_units)
-        {
+        for name in desired.units.iter().map(|unit| unit.name).chain(recorded_units) {
             units.insert(name.to_owned(), host.unit(name)?);
         }
         // A host that joins as a new member is meant to start without its old data, so that data does not count as
         // abandoned.
         let record = state.cluster.as_ref();
         let is_joining = record.is_some_and(|record| record.stage == Stage::Joining);
-        let abandoned_data_dir =
-            find_abandoned_data(host, desired, &entries).filter(|_| !is_joining);
+        let abandoned_data_dir = find_abandoned_data(host, desired, &entries).filter(|_| !is_joining);
         let abandoned_wal_dir = find_abandoned_log(host, desired, &entries).filter(|_| !is_joining);
         Ok(Facts {
             target: host.target().clone(),
@@ -98,17 +92,12 @@ impl Facts {
 
 /// Finds data that the server would leave behind. A server that starts in an empty directory creates a new, empty
 /// cluster and reports itself healthy.
-fn find_abandoned_data(
-    host: &dyn Host,
-    desired: &DesiredState,
-    entries: &BTreeMap<String, Entry>,
-) -> Option<String> {
+fn find_abandoned_data(host: &dyn Host, desired: &DesiredState, entries: &BTreeMap<String, Entry>) -> Option<String> {
     let new = &desired.data_dir;
     let Entry::File { content, .. } = entries.get(paths::ENVIRONMENT_FILE)? else {
         return None;
     };
-    let old =
-        variable(&String::from_utf8_lossy(content), "ETCD_DATA_DIR").filter(|old| old != new)?;
+    let old = variable(&String::from_utf8_lossy(content), "ETCD_DATA_DIR").filter(|old| old != new)?;
     // Data on a dead disk, which cannot be read, does not count.
     let has_member = |dir: &str| {
         let member = host.entry(&format!("{dir}/member"));
@@ -129,28 +118,16 @@ fn find_abandoned_log(
     let mut files = desired.files.iter();
     let wanted = files.find(|file| file.path == paths::ENVIRONMENT_FILE)?;
     let wal_dir = |environment: &str| {
-        let inside = || {
-            Some(format!(
-                "{}/member/wal",
-                variable(environment, "ETCD_DATA_DIR")?
-            ))
-        };
+        let inside = || Some(format!("{}/member/wal", variable(environment, "ETCD_DATA_DIR")?));
         variable(environment, "ETCD_WAL_DIR").or_else(inside)
     };
-    let (old, new) = (
-        wal_dir(&String::from_utf8_lossy(content))?,
-        wal_dir(&wanted.content)?,
-    );
+    let (old, new) = (wal_dir(&String::from_utf8_lossy(content))?, wal_dir(&wanted.content)?);
     let has_log = |dir: &str| {
         let names = std::fs::read_dir(host.target().path(dir));
         let mut names = names.into_iter().flatten().flatten();
         names.any(|entry| entry.path().extension() == Some("wal".as_ref()))
     };
-    let has_database = host
-        .target()
-        .path(&desired.data_dir)
-        .join("member")
-        .exists();
+    let has_database = host.target().path(&desired.data_dir).join("member").exists();
     (old != new && has_database && has_log(&old) && !has_log(&new)).then_some((old, new))
 }
 

@@ -41,14 +41,10 @@ fn add_pages(command: &clap::Command, name: &str, pages: &mut Vec<(String, Strin
         .section("8")
         .manual("System administration")
         .source(format!("{PROGRAM} {}", env!("CARGO_PKG_VERSION")));
-    man.render(&mut bytes)
-        .expect("writing to a vector does not fail");
+    man.render(&mut bytes).expect("writing to a vector does not fail");
     let text = String::from_utf8(bytes).expect("our own texts are UTF-8");
     pages.push((format!("{name}.8"), text));
-    for inner in command
-        .get_subcommands()
-        .filter(|inner| !inner.is_hide_set())
-    {
+    for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set()) {
         add_pages(inner, &format!("{name}-{}", inner.get_name()), pages);
     }
 }
@@ -68,31 +64,20 @@ mod tests {
         let pages = pages(&definition());
         let names: Vec<&str> = pages.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(names[0], "provision.8");
-        for name in [
-            "provision-bootstrap.8",
-            "provision-backup.8",
-            "provision-image-build.8",
-        ] {
+        for name in ["provision-bootstrap.8", "provision-backup.8", "provision-image-build.8"] {
             assert!(names.contains(&name), "{name} is not among {names:?}");
         }
         for (name, text) in &pages {
             let title = format!(".TH {} 8", name.trim_end_matches(".8"));
             let found = text.lines().any(|line| line.starts_with(&title));
             assert!(found, "{name} does not begin with {title}");
-            assert!(
-                text.contains("\\-\\-json"),
-                "{name} lacks the options of all commands"
-            );
+            assert!(text.contains("\\-\\-json"), "{name} lacks the options of all commands");
         }
     }
 
     #[test]
     fn completions_include_commands_and_flags() {
-        for shell in [
-            CompletionShell::Bash,
-            CompletionShell::Zsh,
-            CompletionShell::Fish,
-        ] {
+        for shell in [CompletionShell::Bash, CompletionShell::Zsh, CompletionShell::Fish] {
             let text = completion_text(&definition(), shell);
             for word in ["bootstrap", "overwrite-drift", "explain"] {
                 assert!(text.contains(word), "{shell:?} does not know {word}");

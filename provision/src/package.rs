@@ -48,10 +48,7 @@ pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, Render
             CompletionShell::Bash,
             "/usr/share/bash-completion/completions/provision",
         ),
-        (
-            CompletionShell::Zsh,
-            "/usr/share/zsh/vendor-completions/_provision",
-        ),
+        (CompletionShell::Zsh, "/usr/share/zsh/vendor-completions/_provision"),
         (
             CompletionShell::Fish,
             "/usr/share/fish/vendor_completions.d/provision.fish",
@@ -64,11 +61,7 @@ pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, Render
     for (name, text) in pages.filter(|(name, _)| !is_builder_page(name)) {
         add(format!("{MANUAL_DIR}/{name}"), text, true);
     }
-    add(
-        format!("{MANUAL_DIR}/holdfast.8"),
-        SERVER_PAGE.to_owned(),
-        true,
-    );
+    add(format!("{MANUAL_DIR}/holdfast.8"), SERVER_PAGE.to_owned(), true);
     add(format!("{DOC_DIR}/copyright"), COPYRIGHT.to_owned(), false);
     let example = render::init_config(Profile::Prod)?;
     let example = example.replace(paths::CONFIG_FILE, "provision.toml");
@@ -134,10 +127,7 @@ mod tests {
             assert!(paths.contains(&path), "{path} is not among {paths:?}");
         }
         let builder_files = builder_files(&crate::cli::definition());
-        let builder_paths: Vec<&str> = builder_files
-            .iter()
-            .map(|file| file.path.as_str())
-            .collect();
+        let builder_paths: Vec<&str> = builder_files.iter().map(|file| file.path.as_str()).collect();
         assert!(builder_paths.contains(&"/usr/share/man/man8/provision-image-build.8"));
         let shared = builder_paths.iter().find(|path| paths.contains(path));
         assert_eq!(shared, None, "a file is in both packages");
@@ -148,10 +138,7 @@ mod tests {
     #[test]
     fn preset_disables_every_unit() {
         let files = files(&crate::cli::definition()).expect("files");
-        let preset = files
-            .iter()
-            .find(|file| file.path == PRESET)
-            .expect("preset");
+        let preset = files.iter().find(|file| file.path == PRESET).expect("preset");
         let units = files
             .iter()
             .filter_map(|file| file.path.strip_prefix(VENDOR_UNIT_DIR)?.strip_prefix('/'));
@@ -159,11 +146,6 @@ mod tests {
             let line = format!("disable {unit}\n");
             assert!(preset.content.contains(&line), "{line} is missing");
         }
-        assert!(
-            !preset
-                .content
-                .lines()
-                .any(|line| line.starts_with("enable"))
-        );
+        assert!(!preset.content.lines().any(|line| line.starts_with("enable")));
     }
 }

@@ -20,10 +20,7 @@ pub(crate) fn relocated(path: &str) -> Option<String> {
 
 /// Relocates the files that cannot be written. Files that are already right stay, because `/usr` also looks read-only
 /// from the sandbox of a unit. A file that has moved never moves back.
-pub(crate) fn relocate(
-    mut desired: DesiredState,
-    host: &dyn Host,
-) -> Result<DesiredState, FactsError> {
+pub(crate) fn relocate(mut desired: DesiredState, host: &dyn Host) -> Result<DesiredState, FactsError> {
     let usr = statvfs(&host.target().path("/usr"));
     let is_read_only = usr.is_ok_and(|usr| usr.flags().contains(FsFlags::ST_RDONLY));
     let state = recorded_state(host)?;

@@ -67,10 +67,7 @@ pub(crate) fn conflicts(spec: &Spec, target: &Target) -> Vec<Conflict> {
             let absolute = Path::new("/").join(path);
             let is_dir = sandbox.is_live && absolute.is_dir();
             let problem = match purpose {
-                _ if absolute
-                    .components()
-                    .any(|part| part == Component::ParentDir) =>
-                {
+                _ if absolute.components().any(|part| part == Component::ParentDir) => {
                     Some("which has \"..\" in it; write the plain path")
                 }
                 _ if is_dir => Some("which is a directory"),
@@ -79,9 +76,7 @@ pub(crate) fn conflicts(spec: &Spec, target: &Target) -> Vec<Conflict> {
             };
             conflicts.extend(problem.map(|problem| Conflict {
                 path: path.to_owned(),
-                kind: ConflictKind::OutsideSandbox(format!(
-                    "server.flags: {flag} names {path}, {problem}"
-                )),
+                kind: ConflictKind::OutsideSandbox(format!("server.flags: {flag} names {path}, {problem}")),
             }));
         }
     }
@@ -113,9 +108,7 @@ struct Sandbox<'a> {
 impl Sandbox<'_> {
     fn read_problem(&self, path: &Path) -> Option<&'static str> {
         if HIDDEN.iter().any(|dir| path.starts_with(dir)) {
-            return Some(
-                "which the server's unit hides; move the file, for example to /etc/holdfast",
-            );
+            return Some("which the server's unit hides; move the file, for example to /etc/holdfast");
         }
         // The plan may still create certificates.
         let is_pending = path.starts_with(self.spec.tls.dir.as_path()) && !path.exists();
@@ -145,10 +138,7 @@ impl Sandbox<'_> {
             Some(Path::new(parent).join(&setting.value))
         });
         let own = [Some(&self.spec.data_dir), self.spec.wal_dir.as_ref()];
-        let own = own
-            .into_iter()
-            .flatten()
-            .map(|dir| PathBuf::from(dir.as_str()));
+        let own = own.into_iter().flatten().map(|dir| PathBuf::from(dir.as_str()));
         own.chain(managed).any(|dir| path.starts_with(dir))
     }
 

@@ -92,9 +92,7 @@ pub(crate) enum StateError {
         cause: serde_json::Error,
     },
     /// The file was written by a later version of provision.
-    #[error(
-        "{path} has schema {found}, but this version of provision reads {STATE_SCHEMA}; use the newer version"
-    )]
+    #[error("{path} has schema {found}, but this version of provision reads {STATE_SCHEMA}; use the newer version")]
     TooNew { path: &'static str, found: u32 },
 }
 
@@ -116,8 +114,7 @@ impl State {
     /// # Errors
     /// When the file is damaged or was written by a later version.
     pub(crate) fn from_bytes(path: &'static str, bytes: &[u8]) -> Result<State, StateError> {
-        let state: State =
-            serde_json::from_slice(bytes).map_err(|cause| StateError::Damaged { path, cause })?;
+        let state: State = serde_json::from_slice(bytes).map_err(|cause| StateError::Damaged { path, cause })?;
         if state.schema != STATE_SCHEMA {
             return Err(StateError::TooNew {
                 path,
@@ -160,9 +157,6 @@ mod tests {
             State::from_bytes("s", &state.to_bytes()),
             Err(StateError::TooNew { found: 2, .. })
         ));
-        assert!(matches!(
-            State::from_bytes("s", b"{}"),
-            Err(StateError::Damaged { .. })
-        ));
+        assert!(matches!(State::from_bytes("s", b"{}"), Err(StateError::Damaged { .. })));
     }
 }

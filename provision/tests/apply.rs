@@ -8,23 +8,12 @@ use std::process::Command;
 use prerequisites::{Need, require};
 
 /// The account files of `systemd-sysusers`.
-const ACCOUNTS: [&str; 5] = [
-    "etc/passwd",
-    "etc/shadow",
-    "etc/group",
-    "etc/gshadow",
-    "etc/.pwd.lock",
-];
+const ACCOUNTS: [&str; 5] = ["etc/passwd", "etc/shadow", "etc/group", "etc/gshadow", "etc/.pwd.lock"];
 
 /// Creates the smallest Debian directory tree that systemd's tools accept.
 fn tree() -> tempfile::TempDir {
     let tree = tempfile::tempdir().expect("temporary directory");
-    for dir in [
-        "etc/systemd/system",
-        "usr/lib/systemd/system",
-        "usr/bin",
-        "var/lib",
-    ] {
+    for dir in ["etc/systemd/system", "usr/lib/systemd/system", "usr/bin", "var/lib"] {
         std::fs::create_dir_all(tree.path().join(dir)).expect("directory");
     }
     let target = tree.path().join("usr/lib/systemd/system/multi-user.target");
@@ -108,12 +97,9 @@ fn permission_denied_changes_nothing() {
 fn read_only_file_system_changes_nothing() {
     require!(Need::Root, "systemctl", "systemd-sysusers");
     let tree = tree();
-    let script =
-        "mount --bind \"$TREE\" \"$TREE\" && mount -o remount,bind,ro \"$TREE\" && exec \"$@\"";
+    let script = "mount --bind \"$TREE\" \"$TREE\" && mount -o remount,bind,ro \"$TREE\" && exec \"$@\"";
     let variable = format!("TREE={}", tree.path().display());
-    let wrapper = [
-        "env", &variable, "unshare", "--mount", "sh", "-c", script, "sh",
-    ];
+    let wrapper = ["env", &variable, "unshare", "--mount", "sh", "-c", script, "sh"];
     check_fails_cleanly(&wrapper, tree.path(), "Read-only file system");
 }
 
@@ -150,8 +136,7 @@ fn full_disk_rolls_back_and_rerun_succeeds() {
     let whole = tree();
     let (code, output) = apply(&[], whole.path());
     assert_eq!(code, 0, "{output}");
-    let script =
-        "mount -t tmpfs -o size=$SIZE apply-test \"$TREE\" && cp -a \"$FROM\"/. \"$TREE\" && \"$@\"
+    let script = "mount -t tmpfs -o size=$SIZE apply-test \"$TREE\" && cp -a \"$FROM\"/. \"$TREE\" && \"$@\"
         code=$?; cp -a \"$TREE\"/. \"$TO\"; exit $code";
     let mut failures = 0;
     for pages in (1..).step_by(5) {
@@ -196,11 +181,7 @@ fn new_wal_dir_is_refused_until_the_log_is_moved() {
     let path = |relative: &str| tree.path().join(relative);
     let run = |command: &str| {
         let mut provision = Command::new(env!("CARGO_BIN_EXE_provision"));
-        let output = provision
-            .arg("--root")
-            .arg(tree.path())
-            .arg(command)
-            .output();
+        let output = provision.arg("--root").arg(tree.path()).arg(command).output();
         let output = output.expect("it can be run");
         (
             output.status.code(),

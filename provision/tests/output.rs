@@ -78,14 +78,7 @@ fn report_is_written_even_if_config_is_missing() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let path = dir.path().join("report");
     let path = path.to_str().expect("UTF-8");
-    let arguments = [
-        "report",
-        "--no-checks",
-        "--out",
-        path,
-        "--config",
-        "/nowhere",
-    ];
+    let arguments = ["report", "--no-checks", "--out", path, "--config", "/nowhere"];
     let (code, stderr) = run_with_stdout(&arguments, Stdio::null());
     assert_eq!(code, Some(0), "{stderr}");
     let text = std::fs::read_to_string(path).expect("a report");

@@ -7,10 +7,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-const KEY: &str =
-    "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f me: \"#1\"";
-const PRIVATE_KEY: &str =
-    "-----BEGIN OPENSSH PRIVATE KEY-----\nc2VjcmV0\n-----END OPENSSH PRIVATE KEY-----\n";
+const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f me: \"#1\"";
+const PRIVATE_KEY: &str = "-----BEGIN OPENSSH PRIVATE KEY-----\nc2VjcmV0\n-----END OPENSSH PRIVATE KEY-----\n";
 const NAMES: [&str; 3] = ["db-1", "db-2", "db-3"];
 
 struct Operator {
@@ -63,10 +61,7 @@ impl Operator {
     }
 
     fn files(&self) -> BTreeMap<String, Vec<u8>> {
-        let entries = std::fs::read_dir(self.path("out"))
-            .into_iter()
-            .flatten()
-            .flatten();
+        let entries = std::fs::read_dir(self.path("out")).into_iter().flatten().flatten();
         let read = |entry: std::fs::DirEntry| {
             let content = std::fs::read(entry.path()).expect("a file");
             (entry.file_name().to_string_lossy().into_owned(), content)
@@ -76,11 +71,8 @@ impl Operator {
 
     /// The user data of a host, and the seed.json in it.
     fn seed(&self, name: &str) -> (Value, Value) {
-        let user_data: Value =
-            serde_saphyr::from_slice(&self.files()[&format!("{name}.user-data")]).expect("YAML");
-        let document = user_data["write_files"][1]["content"]
-            .as_str()
-            .expect("a file");
+        let user_data: Value = serde_saphyr::from_slice(&self.files()[&format!("{name}.user-data")]).expect("YAML");
+        let document = user_data["write_files"][1]["content"].as_str().expect("a file");
         let document = serde_json::from_str(document).expect("JSON");
         (user_data, document)
     }
@@ -102,24 +94,18 @@ fn seeds_are_private_and_have_only_their_own_token() {
     let operator = Operator::new(&format!(
         "ssh_keys = ['id.pub', '{KEY}']\nprefix_length = 24\ngateway = '192.0.2.254'\ndns = ['192.0.2.53']\ninterface = 'ens3'"
     ));
-    let printed =
-        operator.check(&[], 0, "These seeds are new") + &operator.check(&["--json"], 0, "db-3.img");
+    let printed = operator.check(&[], 0, "These seeds are new") + &operator.check(&["--json"], 0, "db-3.img");
     let files = operator.files();
     assert_eq!(files.len(), 7, "{:?}", files.keys());
     for (name, content) in &files {
         let metadata = std::fs::metadata(operator.path("out").join(name)).expect("a file");
         assert_eq!(metadata.permissions().mode() & 0o777, 0o600, "{name}");
-        assert!(
-            !String::from_utf8_lossy(content).contains("PRIVATE KEY"),
-            "{name}"
-        );
+        assert!(!String::from_utf8_lossy(content).contains("PRIVATE KEY"), "{name}");
     }
     let (user_data, document) = operator.seed("db-2");
     assert_eq!(user_data["hostname"], "db-2");
     assert_eq!(user_data["ssh_authorized_keys"], json!([KEY, KEY]));
-    let config = user_data["write_files"][0]["content"]
-        .as_str()
-        .expect("a file");
+    let config = user_data["write_files"][0]["content"].as_str().expect("a file");
     let config: toml::Table = config.parse().expect("TOML");
     assert_eq!(config["node"]["name"].as_str(), Some("db-2"));
     let interface = json!({
@@ -128,10 +114,7 @@ fn seeds_are_private_and_have_only_their_own_token() {
         "routes": [{ "to": "default", "via": "192.0.2.254" }],
         "nameservers": { "addresses": ["192.0.2.53"] },
     });
-    assert_eq!(
-        document["network_config"]["ethernets"]["cluster"],
-        interface
-    );
+    assert_eq!(document["network_config"]["ethernets"]["cluster"], interface);
 
     let join = &document["enrollment"]["join"];
     assert_eq!(join["signer"], "https://192.0.2.1:2382");
@@ -216,14 +199,8 @@ fn invalid_settings_are_refused_before_anything_is_written() {
             "prefix_length = 25\ngateway = '192.0.2.254'",
             "not another address in the network",
         ),
-        (
-            "prefix_length = 24\nmac = '52:54:00'",
-            "not an address such as",
-        ),
-        (
-            "prefix_length = 24\ninterface = \"a\\nb\"",
-            "not a name such as",
-        ),
+        ("prefix_length = 24\nmac = '52:54:00'", "not an address such as"),
+        ("prefix_length = 24\ninterface = \"a\\nb\"", "not a name such as"),
         (
             "prefix_length = 24\ninterface = 'ens3'\nmac = '52:54:00:00:00:01'",
             "not both",

@@ -28,9 +28,7 @@ fn purge_free_memory() {
         thread::sleep(PURGE_INTERVAL);
         let allocate = || drop(std::hint::black_box(Box::new(0_u8)));
         // If no thread can be started, the next round tries again.
-        let _ = thread::Builder::new()
-            .spawn(allocate)
-            .map(thread::JoinHandle::join);
+        let _ = thread::Builder::new().spawn(allocate).map(thread::JoinHandle::join);
     }
 }
 
@@ -93,9 +91,7 @@ fn run() -> ExitCode {
     match Config::from_process(&arguments, &environment) {
         Ok(Invocation::Serve(config)) => {
             // A failure to start this thread is ignored: the member then only keeps free memory for longer.
-            let _ = thread::Builder::new()
-                .name("purge".to_owned())
-                .spawn(purge_free_memory);
+            let _ = thread::Builder::new().name("purge".to_owned()).spawn(purge_free_memory);
             serve::run(*config, &signals)
         }
         Ok(Invocation::Print(text)) => print(&format!("{text}\n")),

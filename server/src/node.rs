@@ -20,9 +20,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use consensus::{ConfState, Node as Consensus, NodeId};
-use member::{
-    ApplyLoop, ApplyOptions, CheckpointFile, Journal, RaftLoop, ReadBatcher, RetentionOptions,
-};
+use member::{ApplyLoop, ApplyOptions, CheckpointFile, Journal, RaftLoop, ReadBatcher, RetentionOptions};
 use state_machine::StateMachine;
 use storage::disk::Disk;
 use tokio::runtime::Handle;
@@ -85,16 +83,9 @@ pub(crate) struct Node {
 
 impl Node {
     /// Opens the data directory and starts the threads.
-    pub(crate) fn start(
-        config: &Config,
-        disk: &Arc<dyn Disk>,
-        metrics: Arc<Metrics>,
-    ) -> Result<Node, StartError> {
-        let querier = NetworkQuerier::new(config.peer_tls.clone()).map_err(|source| {
-            StartError::Setting(format!(
-                "cannot create the client for other members: {source}"
-            ))
-        })?;
+    pub(crate) fn start(config: &Config, disk: &Arc<dyn Disk>, metrics: Arc<Metrics>) -> Result<Node, StartError> {
+        let querier = NetworkQuerier::new(config.peer_tls.clone())
+            .map_err(|source| StartError::Setting(format!("cannot create the client for other members: {source}")))?;
         let opened = data_dir::open(config, disk, &querier)?;
         let paths = data_paths(config);
         ext4_fast_commit::warn_if_affected(&paths);
@@ -169,11 +160,7 @@ impl Node {
             unsent_bytes: usize::try_from(response_bytes / 4).unwrap_or(usize::MAX),
             ..Default::default()
         };
-        let watches = Arc::new(WatchHub::new(
-            machine.view().revision(),
-            watch_limits,
-            metrics.clone(),
-        ));
+        let watches = Arc::new(WatchHub::new(machine.view().revision(), watch_limits, metrics.clone()));
 
         let peer_handler = Arc::new(PeerHandler {
             raft: raft.clone(),
@@ -195,8 +182,7 @@ impl Node {
 
         // 3. The threads.
         let checkpoint_file = CheckpointFile::in_dir(disk, &paths.data);
-        let (checkpoints, checkpoint_thread) =
-            checkpoints(checkpoint_file.clone(), checkpoint, apply.clone());
+        let (checkpoints, checkpoint_thread) = checkpoints(checkpoint_file.clone(), checkpoint, apply.clone());
         let commit_thread = CommitThread {
             store,
             checkpoint_file: checkpoint_file.clone(),
@@ -262,11 +248,7 @@ impl Node {
             next_context
         };
         let driver = RaftDriver {
-            raft: RaftLoop::new(
-                consensus,
-                ReadBatcher::new(Box::new(contexts)),
-                QUEUE_LENGTH_MAX,
-            ),
+            raft: RaftLoop::new(consensus, ReadBatcher::new(Box::new(contexts)), QUEUE_LENGTH_MAX),
             transport: transport.clone(),
             inbox: raft_inbox,
             failure: Some(failure.clone()),
@@ -288,8 +270,7 @@ impl Node {
             applied: 0,
             started: clock::monotonic(),
         };
-        let (raft_thread, standby_thread) =
-            raft_threads(driver, runtime).map_err(cannot_start_thread)?;
+        let (raft_thread, standby_thread) = raft_threads(driver, runtime).map_err(cannot_start_thread)?;
         let writer = LogWriter::new(Journal::new(log, kept_files(config, disk)), metrics.clone());
         let threads = vec![
             starter.spawn("raft", move || Ok(raft_thread.run(writer)?))?,

@@ -51,9 +51,7 @@ impl ConfiguredServer {
             tokio::time::sleep(Duration::from_millis(100)).await;
             waited += 1;
         }
-        let all = HOSTS
-            .iter()
-            .flat_map(|host| CLIENTS.map(|client| (*host, client)));
+        let all = HOSTS.iter().flat_map(|host| CLIENTS.map(|client| (*host, client)));
         let admitted = all.filter(|(host, client)| self.accepts(certificates, host, *client));
         admitted
             .map(|(host, client)| format!("{} from {host}", client.unwrap_or("nobody")))
@@ -218,14 +216,7 @@ async fn kubeadm_flags_admit_same_clients_as_etcd() {
             }
         };
 
-        compare(
-            &format!("{own:?}"),
-            etcd,
-            &certificates,
-            TRUSTED_ONLY,
-            start,
-        )
-        .await;
+        compare(&format!("{own:?}"), etcd, &certificates, TRUSTED_ONLY, start).await;
     }
 }
 
@@ -269,11 +260,7 @@ async fn chef_cookbook_flags_admit_same_clients_as_etcd() {
             }
         };
 
-        let expected = if requires_cert {
-            TRUSTED_ONLY
-        } else {
-            EVERYBODY
-        };
+        let expected = if requires_cert { TRUSTED_ONLY } else { EVERYBODY };
         compare(
             &format!("asks: {requires_cert}"),
             EtcdVersion::V3_5,

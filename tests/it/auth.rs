@@ -19,14 +19,12 @@ use proto::authpb::permission::Type::{Read, Readwrite, Write};
 use proto::authpb::{Permission, UserAddOptions};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{
-    AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
-    AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleListRequest,
-    AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthUserAddRequest,
-    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
-    AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, AuthenticateRequest,
-    CompactionRequest, Compare, DefragmentRequest, DeleteRangeRequest, HashKvRequest,
-    LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    MemberListRequest, PutRequest, RangeRequest, StatusRequest, TxnRequest,
+    AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest,
+    AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthStatusRequest,
+    AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
+    AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, AuthenticateRequest, CompactionRequest,
+    Compare, DefragmentRequest, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, LeaseLeasesRequest,
+    LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest, PutRequest, RangeRequest, StatusRequest, TxnRequest,
 };
 use proto::v3lockpb::LockRequest;
 use tonic::{Request, Status};
@@ -39,12 +37,10 @@ const DENIED: &str = "PermissionDenied: etcdserver: permission denied";
 const USER_EMPTY: &str = "InvalidArgument: etcdserver: user name is empty";
 const INVALID_TOKEN: &str = "Unauthenticated: etcdserver: invalid auth token";
 const OLD_REVISION: &str = "InvalidArgument: etcdserver: revision of auth store is old";
-const AUTH_FAILED: &str =
-    "InvalidArgument: etcdserver: authentication failed, invalid user ID or password";
+const AUTH_FAILED: &str = "InvalidArgument: etcdserver: authentication failed, invalid user ID or password";
 const INVALID_MANAGEMENT: &str = "InvalidArgument: etcdserver: invalid auth management";
 
-const ROLE_R: &str =
-    "Role r\nKV Read:\n\t[a/, a0) (prefix a/)\nKV Write:\n\t[a/, a0) (prefix a/)\n";
+const ROLE_R: &str = "Role r\nKV Read:\n\t[a/, a0) (prefix a/)\nKV Write:\n\t[a/, a0) (prefix a/)\n";
 
 /// A request, sent with some client's token.
 enum AuthCall<'a> {
@@ -90,10 +86,7 @@ enum AuthCall<'a> {
     HashKv,
 }
 
-fn describe<T>(
-    response: Result<tonic::Response<T>, Status>,
-    what: impl FnOnce(T) -> String,
-) -> String {
+fn describe<T>(response: Result<tonic::Response<T>, Status>, what: impl FnOnce(T) -> String) -> String {
     match response {
         Ok(response) => what(response.into_inner()),
         Err(status) => describe_error(&status),
@@ -119,19 +112,10 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
     let mut maintenance = client.maintenance.clone();
     let name = ToString::to_string;
     match what {
-        AuthCall::Enable => describe(
-            auth.auth_enable(with_token(AuthEnableRequest {}, token))
-                .await,
-            ok,
-        ),
-        AuthCall::Disable => describe(
-            auth.auth_disable(with_token(AuthDisableRequest {}, token))
-                .await,
-            ok,
-        ),
+        AuthCall::Enable => describe(auth.auth_enable(with_token(AuthEnableRequest {}, token)).await, ok),
+        AuthCall::Disable => describe(auth.auth_disable(with_token(AuthDisableRequest {}, token)).await, ok),
         AuthCall::Status => describe(
-            auth.auth_status(with_token(AuthStatusRequest {}, token))
-                .await,
+            auth.auth_status(with_token(AuthStatusRequest {}, token)).await,
             |response| format!("{} at {}", response.enabled, response.auth_revision),
         ),
         AuthCall::UserAdd(user, password) => {
@@ -152,14 +136,12 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
         }
         AuthCall::UserGet(user) => {
             let request = AuthUserGetRequest { name: name(&user) };
-            describe(
-                auth.user_get(with_token(request, token)).await,
-                |response| response.roles.join(","),
-            )
+            describe(auth.user_get(with_token(request, token)).await, |response| {
+                response.roles.join(",")
+            })
         }
         AuthCall::UserList => describe(
-            auth.user_list(with_token(AuthUserListRequest {}, token))
-                .await,
+            auth.user_list(with_token(AuthUserListRequest {}, token)).await,
             |response| response.users.join(","),
         ),
         AuthCall::UserDelete(user) => {
@@ -172,10 +154,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 password: name(&password),
                 ..Default::default()
             };
-            describe(
-                auth.user_change_password(with_token(request, token)).await,
-                ok,
-            )
+            describe(auth.user_change_password(with_token(request, token)).await, ok)
         }
         AuthCall::GrantRole(user, role) => {
             let (user, role) = (name(&user), name(&role));
@@ -195,21 +174,17 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
         }
         AuthCall::RoleGet(role) => {
             let request = AuthRoleGetRequest { role: name(&role) };
-            describe(
-                auth.role_get(with_token(request, token)).await,
-                |response| {
-                    let permission = |permission: &Permission| {
-                        let (key, end) = (&permission.key, &permission.range_end);
-                        format!("{:?} {key:?}..{end:?}", permission.perm_type())
-                    };
-                    let permissions: Vec<String> = response.perm.iter().map(permission).collect();
-                    permissions.join(", ")
-                },
-            )
+            describe(auth.role_get(with_token(request, token)).await, |response| {
+                let permission = |permission: &Permission| {
+                    let (key, end) = (&permission.key, &permission.range_end);
+                    format!("{:?} {key:?}..{end:?}", permission.perm_type())
+                };
+                let permissions: Vec<String> = response.perm.iter().map(permission).collect();
+                permissions.join(", ")
+            })
         }
         AuthCall::RoleList => describe(
-            auth.role_list(with_token(AuthRoleListRequest {}, token))
-                .await,
+            auth.role_list(with_token(AuthRoleListRequest {}, token)).await,
             |response| response.roles.join(","),
         ),
         AuthCall::RoleDelete(role) => {
@@ -226,10 +201,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 name: name(&role),
                 perm,
             };
-            describe(
-                auth.role_grant_permission(with_token(request, token)).await,
-                ok,
-            )
+            describe(auth.role_grant_permission(with_token(request, token)).await, ok)
         }
         AuthCall::Revoke(role, from, end) => {
             let request = AuthRoleRevokePermissionRequest {
@@ -237,11 +209,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                 key: key(from),
                 range_end: key(end),
             };
-            describe(
-                auth.role_revoke_permission(with_token(request, token))
-                    .await,
-                ok,
-            )
+            describe(auth.role_revoke_permission(with_token(request, token)).await, ok)
         }
         AuthCall::Get(from, end) => {
             let request = RangeRequest {
@@ -298,10 +266,7 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
                     target_union: Some(TargetUnion::Version(-1)),
                     ..Default::default()
                 }],
-                success: vec![
-                    requests::op_range(key(get), ""),
-                    requests::op_put(key(put), ""),
-                ],
+                success: vec![requests::op_range(key(get), ""), requests::op_put(key(put), "")],
                 failure: vec![requests::op_delete(key(else_delete), "")],
             };
             describe(kv.txn(with_token(request, token)).await, ok)
@@ -323,44 +288,17 @@ async fn send(client: &Client, token: &str, what: AuthCall<'_>) -> String {
         }
         AuthCall::LeaseTimeToLive(id, keys) => {
             let request = LeaseTimeToLiveRequest { id, keys };
-            describe(
-                lease.lease_time_to_live(with_token(request, token)).await,
-                ok,
-            )
+            describe(lease.lease_time_to_live(with_token(request, token)).await, ok)
         }
-        AuthCall::LeaseList => describe(
-            lease
-                .lease_leases(with_token(LeaseLeasesRequest {}, token))
-                .await,
-            ok,
-        ),
+        AuthCall::LeaseList => describe(lease.lease_leases(with_token(LeaseLeasesRequest {}, token)).await, ok),
         AuthCall::MemberList => {
             let request = MemberListRequest { linearizable: true };
-            describe(
-                client
-                    .cluster
-                    .clone()
-                    .member_list(with_token(request, token))
-                    .await,
-                ok,
-            )
+            describe(client.cluster.clone().member_list(with_token(request, token)).await, ok)
         }
-        AuthCall::MemberStatus => describe(
-            maintenance
-                .status(with_token(StatusRequest {}, token))
-                .await,
-            ok,
-        ),
-        AuthCall::AlarmList => describe(
-            maintenance
-                .alarm(with_token(AlarmRequest::default(), token))
-                .await,
-            ok,
-        ),
+        AuthCall::MemberStatus => describe(maintenance.status(with_token(StatusRequest {}, token)).await, ok),
+        AuthCall::AlarmList => describe(maintenance.alarm(with_token(AlarmRequest::default(), token)).await, ok),
         AuthCall::Defragment => describe(
-            maintenance
-                .defragment(with_token(DefragmentRequest {}, token))
-                .await,
+            maintenance.defragment(with_token(DefragmentRequest {}, token)).await,
             ok,
         ),
         AuthCall::HashKv => describe(
@@ -384,12 +322,7 @@ async fn authenticate(client: &Client, user: &str, password: &str) -> Result<Str
 }
 
 /// Sends a list of requests to a new member and compares the responses.
-async fn expect_responses(
-    product: Product,
-    client: &Client,
-    token: &str,
-    list: Vec<(AuthCall<'_>, &str)>,
-) {
+async fn expect_responses(product: Product, client: &Client, token: &str, list: Vec<(AuthCall<'_>, &str)>) {
     for (number, (what, expected)) in list.into_iter().enumerate() {
         let response = send(client, token, what).await;
         assert_eq!(response, expected, "{product:?}, number {number}");
@@ -416,12 +349,7 @@ async fn enable_auth(product: Product, client: &Client, password: &str) {
 }
 
 /// Adds the user `u` with the password `pw` and the role `r`, which has this permission.
-async fn add_user_with(
-    product: Product,
-    client: &Client,
-    root: &str,
-    permission: (i32, &str, &str),
-) {
+async fn add_user_with(product: Product, client: &Client, root: &str, permission: (i32, &str, &str)) {
     let list = vec![
         (AuthCall::UserAdd("u", "pw"), "ok"),
         (AuthCall::RoleAdd("r"), "ok"),
@@ -435,9 +363,7 @@ async fn add_user_with(
 async fn start_with_auth(product: Product) -> (Member, Client, String) {
     let (member, client) = start(product).await;
     enable_auth(product, &client, "rootpw").await;
-    let root = authenticate(&client, "root", "rootpw")
-        .await
-        .expect("a token");
+    let root = authenticate(&client, "root", "rootpw").await.expect("a token");
     (member, client, root)
 }
 
@@ -468,10 +394,7 @@ async fn user_and_role_management_matches_etcd() {
                 "FailedPrecondition: etcdserver: root user does not have root role",
             ),
             (AuthCall::UserGet("nobody"), no_user),
-            (
-                AuthCall::RoleAdd(""),
-                "InvalidArgument: etcdserver: role name is empty",
-            ),
+            (AuthCall::RoleAdd(""), "InvalidArgument: etcdserver: role name is empty"),
             (AuthCall::RoleAdd("r"), "ok"),
             (AuthCall::RoleAdd("q"), "ok"),
             (
@@ -499,18 +422,9 @@ async fn user_and_role_management_matches_etcd() {
                 "InvalidArgument: etcdserver: permission not given",
             ),
             (AuthCall::Grant("none", Some((read, "a", ""))), no_role),
-            (
-                AuthCall::Grant("r", Some((read, "", ""))),
-                INVALID_MANAGEMENT,
-            ),
-            (
-                AuthCall::Grant("r", Some((read, "b", "a"))),
-                INVALID_MANAGEMENT,
-            ),
-            (
-                AuthCall::Grant("r", Some((read, "b", "b"))),
-                INVALID_MANAGEMENT,
-            ),
+            (AuthCall::Grant("r", Some((read, "", ""))), INVALID_MANAGEMENT),
+            (AuthCall::Grant("r", Some((read, "b", "a"))), INVALID_MANAGEMENT),
+            (AuthCall::Grant("r", Some((read, "b", "b"))), INVALID_MANAGEMENT),
             (AuthCall::Grant("r", Some((read, "b", "c"))), "ok"),
             (AuthCall::Grant("r", Some((write, "a", ""))), "ok"),
             (AuthCall::Grant("r", Some((both_kinds, "z", "\0"))), "ok"),
@@ -525,10 +439,7 @@ async fn user_and_role_management_matches_etcd() {
             ),
             (AuthCall::Revoke("none", "b", "c"), no_role),
             (AuthCall::Revoke("r", "b", "c"), "ok"),
-            (
-                AuthCall::RoleGet("r"),
-                r#"Write b"a"..b"", Readwrite b"z"..b"\0""#,
-            ),
+            (AuthCall::RoleGet("r"), r#"Write b"a"..b"", Readwrite b"z"..b"\0""#),
             (AuthCall::RoleDelete("none"), no_role),
             (AuthCall::RoleDelete("r"), "ok"),
             (AuthCall::UserGet("zoe"), ""),
@@ -541,9 +452,7 @@ async fn user_and_role_management_matches_etcd() {
             (AuthCall::Enable, "ok"),
         ];
         expect_responses(product, &client, "", list).await;
-        let root = authenticate(&client, "root", "")
-            .await
-            .expect("an empty password");
+        let root = authenticate(&client, "root", "").await.expect("an empty password");
         let list = vec![
             (AuthCall::Enable, "ok"),
             (AuthCall::Status, "true at 18"),
@@ -584,12 +493,8 @@ async fn password_login_returns_usable_token() {
             (AuthCall::UserAdd("u", "pw"), "ok"),
         ];
         expect_responses(product, &client, &root, list).await;
-        let no_password =
-            "Unknown: auth: authentication failed, password was given for no password user";
-        assert_eq!(
-            authenticate(&client, "cn", "x").await,
-            Err(no_password.to_owned())
-        );
+        let no_password = "Unknown: auth: authentication failed, password was given for no password user";
+        assert_eq!(authenticate(&client, "cn", "x").await, Err(no_password.to_owned()));
         let long = "p".repeat(73);
         let too_long = "Unknown: bcrypt: password length exceeds 72 bytes";
         let list = vec![(AuthCall::UserAdd("long", &long), too_long)];
@@ -601,10 +506,7 @@ async fn password_login_returns_usable_token() {
         // A new password invalidates the user's tokens.
         let list = vec![(AuthCall::UserGet("u"), INVALID_TOKEN)];
         expect_responses(product, &client, &user, list).await;
-        let list = vec![
-            (AuthCall::Put("a"), USER_EMPTY),
-            (AuthCall::UserList, USER_EMPTY),
-        ];
+        let list = vec![(AuthCall::Put("a"), USER_EMPTY), (AuthCall::UserList, USER_EMPTY)];
         expect_responses(product, &client, "", list).await;
         let list = vec![(AuthCall::Put("a"), INVALID_TOKEN)];
         expect_responses(product, &client, "nonsense", list).await;
@@ -634,10 +536,7 @@ async fn role_permissions_are_enforced() {
             (AuthCall::Grant("r", Some((read, "a", "c"))), "ok"),
             (AuthCall::Grant("s", Some((read, "c", "f"))), "ok"),
             (AuthCall::Grant("r", Some((write, "w", "x"))), "ok"),
-            (
-                AuthCall::Grant("s", Some((Readwrite as i32, "z", ""))),
-                "ok",
-            ),
+            (AuthCall::Grant("s", Some((Readwrite as i32, "z", ""))), "ok"),
             (AuthCall::LeaseGrant(7), "ok"),
             (AuthCall::LeaseGrant(8), "ok"),
             (AuthCall::PutOn("forbidden", 7), "ok"),
@@ -688,10 +587,7 @@ async fn role_permissions_are_enforced() {
             (AuthCall::UserList, DENIED),
             (AuthCall::UserGet("u"), "r,s"),
             (AuthCall::UserGet("root"), DENIED),
-            (
-                AuthCall::RoleGet("r"),
-                r#"Read b"a"..b"c", Write b"w"..b"x""#,
-            ),
+            (AuthCall::RoleGet("r"), r#"Read b"a"..b"c", Write b"w"..b"x""#),
             (AuthCall::RoleGet("none"), DENIED),
             (AuthCall::UserAdd("v", ""), DENIED),
             (AuthCall::Disable, DENIED),
@@ -720,10 +616,7 @@ async fn role_permissions_are_enforced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn maintenance_permissions_match_etcd_3_7() {
     let (_member, client, root) = start_with_auth(Product::Holdfast).await;
-    let list = vec![
-        (AuthCall::UserAdd("u", "pw"), "ok"),
-        (AuthCall::Put("a"), "ok"),
-    ];
+    let list = vec![(AuthCall::UserAdd("u", "pw"), "ok"), (AuthCall::Put("a"), "ok")];
     expect_responses(Product::Holdfast, &client, &root, list).await;
     let user = authenticate(&client, "u", "pw").await.expect("a token");
     let list = vec![
@@ -771,10 +664,7 @@ async fn watch_permission_is_checked_only_at_creation() {
             (-1, text),
             "{product:?}"
         );
-        let list = vec![
-            (AuthCall::RevokeRole("u", "r"), "ok"),
-            (AuthCall::Put("a"), "ok"),
-        ];
+        let list = vec![(AuthCall::RevokeRole("u", "r"), "ok"), (AuthCall::Put("a"), "ok")];
         expect_responses(product, &client, &root, list).await;
         assert_eq!(stream.next().await.events.len(), 1, "{product:?}");
 
@@ -881,9 +771,7 @@ async fn users_survive_migration_to_and_from_etcd() {
     for (from, to) in [(ours, theirs), (theirs, ours)] {
         let (member, client, root) = start_with_auth(from).await;
         add_user_with(from, &client, &root, (Write as i32, "a", "c")).await;
-        member
-            .set_level(EtcdVersion::V3_5, &["--user", "root:rootpw"])
-            .await;
+        member.set_level(EtcdVersion::V3_5, &["--user", "root:rootpw"]).await;
         let dir = member.stop();
         let member = FIXTURE.start_on(to, dir, &MIN_BCRYPT_COST).await;
         let client = member.client();
@@ -904,24 +792,12 @@ async fn etcdctl_manages_users_and_roles() {
         let run = |user: &str, arguments: &str| {
             let user = (!user.is_empty()).then(|| format!("--user={user}"));
             let arguments = arguments.split(' ').map(ToString::to_string);
-            etcdctl(
-                EtcdVersion::V3_5,
-                &member.endpoint(),
-                user.into_iter().chain(arguments),
-            )
+            etcdctl(EtcdVersion::V3_5, &member.endpoint(), user.into_iter().chain(arguments))
         };
         let conversation = [
-            (
-                "",
-                "auth status",
-                "Authentication Status: false\nAuthRevision: 1\n",
-            ),
+            ("", "auth status", "Authentication Status: false\nAuthRevision: 1\n"),
             ("", "user add root:pw", "User root created\n"),
-            (
-                "",
-                "user grant-role root root",
-                "Role root is granted to user root\n",
-            ),
+            ("", "user grant-role root root", "Role root is granted to user root\n"),
             ("", "auth enable", "Authentication Enabled\n"),
             ("root:pw", "role add r", "Role r created\n"),
             (
@@ -930,11 +806,7 @@ async fn etcdctl_manages_users_and_roles() {
                 "Role r updated\n",
             ),
             ("root:pw", "user add u:pw", "User u created\n"),
-            (
-                "root:pw",
-                "user grant-role u r",
-                "Role r is granted to user u\n",
-            ),
+            ("root:pw", "user grant-role u r", "Role r is granted to user u\n"),
             ("root:pw", "user list", "root\nu\n"),
             ("root:pw", "user get u", "User: u\nRoles: r\n"),
             ("root:pw", "role list", "r\n"),
@@ -946,11 +818,7 @@ async fn etcdctl_manages_users_and_roles() {
                 "role revoke-permission r --prefix=true a/",
                 "Permission of range [a/, a0) is revoked from role r\n",
             ),
-            (
-                "root:pw",
-                "user revoke-role u r",
-                "Role r is revoked from user u\n",
-            ),
+            ("root:pw", "user revoke-role u r", "Role r is revoked from user u\n"),
             ("root:pw", "role delete r", "Role r deleted\n"),
             ("root:pw", "user delete u", "User u deleted\n"),
             (
@@ -979,10 +847,7 @@ async fn a_lock_needs_permission_for_its_keys() {
                 name: key(name),
                 lease: 0,
             };
-            describe(
-                client.lock.clone().lock(with_token(request, token)).await,
-                ok,
-            )
+            describe(client.lock.clone().lock(with_token(request, token)).await, ok)
         };
         assert_eq!(lock(&user, "a").await, "ok", "{product:?}");
         for (token, name) in [(user.as_str(), "c"), ("", "a"), ("nonsense", "a")] {
@@ -1005,10 +870,7 @@ fn openssl(dir: &MemberDir, arguments: &str) {
         .args(arguments.split(' '))
         .current_dir(dir.sibling_path("."))
         .status();
-    assert!(
-        status.expect("openssl runs").success(),
-        "openssl {arguments}"
-    );
+    assert!(status.expect("openssl runs").success(), "openssl {arguments}");
 }
 
 /// [AU-11], [AU-12]
@@ -1027,10 +889,7 @@ async fn jwt_is_valid_until_auth_revision_changes() {
         let private = keys.sibling_path(method);
         let mut setting = format!("jwt,sign-method={method},priv-key={}", private.display());
         if method != "HS256" {
-            openssl(
-                &keys,
-                &format!("pkey -in {method} -pubout -out {method}.pub"),
-            );
+            openssl(&keys, &format!("pkey -in {method} -pubout -out {method}.pub"));
             setting += &format!(",pub-key={}.pub", private.display());
         }
 
@@ -1040,12 +899,7 @@ async fn jwt_is_valid_until_auth_revision_changes() {
             _ => both_products(),
         };
         for product in products {
-            let flags = [
-                MIN_BCRYPT_COST[0],
-                MIN_BCRYPT_COST[1],
-                "--auth-token",
-                &setting,
-            ];
+            let flags = [MIN_BCRYPT_COST[0], MIN_BCRYPT_COST[1], "--auth-token", &setting];
             let member = FIXTURE.start_with(product, &flags).await;
             let client = member.client();
             enable_auth(product, &client, "pw").await;
@@ -1085,10 +939,7 @@ async fn jwt_private_key_alone_signs_and_verifies() {
     openssl(&keys, "pkey -in other -pubout -out other.pub");
     for method in ["RS256", "PS384", "ES256", "ES384", "EdDSA"] {
         let private = keys.sibling_path(method);
-        let mut setting = format!(
-            "--auth-token=jwt,sign-method={method},priv-key={}",
-            private.display()
-        );
+        let mut setting = format!("--auth-token=jwt,sign-method={method},priv-key={}", private.display());
         if method == "RS256" {
             // The public key belongs to another key pair and is ignored.
             setting += &format!(",pub-key={}", keys.sibling_path("other.pub").display());
@@ -1159,11 +1010,7 @@ async fn login_fails_without_signing_key_or_token_provider() {
             assert_eq!(refused, Err(off.to_owned()), "{product:?}, {setting}");
             enable_auth(product, &client, "pw").await;
             let refused = authenticate(&client, "root", "wrong").await;
-            assert_eq!(
-                refused,
-                Err(AUTH_FAILED.to_owned()),
-                "{product:?}, {setting}"
-            );
+            assert_eq!(refused, Err(AUTH_FAILED.to_owned()), "{product:?}, {setting}");
             let refused = authenticate(&client, "root", "pw").await;
             assert_eq!(refused, Err(expected.to_owned()), "{product:?}, {setting}");
         }
@@ -1200,10 +1047,7 @@ async fn passwords_and_tokens_never_leak() {
         }
         for (source, text) in &captured.texts {
             for secret in &secrets {
-                assert!(
-                    !text.contains(secret),
-                    "{tokens}: {source} contains a secret: {text}"
-                );
+                assert!(!text.contains(secret), "{tokens}: {source} contains a secret: {text}");
             }
         }
     }
@@ -1222,15 +1066,9 @@ async fn capture_auth_output(member: &Member) -> CapturedOutput {
     let mut captured = CapturedOutput::default();
     let secrets = ["very-secret-1", "very-secret-2", "very-secret-3"];
     enable_auth(Product::Holdfast, &client, secrets[0]).await;
-    let token = authenticate(&client, "root", secrets[0])
-        .await
-        .expect("a token");
+    let token = authenticate(&client, "root", secrets[0]).await.expect("a token");
     let mut capture = |source: &str, text: String| captured.texts.push((source.to_owned(), text));
-    for (user, password) in [
-        ("root", secrets[1]),
-        ("nobody", secrets[1]),
-        ("", secrets[1]),
-    ] {
+    for (user, password) in [("root", secrets[1]), ("nobody", secrets[1]), ("", secrets[1])] {
         let refused = authenticate(&client, user, password).await;
         capture("a refused password", refused.expect_err("refused"));
     }
@@ -1287,10 +1125,7 @@ async fn capture_auth_output(member: &Member) -> CapturedOutput {
     }
     let list = vec![(AuthCall::ChangePassword("root", secrets[2]), "ok")];
     expect_responses(Product::Holdfast, &client, &token, list).await;
-    capture(
-        "the token that was",
-        send(&client, &token, AuthCall::Put("a")).await,
-    );
+    capture("the token that was", send(&client, &token, AuthCall::Put("a")).await);
     capture("the log", member.log());
     // The random letters of a simple token, or the signature of a signed one.
     let parts: Vec<&str> = token.split('.').collect();

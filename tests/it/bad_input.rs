@@ -60,9 +60,7 @@ async fn call(member: &Member, path: &str, body: &[u8], header: (&str, &str)) ->
         let value = headers.get(name).map(|value| value.to_str().expect("text"));
         value.unwrap_or("").to_owned()
     };
-    let message = text("grpc-message")
-        .replace("%20", " ")
-        .replace("%22", "\"");
+    let message = text("grpc-message").replace("%20", " ").replace("%22", "\"");
     (text("grpc-status"), message)
 }
 
@@ -108,9 +106,7 @@ async fn idle_and_garbage_connections_do_not_affect_others() {
             // An incomplete request.
             1 => stream.write_all(PREFACE).expect("sent"),
             2 => stream
-                .write_all(
-                    b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: 99999\r\n\r\n{",
-                )
+                .write_all(b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: 99999\r\n\r\n{")
                 .expect("sent"),
             _ => stream.write_all(&[0xff; 1000]).expect("sent"),
         }
@@ -118,10 +114,7 @@ async fn idle_and_garbage_connections_do_not_affect_others() {
     }
     member.client().put("a", "2").await.expect("a put");
     let more = member.resident_bytes().saturating_sub(before);
-    assert!(
-        more < MEMORY_BYTES_MAX,
-        "{more} more bytes for 300 connections"
-    );
+    assert!(more < MEMORY_BYTES_MAX, "{more} more bytes for 300 connections");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -137,9 +130,7 @@ async fn header_and_byte_floods_are_rejected() {
         stream
             .set_read_timeout(Some(Duration::from_secs(5)))
             .expect("a time-out");
-        stream
-            .write_all(b"GET /version HTTP/1.1\r\nHost: x\r\n")
-            .expect("sent");
+        stream.write_all(b"GET /version HTTP/1.1\r\nHost: x\r\n").expect("sent");
         let line = format!("X-Flood: {}\r\n", "y".repeat(8000));
         // The server must stop reading or close the connection long before 100 MB.
         let sent = (0..12_500)
@@ -167,16 +158,9 @@ async fn a_transaction_of_very_many_ranges_is_refused() {
     let range = requests::op_range("a", "");
     let request = |count: usize| requests::txn(vec![range.clone(); count]);
     let refused = client.txn(request(200_000)).await.expect_err("too many");
-    assert_eq!(
-        refused.message(),
-        "etcdserver: too many operations in txn request"
-    );
+    assert_eq!(refused.message(), "etcdserver: too many operations in txn request");
     let refused = client.txn(request(1_000_000)).await.expect_err("too large");
-    assert_eq!(
-        refused.code(),
-        tonic::Code::ResourceExhausted,
-        "{refused:?}"
-    );
+    assert_eq!(refused.code(), tonic::Code::ResourceExhausted, "{refused:?}");
     client.put("a", "1").await.expect("a put");
 }
 
@@ -192,12 +176,7 @@ async fn gateway_rejects_malformed_json() {
         r#"{"success":[{"request_txn":"#.repeat(50_000),
         "}]}".repeat(50_000)
     );
-    for body in [
-        deep,
-        "[".repeat(1_000_000),
-        "\"".to_owned(),
-        "\u{0}".to_owned(),
-    ] {
+    for body in [deep, "[".repeat(1_000_000), "\"".to_owned(), "\u{0}".to_owned()] {
         std::fs::write(file.path(), &body).expect("written");
         let data = format!("@{}", file.path().display());
         let response = curl(&["--data-binary", &data, &url]);

@@ -49,8 +49,7 @@ async fn client_certificates_are_validated_like_etcd() {
     certificates.create_ca("foreign");
     self_signed(&certificates, "old-ca", "-newkey rsa:1024");
     self_signed(&certificates, "own", P256);
-    let signed =
-        |name, authority, extensions| signed(&certificates, name, authority, extensions, "30");
+    let signed = |name, authority, extensions| signed(&certificates, name, authority, extensions, "30");
     signed("version-1", "ca", "");
     signed("authority", "ca", "basicConstraints=CA:TRUE\n");
     signed("any-usage", "ca", "extendedKeyUsage=anyExtendedKeyUsage\n");
@@ -60,13 +59,7 @@ async fn client_certificates_are_validated_like_etcd() {
     signed("critical", "ca", "1.2.3.4=critical,ASN1:UTF8String:x\n");
     signed("stranger", "foreign", "basicConstraints=CA:FALSE\n");
     signed("by-known", "known", "basicConstraints=CA:FALSE\n");
-    self::signed(
-        &certificates,
-        "ended",
-        "ca",
-        "basicConstraints=CA:FALSE\n",
-        "-1",
-    );
+    self::signed(&certificates, "ended", "ca", "basicConstraints=CA:FALSE\n", "-1");
     let trusted = ["ca", "old-ca", "own", "known"].map(|name| {
         let path = certificates.path(&format!("{name}.crt"));
         fs::read_to_string(path).expect("a certificate")
@@ -87,38 +80,23 @@ async fn client_certificates_are_validated_like_etcd() {
     for product in both_products() {
         let secure = TlsMember::start(product, &flags);
         secure
-            .request_with_retry(
-                &certificates.curl_tls_args("ca", Some("version-1")),
-                "/version",
-            )
+            .request_with_retry(&certificates.curl_tls_args("ca", Some("version-1")), "/version")
             .await;
         for name in ["authority", "any-usage", "by-1024-bits", "own", "known"] {
-            let response =
-                secure.request(&certificates.curl_tls_args("ca", Some(name)), "/version");
-            assert!(
-                response.is_some(),
-                "{product:?}: {name}: {}",
-                secure.member.log()
-            );
+            let response = secure.request(&certificates.curl_tls_args("ca", Some(name)), "/version");
+            assert!(response.is_some(), "{product:?}: {name}: {}", secure.member.log());
         }
         for (name, why) in [
-            (
-                "for-servers",
-                "x509: certificate specifies an incompatible key usage",
-            ),
+            ("for-servers", "x509: certificate specifies an incompatible key usage"),
             ("critical", "x509: unhandled critical extension"),
             ("stranger", unknown),
             ("by-known", unknown),
             ("ended", "x509: certificate has expired or is not yet valid"),
         ] {
             let before = secure.member.log().len();
-            let response =
-                secure.request(&certificates.curl_tls_args("ca", Some(name)), "/version");
+            let response = secure.request(&certificates.curl_tls_args("ca", Some(name)), "/version");
             assert!(response.is_none(), "{product:?}: {name}");
-            let log_line = secure
-                .member
-                .wait_for_log_line("rejected connection", before)
-                .await;
+            let log_line = secure.member.wait_for_log_line("rejected connection", before).await;
             assert!(log_line.contains(why), "{product:?}: {name}: {log_line}");
             assert!(
                 log_line.contains("\"remote-addr\":\"127.0.0.1:"),

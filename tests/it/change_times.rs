@@ -37,9 +37,7 @@ async fn revision_at(member: &Member, second: i64) -> Result<i64, PastUnknown> {
     let past = PastClient::new(member.client().channel);
     let response = retry(async || past.clone().revision(PastRevisionRequest { second }).await);
     let response = response.await.into_inner();
-    Some(response.revision)
-        .filter(|it| *it > 0)
-        .ok_or(response.unknown())
+    Some(response.revision).filter(|it| *it > 0).ok_or(response.unknown())
 }
 
 async fn incarnation(client: Client) -> u64 {
@@ -67,14 +65,7 @@ async fn revision_timestamps_and_cluster_incarnation_id_survive_replacing_all_me
         assert_eq!(incarnation(member.client()).await, before);
         // `history` takes its timestamps only from the queried member's own records.
         retry(async || {
-            let history = run([
-                "history",
-                "key",
-                "-w",
-                "json",
-                "--endpoints",
-                &member.endpoint(),
-            ]);
+            let history = run(["history", "key", "-w", "json", "--endpoints", &member.endpoint()]);
             let is_complete = !history.success().contains("\"time\":null");
             is_complete
                 .then_some(())
@@ -96,9 +87,7 @@ async fn change_times_have_a_gap_after_running_etcd_or_forcing_a_new_cluster() {
     write_and_wait(&member).await;
     let etcd = PRODUCTION.start_on(ETCD, member.stop(), &[]).await;
     let (during, _) = write_and_wait(&etcd).await;
-    let member = PRODUCTION
-        .start_on(Product::Holdfast, etcd.stop(), &[])
-        .await;
+    let member = PRODUCTION.start_on(Product::Holdfast, etcd.stop(), &[]).await;
     assert_eq!(revision_at(&member, before).await, Ok(revision));
     assert_eq!(revision_at(&member, during).await, Err(PastUnknown::Gap));
     assert_eq!(incarnation(member.client()).await, first);
@@ -112,9 +101,7 @@ async fn change_times_have_a_gap_after_running_etcd_or_forcing_a_new_cluster() {
     let second = incarnation(forced.client()).await;
     assert!(second != 0 && second != first);
     assert_eq!(revision_at(&forced, unseen).await, Err(PastUnknown::Gap));
-    let member = PRODUCTION
-        .start_on(Product::Holdfast, forced.kill(), &[])
-        .await;
+    let member = PRODUCTION.start_on(Product::Holdfast, forced.kill(), &[]).await;
     assert_eq!(incarnation(member.client()).await, second);
 }
 
@@ -170,10 +157,7 @@ async fn revision_lookup_by_time_fails_only_for_times_when_the_clock_was_wrong()
         clocks.set(0, 0);
         let (after, newest) = write_and_wait(member).await;
         assert_eq!(revision_at(member, before).await, Ok(revision));
-        assert_eq!(
-            revision_at(member, during).await,
-            Err(PastUnknown::ClockStep)
-        );
+        assert_eq!(revision_at(member, during).await, Err(PastUnknown::ClockStep));
         assert_eq!(revision_at(member, after).await, Ok(newest));
     }
 }

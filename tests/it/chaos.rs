@@ -28,9 +28,7 @@ use holdfast_tests::requests;
 use holdfast_tests::rng;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::has;
-use proto::etcdserverpb::{
-    AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, LeaseLeasesRequest,
-};
+use proto::etcdserverpb::{AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, LeaseLeasesRequest};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -114,11 +112,7 @@ fn wan_cluster_stays_consistent_under_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, HOLDFAST, HOLDFAST],
         seed: 3,
-        faults: &[
-            &InjectedFault::MEMBER_FAILURES[..],
-            &[InjectedFault::DegradeLinks; 4],
-        ]
-        .concat(),
+        faults: &[&InjectedFault::MEMBER_FAILURES[..], &[InjectedFault::DegradeLinks; 4]].concat(),
         wan_links: true,
         ..DEFAULT_PLAN
     });
@@ -299,12 +293,7 @@ async fn run_chaos(plan: &ChaosPlan<'_>, seed: u64, network: &Network) {
 }
 
 /// Checks all responses and events against the history.
-fn check_history(
-    calls: &[Call],
-    changes: &[Change],
-    seen: &[WatchChecker],
-    compacted: i64,
-) -> Result<(), String> {
+fn check_history(calls: &[Call], changes: &[Change], seen: &[WatchChecker], compacted: i64) -> Result<(), String> {
     history::check(calls, changes)?;
     let history = History::from_changes(changes)?;
     for checker in seen {
@@ -313,9 +302,7 @@ fn check_history(
     for key in workload::registers() {
         let operations = operations(calls, &key, LINEARIZABILITY_CHECK_CALLS);
         if !is_linearizable(&operations) {
-            return Err(format!(
-                "the calls about {key} are not linearizable: {operations:?}"
-            ));
+            return Err(format!("the calls about {key} are not linearizable: {operations:?}"));
         }
     }
     Ok(())
@@ -329,10 +316,7 @@ fn compacted(calls: &[Call]) -> i64 {
     requested.max().unwrap_or(0)
 }
 
-fn first_difference(
-    reported: &[Change],
-    expected: &[Change],
-) -> Option<(Option<Change>, Option<Change>)> {
+fn first_difference(reported: &[Change], expected: &[Change]) -> Option<(Option<Change>, Option<Change>)> {
     let length = reported.len().max(expected.len());
     let index = (0..length).find(|index| reported.get(*index) != expected.get(*index))?;
     Some((reported.get(index).cloned(), expected.get(index).cloned()))
@@ -361,10 +345,7 @@ async fn wait_for_lease_expiry(client: &Client, token: &str) -> i64 {
 fn token_flag(dir: &std::path::Path) -> String {
     let key = dir.join("key");
     fs::write(&key, "a secret of the tests").expect("written");
-    format!(
-        "jwt,sign-method=HS256,priv-key={},ttl={TOKEN_LIFE}",
-        key.display()
-    )
+    format!("jwt,sign-method=HS256,priv-key={},ttl={TOKEN_LIFE}", key.display())
 }
 
 /// Adds a user with root's role, and returns its token.

@@ -39,10 +39,7 @@ async fn content(member: &Member) -> Content {
     for pair in &mut pairs {
         pair.lease = 0;
     }
-    let request = LeaseTimeToLiveRequest {
-        id: LEASE,
-        keys: true,
-    };
+    let request = LeaseTimeToLiveRequest { id: LEASE, keys: true };
     let lease = retry(async || client.lease.clone().lease_time_to_live(request).await).await;
     let mut attached = lease.into_inner().keys;
     attached.sort();
@@ -60,25 +57,15 @@ async fn fill(client: &Client) {
         client.put_with_lease(key, "v", LEASE).await.expect("a put");
     }
     for number in 0..66 {
-        retry(async || {
-            client
-                .put(format!("large/{number}"), vec![b'v'; 1 << 20])
-                .await
-        })
-        .await;
+        retry(async || client.put(format!("large/{number}"), vec![b'v'; 1 << 20]).await).await;
     }
 }
 
 /// Changes of every kind, which a start must read from their records.
 async fn change(client: &Client, round: usize) -> i64 {
-    client
-        .delete(format!("large/{round}"), "")
-        .await
-        .expect("a delete");
+    client.delete(format!("large/{round}"), "").await.expect("a delete");
     client.put("leased/a", "detached").await.expect("a put");
-    let put = client
-        .put_with_lease(format!("leased/{round}"), "v", LEASE)
-        .await;
+    let put = client.put_with_lease(format!("leased/{round}"), "v", LEASE).await;
     put.expect("a put").header.expect("a header").revision
 }
 
@@ -102,10 +89,7 @@ async fn start(member: &mut Member, expected: &str) {
     let from = member.log().len();
     member.launch();
     member.wait_until_ready().await;
-    assert_contains(
-        &member.wait_for_log_line("the index checkpoint", from).await,
-        expected,
-    );
+    assert_contains(&member.wait_for_log_line("the index checkpoint", from).await, expected);
 }
 
 async fn filled_member() -> (Member, Vec<u8>) {
@@ -133,11 +117,7 @@ async fn damaged_truncated_swapped_or_missing_checkpoint_changes_nothing() {
     ];
     for (round, (replacement, reason)) in cases.into_iter().enumerate() {
         change(&member.client(), 0).await;
-        member
-            .client()
-            .put("round", round.to_string())
-            .await
-            .expect("a put");
+        member.client().put("round", round.to_string()).await.expect("a put");
         let expected = content(&member).await;
         member.terminate_async().await;
         match replacement {
@@ -204,10 +184,7 @@ async fn member_that_finds_damage_after_a_fast_start_refuses_the_next_start() {
     let path = member.dir().database();
     let bytes = fs::read(&path).unwrap();
     let key = b"\x0a\x08large/30";
-    let record = bytes
-        .windows(key.len())
-        .enumerate()
-        .filter(|(_, it)| it == key);
+    let record = bytes.windows(key.len()).enumerate().filter(|(_, it)| it == key);
     let database = File::options().write(true).open(&path).unwrap();
     for (offset, _) in record {
         database.write_all_at(&[0], offset as u64).unwrap();
@@ -218,19 +195,14 @@ async fn member_that_finds_damage_after_a_fast_start_refuses_the_next_start() {
     assert_eq!(member.wait_for_exit(30).code(), Some(3));
     member.launch();
     assert_eq!(
-        member
-            .wait_until_ready_or_exit()
-            .await
-            .and_then(|it| it.code()),
+        member.wait_until_ready_or_exit().await.and_then(|it| it.code()),
         Some(3)
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_replaces_its_checkpoint_after_a_snapshot_from_the_leader() {
-    let mut cluster = PRODUCTION
-        .cluster(&[Product::Holdfast; 3], &SMALL_LOG)
-        .await;
+    let mut cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &SMALL_LOG).await;
     cluster.make_leader(0).await;
     let client = cluster.members[0].client();
     fill(&client).await;
@@ -254,8 +226,5 @@ async fn follower_replaces_its_checkpoint_after_a_snapshot_from_the_leader() {
     next_checkpoint(follower, &first).await;
     follower.kill_process();
     start(follower, LOADED).await;
-    assert_eq!(
-        content(&cluster.members[2]).await,
-        content(&cluster.members[0]).await
-    );
+    assert_eq!(content(&cluster.members[2]).await, content(&cluster.members[0]).await);
 }

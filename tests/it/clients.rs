@@ -36,9 +36,7 @@ fn run_etcdctl(version: EtcdVersion, endpoint: &str, line: &str, input: &str) ->
     let text = String::from_utf8_lossy(&text).into_owned();
     // Lines of etcdctl's own log contain times and memory addresses, so they are filtered out.
     let lines = text.split_inclusive('\n');
-    lines
-        .filter(|line| !line.starts_with("{\"level\""))
-        .collect()
+    lines.filter(|line| !line.starts_with("{\"level\"")).collect()
 }
 
 /// Replaces the values that always differ between two servers' outputs: ids, addresses, sizes and times.
@@ -51,10 +49,7 @@ fn normalize(text: &str, member: &Member) -> String {
         }
     }
     while let Some(at) = plain.find("127.0.0.1:") {
-        let digits = plain[at + 10..]
-            .chars()
-            .take_while(char::is_ascii_digit)
-            .count();
+        let digits = plain[at + 10..].chars().take_while(char::is_ascii_digit).count();
         plain.replace_range(at..at + 10 + digits, "ADDRESS");
     }
     // Numbers of more than five digits are ids; smaller ones are counts.
@@ -154,10 +149,7 @@ async fn etcdctl_output_matches_etcd() {
                 _ => "from standard input",
             };
             let own = normalize(&run_etcdctl(version, &ours.endpoint(), line, input), &ours);
-            let other = normalize(
-                &run_etcdctl(version, &theirs.endpoint(), line, input),
-                &theirs,
-            );
+            let other = normalize(&run_etcdctl(version, &theirs.endpoint(), line, input), &theirs);
             assert_eq!(own, other, "etcdctl {version:?}: {line}");
         }
     }
@@ -171,9 +163,7 @@ async fn etcdctl_long_running_commands_work() {
     let other = FIXTURE.start(Product::Etcd(EtcdVersion::V3_5)).await;
     let endpoint = member.endpoint();
     for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
-        let start = |arguments: &[&str]| {
-            EtcdctlProcess::etcdctl(version, &endpoint, arguments.iter().copied())
-        };
+        let start = |arguments: &[&str]| EtcdctlProcess::etcdctl(version, &endpoint, arguments.iter().copied());
         // A killed candidate remains the leader until its lease expires, so each version has its own names.
         let election = format!("{version:?}");
         let key = format!("m/{election}");
@@ -193,9 +183,7 @@ async fn etcdctl_long_running_commands_work() {
             })
             .await;
         }
-        for line in [
-            "PUT", &key, "mirrored", "DELETE", &key, "", "PUT", &key, "again",
-        ] {
+        for line in ["PUT", &key, "mirrored", "DELETE", &key, "", "PUT", &key, "again"] {
             assert_eq!(watch.line(), line, "{version:?}");
         }
         assert!(elect.line().starts_with(&election));
@@ -210,10 +198,7 @@ async fn run_client_script(program: PathBuf, name: &str) {
         let output = Command::new(&program)
             .arg(checkout().join("tests/clients").join(name))
             .arg(member.endpoint())
-            .env(
-                "NODE_PATH",
-                checkout().join("target/clients/node/node_modules"),
-            )
+            .env("NODE_PATH", checkout().join("target/clients/node/node_modules"))
             .output()
             .expect("the client can be run");
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -226,21 +211,13 @@ async fn run_client_script(program: PathBuf, name: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn python_client_works() {
     require!(Need::Clients);
-    run_client_script(
-        checkout().join("target/clients/python/bin/python"),
-        "client.py",
-    )
-    .await;
+    run_client_script(checkout().join("target/clients/python/bin/python"), "client.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn python_gateway_client_works() {
     require!(Need::Clients);
-    run_client_script(
-        checkout().join("target/clients/python/bin/python"),
-        "gateway_client.py",
-    )
-    .await;
+    run_client_script(checkout().join("target/clients/python/bin/python"), "gateway_client.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

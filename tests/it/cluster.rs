@@ -13,8 +13,7 @@ use prerequisites::{available, require};
 use serde_json::Value;
 
 use proto::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseTimeToLiveRequest, MemberAddRequest, MemberRemoveRequest,
-    RangeRequest,
+    LeaseKeepAliveRequest, LeaseTimeToLiveRequest, MemberAddRequest, MemberRemoveRequest, RangeRequest,
 };
 
 const OURS: Product = Product::Holdfast;
@@ -27,21 +26,14 @@ async fn leases_can_be_renewed_through_every_member() {
         let cluster = PRODUCTION.cluster(&products, &[]).await;
         let clients = cluster.clients();
         clients[0].grant_lease(77, 5).await.expect("a lease");
-        clients[1]
-            .put_with_lease("leased", "", 77)
-            .await
-            .expect("a put");
+        clients[1].put_with_lease("leased", "", 77).await.expect("a put");
         // Keep renewing the lease for longer than its TTL.
         for round in 0..12 {
             let client = &clients[round % 3];
             let renewals = tokio_stream::iter([LeaseKeepAliveRequest { id: 77 }]);
             let responses = client.lease.clone().lease_keep_alive(renewals).await;
             let mut responses = responses.expect("a stream").into_inner();
-            let response = responses
-                .message()
-                .await
-                .expect("no error")
-                .expect("a response");
+            let response = responses.message().await.expect("no error").expect("a response");
             assert_eq!(response.ttl, 5, "through {products:?} {}", round % 3);
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
@@ -51,10 +43,7 @@ async fn leases_can_be_renewed_through_every_member() {
             let left = left.expect("an existing lease").into_inner();
             assert!(left.ttl >= 1 && left.granted_ttl == 5, "{left:?}");
             assert_eq!(left.keys, ["leased"]);
-            let unknown = LeaseTimeToLiveRequest {
-                id: 78,
-                keys: false,
-            };
+            let unknown = LeaseTimeToLiveRequest { id: 78, keys: false };
             let none = client.lease.clone().lease_time_to_live(unknown).await;
             assert_eq!(none.expect("a response").into_inner().ttl, -1);
         }
@@ -78,11 +67,7 @@ async fn leases_can_be_renewed_through_every_member() {
 async fn etcdctl_cluster_commands_work() {
     require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
     let mut cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;
-    let endpoints: Vec<String> = cluster
-        .members
-        .iter()
-        .map(|member| member.endpoint())
-        .collect();
+    let endpoints: Vec<String> = cluster.members.iter().map(|member| member.endpoint()).collect();
     let all = endpoints.join(",");
     // A new connection between members counts as healthy only after some seconds, so first retry adding a learner until
     // the cluster accepts membership changes.
@@ -135,12 +120,8 @@ async fn etcdctl_cluster_commands_work() {
         let list = || -> Value { serde_json::from_str(&run("member list -w json")).expect("JSON") };
         let members = list();
         let members = members["members"].as_array().expect("a list");
-        let next = members
-            .iter()
-            .find(|member| member["ID"].as_u64() != Some(leaders[0]));
-        let next = next
-            .and_then(|member| member["ID"].as_u64())
-            .expect("another member");
+        let next = members.iter().find(|member| member["ID"].as_u64() != Some(leaders[0]));
+        let next = next.and_then(|member| member["ID"].as_u64()).expect("another member");
         let moved = etcdctl(version, &all, ["move-leader", &format!("{next:x}")]);
         assert_contains(&moved, "Leadership transferred");
         assert_eq!(cluster.leader().await.client().status().await.leader, next);
@@ -157,15 +138,9 @@ async fn etcdctl_cluster_commands_work() {
         );
         let listed = list();
         let listed = listed["members"].as_array().expect("a list");
-        let new = listed
-            .iter()
-            .find(|member| member["isLearner"] == Value::Bool(true));
-        let new = new
-            .and_then(|member| member["ID"].as_u64())
-            .expect("the learner");
-        run(&format!(
-            "member update {new:x} --peer-urls http://127.0.0.1:2"
-        ));
+        let new = listed.iter().find(|member| member["isLearner"] == Value::Bool(true));
+        let new = new.and_then(|member| member["ID"].as_u64()).expect("the learner");
+        run(&format!("member update {new:x} --peer-urls http://127.0.0.1:2"));
         let removed = run(&format!("member remove {new:x}"));
         assert_contains(&removed, "removed from cluster");
         assert_eq!(run("del k").trim(), "1");
@@ -216,8 +191,7 @@ async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
         .await;
     client.put("m/before", "1").await.expect("a put");
     let to = other.endpoint();
-    let _mirrors =
-        EtcdctlProcess::etcdctl(VERSION, &endpoints[2], ["make-mirror", "--prefix=m/", &to]);
+    let _mirrors = EtcdctlProcess::etcdctl(VERSION, &endpoints[2], ["make-mirror", "--prefix=m/", &to]);
     for key in ["m/before", "m/after"] {
         client.put(key, "2").await.expect("a put");
         let is_there = async || match other.client().value_of(key).await {
@@ -234,21 +208,10 @@ async fn etcdctl_check_perf_runs_and_cleans_up() {
     require!(EtcdVersion::V3_5);
     let cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster.members.iter().map(Member::endpoint).collect();
-    let arguments = [
-        "check",
-        "perf",
-        "--load=s",
-        "--auto-compact",
-        "--auto-defrag",
-    ];
+    let arguments = ["check", "perf", "--load=s", "--auto-compact", "--auto-defrag"];
     let all = endpoints.join(",");
     let measured = EtcdctlProcess::etcdctl(EtcdVersion::V3_5, &all, arguments).output();
-    for done in [
-        "Compacted with revision",
-        "Defragmented",
-        "hroughput",
-        "Stddev",
-    ] {
+    for done in ["Compacted with revision", "Defragmented", "hroughput", "Stddev"] {
         assert!(measured.contains(done), "{done}: {measured}");
     }
     assert_eq!(cluster.members[1].client().all_keys().await.kvs.len(), 0);
@@ -270,9 +233,7 @@ async fn calls_time_out_without_a_quorum() {
         let status = refused.expect_err("a read without a quorum fails");
         assert_eq!(status.code(), tonic::Code::Unavailable, "{status:?}");
         assert!(
-            status
-                .message()
-                .starts_with("etcdserver: request timed out"),
+            status.message().starts_with("etcdserver: request timed out"),
             "{status:?}"
         );
     }
@@ -280,10 +241,6 @@ async fn calls_time_out_without_a_quorum() {
         serializable: true,
         ..request
     };
-    let found = client
-        .range(serializable)
-        .await
-        .expect("a serializable read")
-        .kvs;
+    let found = client.range(serializable).await.expect("a serializable read").kvs;
     assert_eq!(found[0].value, "v");
 }

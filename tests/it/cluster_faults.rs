@@ -83,9 +83,7 @@ async fn check_full_disk(leader: usize) {
     for client in cluster.clients() {
         let found = client.all_keys().await.kvs;
         let found: Vec<&[u8]> = found.iter().map(|pair| &pair.key[..]).collect();
-        let lost = written
-            .iter()
-            .find(|key| found.binary_search(&key.as_bytes()).is_err());
+        let lost = written.iter().find(|key| found.binary_search(&key.as_bytes()).is_err());
         assert_eq!(lost, None);
         assert_eq!(found.len(), written.len());
     }
@@ -134,10 +132,7 @@ async fn wall_clock_jumps_do_not_affect_leases_or_leader() {
             assert_eq!(client.value_of("short").await, None, "{days:?}");
             assert!(client.value_of("long").await.is_some(), "{days:?}");
             let left = time_to_live(client, 1).await;
-            assert!(
-                (HOUR_SECONDS / 2..=HOUR_SECONDS).contains(&left),
-                "{days:?}: {left} s"
-            );
+            assert!((HOUR_SECONDS / 2..=HOUR_SECONDS).contains(&left), "{days:?}: {left} s");
         }
     }
     assert_eq!(cluster.leader_index().await, leader);
@@ -153,17 +148,10 @@ async fn assert_clock_order(members: &[Member], days: [i64; 3]) {
     let mut times = Vec::new();
     for member in order {
         let before = members[member].log().len();
-        members[member]
-            .client()
-            .defragment()
-            .await
-            .expect("a defragmentation");
+        members[member].client().defragment().await.expect("a defragmentation");
         let line = members[member].wait_for_log_line("", before).await;
         let line: serde_json::Value = serde_json::from_str(&line).expect("JSON");
-        times.push((
-            line["ts"].as_str().expect("a time").to_owned(),
-            days[member],
-        ));
+        times.push((line["ts"].as_str().expect("a time").to_owned(), days[member]));
     }
     for pair in times.windows(2) {
         let is_falling = pair[0].0 > pair[1].0;
@@ -180,10 +168,7 @@ struct Load {
 
 impl Load {
     fn start(clients: &[Client]) -> Load {
-        let (done, stop) = (
-            Arc::new(AtomicU64::new(0)),
-            Arc::new(AtomicBool::new(false)),
-        );
+        let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let write = |number: usize| {
             let client = clients[number % clients.len()].clone();
             tokio::spawn(put_until(stop.clone(), number, client, done.clone()))
@@ -197,9 +182,7 @@ impl Load {
         let before = self.done.load(Ordering::Relaxed);
         let more = async || match self.done.load(Ordering::Relaxed) - before {
             done if done >= count => Ok(()),
-            done => Err(tonic::Status::unknown(format!(
-                "only {done} puts were acknowledged"
-            ))),
+            done => Err(tonic::Status::unknown(format!("only {done} puts were acknowledged"))),
         };
         retry(more).await;
     }
@@ -215,12 +198,7 @@ impl Load {
     }
 }
 
-async fn put_until(
-    stop: Arc<AtomicBool>,
-    writer: usize,
-    client: Client,
-    done: Arc<AtomicU64>,
-) -> Vec<String> {
+async fn put_until(stop: Arc<AtomicBool>, writer: usize, client: Client, done: Arc<AtomicU64>) -> Vec<String> {
     let mut written = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         let key = format!("{writer}/{:06}", written.len());
@@ -239,9 +217,7 @@ async fn make_leader(cluster: &Cluster, index: usize) {
     let target_id = cluster.members[index].id().await;
     let led = async || {
         let mut maintenance = cluster.leader().await.client().maintenance.clone();
-        maintenance
-            .move_leader(MoveLeaderRequest { target_id })
-            .await
+        maintenance.move_leader(MoveLeaderRequest { target_id }).await
     };
     if cluster.leader_index().await != index {
         retry(led).await;

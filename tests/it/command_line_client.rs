@@ -71,10 +71,7 @@ impl Watch {
     }
 
     fn start(mut command: Command) -> Watch {
-        let child = command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn();
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut child = child.expect("it can be run");
         let stdout = BufReader::new(child.stdout.take().expect("piped"));
         let (sender, lines) = channel();
@@ -91,11 +88,7 @@ impl Watch {
 
     /// The next lines, joined by spaces.
     fn next(&self, count: usize) -> String {
-        let line = |_| {
-            self.lines
-                .recv_timeout(Duration::from_secs(60))
-                .expect("a line")
-        };
+        let line = |_| self.lines.recv_timeout(Duration::from_secs(60)).expect("a line");
         (0..count).map(line).collect::<Vec<_>>().join(" ")
     }
 
@@ -154,9 +147,7 @@ async fn output_equals_that_of_etcdctl() {
                 fill().await;
                 let text = without_revisions(printed(program(at, [format, line].concat())));
                 let pairs = api.all_keys().await.kvs.into_iter();
-                let pairs: Vec<_> = pairs
-                    .map(|pair| (pair.key, pair.value, pair.lease))
-                    .collect();
+                let pairs: Vec<_> = pairs.map(|pair| (pair.key, pair.value, pair.lease)).collect();
                 results.push((text, pairs));
             }
             assert_eq!(results[0], results[1], "{}", line.escape_ascii());
@@ -204,8 +195,7 @@ async fn output_equals_that_of_etcdctl() {
         ("watch a/1 b --rev 4", 30),
         ("watch '' --prefix --rev 2 --prev-kv -w json", 1),
     ] {
-        let [ours, theirs] =
-            [ours, theirs].map(|program| Watch::start(program(at, line)).next(count));
+        let [ours, theirs] = [ours, theirs].map(|program| Watch::start(program(at, line)).next(count));
         assert_eq!(ours, theirs, "{line}");
     }
 
@@ -281,10 +271,7 @@ async fn write_with_lost_response_is_not_repeated() {
         .start(Product::Holdfast)
         .await;
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let (proxy, target) = (
-        listener.local_addr().expect("an address"),
-        member.endpoint(),
-    );
+    let (proxy, target) = (listener.local_addr().expect("an address"), member.endpoint());
     let (sender, writes) = channel();
     // A proxy that disconnects the client before it forwards the write.
     thread::spawn(move || {
@@ -328,11 +315,7 @@ async fn commands_and_watches_survive_failing_members() {
     client(all, "put k 2").success();
     assert_eq!(client(all, "get k").success(), "k\n2\n");
     let status = client(&endpoints[2], "status --cluster --command-timeout 2s");
-    assert_eq!(
-        (status.code, status.stdout.lines().count()),
-        (1, 2),
-        "{status:?}"
-    );
+    assert_eq!((status.code, status.stdout.lines().count()), (1, 2), "{status:?}");
     assert_contains(&status.stderr, &format!("{} did not respond", endpoints[0]));
     assert_eq!(watch.next(3), "PUT k 2");
 
@@ -402,13 +385,7 @@ async fn watch_fails_after_a_restore_that_has_passed_its_revision() {
         for value in values {
             member.client().put("k", *value).await.expect("a put");
         }
-        member
-            .client()
-            .all_keys()
-            .await
-            .header
-            .expect("a header")
-            .cluster_id
+        member.client().all_keys().await.header.expect("a header").cluster_id
     };
     let cluster_id = restore_and_put(&["lost"]).await;
     let watch = Watch::start(ours(at, "watch k --rev 1"));
@@ -424,13 +401,9 @@ async fn range_deletion_warns_first_and_can_be_interrupted() {
     let member = PRODUCTION.start(Product::Holdfast).await;
     let at = &member.endpoint();
     client(at, "put b 1").success();
-    let child = ours(at, "del a --prev-kv false")
-        .stderr(Stdio::piped())
-        .spawn();
+    let child = ours(at, "del a --prev-kv false").stderr(Stdio::piped()).spawn();
     let mut child = Server(child.expect("it can be run"));
-    let warning = BufReader::new(child.0.stderr.take().expect("piped"))
-        .lines()
-        .next();
+    let warning = BufReader::new(child.0.stderr.take().expect("piped")).lines().next();
     drop(child);
     let warning = warning.expect("a line").expect("text");
     assert_contains(&warning, r#"from "a" up to "false""#);
@@ -484,26 +457,14 @@ async fn keys_that_are_not_utf8_can_be_examined_and_undone() {
     printed(ours(at, b"put k\xff' old"));
     printed(ours(at, b"del k\xff'"));
     assert_contains(&printed(ours(at, b"history k\xff'")), "old");
-    assert_contains(
-        &printed(ours(at, b"diff k\xff --since-revision 2")),
-        "deleted",
-    );
+    assert_contains(&printed(ours(at, b"diff k\xff --since-revision 2")), "deleted");
     printed(ours(at, b"du k\xff"));
-    let plan = output(&mut ours(
-        at,
-        b"undo k\xff' --to-revision 2 --exclude k\xfe",
-    ))
-    .success();
+    let plan = output(&mut ours(at, b"undo k\xff' --to-revision 2 --exclude k\xfe")).success();
     let (_, flags) = plan.rsplit_once("holdfast undo").expect("a command");
     let mut shell = Command::new("/bin/sh");
-    shell
-        .env_clear()
-        .args(["-c", &format!(r#""$0" undo{flags}"#)]);
+    shell.env_clear().args(["-c", &format!(r#""$0" undo{flags}"#)]);
     output(shell.arg(holdfast())).success();
-    assert_eq!(
-        printed(ours(at, b"get k\xff' --print-value-only")),
-        r"old\n"
-    );
+    assert_eq!(printed(ours(at, b"get k\xff' --print-value-only")), r"old\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -527,16 +488,12 @@ async fn provisioned_host_with_tls_and_authentication_needs_no_flags() {
 
     // The file that provision renders, with this test's port and directories.
     let golden = "/../provision/tests/golden/tls/tree/etc/holdfast-client.env";
-    let golden = fs::read_to_string(format!("{}{golden}", env!("CARGO_MANIFEST_DIR")))
-        .expect("a golden file");
+    let golden = fs::read_to_string(format!("{}{golden}", env!("CARGO_MANIFEST_DIR"))).expect("a golden file");
     let file = path("client.env");
     let text = golden
         .replace("https://127.0.0.1:2379", &own.url)
         .replace("/etc/holdfast/pki/", &path(""))
-        .replace(
-            "/var/lib/holdfast",
-            own.member.dir().data().to_str().expect("text"),
-        );
+        .replace("/var/lib/holdfast", own.member.dir().data().to_str().expect("text"));
     fs::write(&file, text).expect("written");
     let on_host = |line: &str| {
         let mut command = command(line.split(' '));
@@ -553,42 +510,18 @@ async fn provisioned_host_with_tls_and_authentication_needs_no_flags() {
 
     host("put k 1").success();
     let save = format!("snapshot save {}", path("backup"));
-    let named = format!(
-        "get k --endpoints {}",
-        own.url.trim_start_matches("https://")
-    );
-    for line in [
-        "status",
-        "status --cluster",
-        "history k",
-        "du",
-        "level",
-        &save,
-        &named,
-    ] {
+    let named = format!("get k --endpoints {}", own.url.trim_start_matches("https://"));
+    for line in ["status", "status --cluster", "history k", "du", "level", &save, &named] {
         host(line).success();
     }
     // A user takes precedence over the certificate's name, and needs no permission to read.
     host("put w 1 --user ann:open").success();
-    assert_contains(
-        &host("get k --user ann:open").failure(1),
-        "permission denied",
-    );
-    assert_contains(
-        &host("watch k --user ann:open").failure(1),
-        "permission denied",
-    );
-    assert_contains(
-        &host("get k --user ann:wrong").failure(1),
-        "authentication failed",
-    );
+    assert_contains(&host("get k --user ann:open").failure(1), "permission denied");
+    assert_contains(&host("watch k --user ann:open").failure(1), "permission denied");
+    assert_contains(&host("get k --user ann:wrong").failure(1), "authentication failed");
 
     // The other server would accept the host's certificate, but does not get it.
-    let other = format!(
-        "put k 1 --endpoints {} --cacert {}",
-        foreign.url,
-        path("ca.crt")
-    );
+    let other = format!("put k 1 --endpoints {} --cacert {}", foreign.url, path("ca.crt"));
     assert_contains(&host(&other).failure(1), "nothing was written");
     host(&format!(
         "{other} --cert {} --key {}",
@@ -609,13 +542,7 @@ async fn provisioned_host_with_tls_and_authentication_needs_no_flags() {
     let pty = nix::pty::openpty(None, None).expect("a terminal");
     let stream = || pty.slave.try_clone().expect("a descriptor");
     let child = Command::new("setsid")
-        .args([
-            "--wait",
-            "--ctty",
-            "sh",
-            "-c",
-            r#"printf 2 | "$0" put k --user root"#,
-        ])
+        .args(["--wait", "--ctty", "sh", "-c", r#"printf 2 | "$0" put k --user root"#])
         .arg(holdfast())
         .env("HOLDFAST_CLIENT_FILE", &file)
         .stdin(stream())
@@ -692,9 +619,7 @@ async fn every_tool_prints_json() {
         format!("/deleted del k --endpoints {at}"),
         format!("/hash snapshot status {backup}"),
         format!("/revision snapshot restore {backup} --data-dir {restored}"),
-        format!(
-            "/revision snapshot replay {backup} --log {log} --until latest --output {replayed}"
-        ),
+        format!("/revision snapshot replay {backup} --log {log} --until latest --output {replayed}"),
         format!("/changes snapshot history {backup} k --log {log}"),
         "/settings settings".to_owned(),
         format!("/database/revision check --data-dir {data}"),
@@ -708,9 +633,7 @@ async fn every_tool_prints_json() {
     ];
     let help = run(["--help"]).success();
     let tools = help.lines().skip_while(|line| *line != "Tools:").skip(1);
-    let mut untested: Vec<_> = tools
-        .map_while(|line| line.split_whitespace().next())
-        .collect();
+    let mut untested: Vec<_> = tools.map_while(|line| line.split_whitespace().next()).collect();
     assert!(untested.len() > 10, "{help}");
     for line in &lines {
         let (pointer, line) = line.split_once(' ').expect("a pointer");

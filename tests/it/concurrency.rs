@@ -15,8 +15,7 @@ use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{Compare, LeaseTimeToLiveRequest, TxnRequest};
 use proto::mvccpb::event::EventType;
 use proto::v3electionpb::{
-    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
-    ResignRequest,
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ResignRequest,
 };
 use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use tokio::task::JoinSet;
@@ -39,11 +38,7 @@ async fn wait_for_key(client: &Client, key: &str) {
 
 async fn lock(client: &Client, name: &str, lease: i64) -> Result<LockResponse, Status> {
     let name = name.to_owned().into();
-    let response = client
-        .lock
-        .clone()
-        .lock(LockRequest { name, lease })
-        .await?;
+    let response = client.lock.clone().lock(LockRequest { name, lease }).await?;
     Ok(response.into_inner())
 }
 
@@ -63,12 +58,7 @@ async fn campaign(client: &Client, lease: i64, value: &str) -> Result<CampaignRe
         lease,
         value: value.to_owned().into(),
     };
-    Ok(client
-        .election
-        .clone()
-        .campaign(request)
-        .await?
-        .into_inner())
+    Ok(client.election.clone().campaign(request).await?.into_inner())
 }
 
 async fn leader(client: &Client) -> Result<LeaderResponse, Status> {
@@ -81,21 +71,12 @@ async fn proclaim(client: &Client, leader: Option<LeaderKey>, value: &str) -> Re
         leader,
         value: value.to_owned().into(),
     };
-    let response = client
-        .election
-        .clone()
-        .proclaim(request)
-        .await?
-        .into_inner();
+    let response = client.election.clone().proclaim(request).await?.into_inner();
     Ok(response.header.expect("a header").revision)
 }
 
 async fn resign(client: &Client, leader: Option<LeaderKey>) -> Result<i64, Status> {
-    let response = client
-        .election
-        .clone()
-        .resign(ResignRequest { leader })
-        .await?;
+    let response = client.election.clone().resign(ResignRequest { leader }).await?;
     Ok(response.into_inner().header.expect("a header").revision)
 }
 
@@ -174,11 +155,7 @@ async fn lock_is_granted_in_fifo_order() {
         let request = LeaseTimeToLiveRequest { id, keys: true };
         let lease = client.lease.clone().lease_time_to_live(request).await;
         let lease = lease.expect("a response").into_inner();
-        assert_eq!(
-            (lease.granted_ttl, lease.keys),
-            (60, vec![own.key]),
-            "{product:?}"
-        );
+        assert_eq!((lease.granted_ttl, lease.keys), (60, vec![own.key]), "{product:?}");
         let text = "etcdserver: requested lease not found";
         assert_unknown(lock(&client, "x", 99).await, text);
     }
@@ -315,18 +292,10 @@ async fn fenced_write_succeeds_only_for_the_lock_holder() {
     }
     let (owners, writes) = owners_and_writes(&member.client()).await;
     for (revision, key) in &granted {
-        assert_eq!(
-            owner_at(&owners, *revision),
-            Some(key),
-            "granted at {revision}"
-        );
+        assert_eq!(owner_at(&owners, *revision), Some(key), "granted at {revision}");
     }
     for (revision, key) in &writes {
-        assert_eq!(
-            owner_at(&owners, revision - 1),
-            Some(key),
-            "written at {revision}"
-        );
+        assert_eq!(owner_at(&owners, revision - 1), Some(key), "written at {revision}");
     }
     let counts = (writes.len(), expired, late);
     assert!(counts.0 > 0 && counts.1 > 0 && counts.2 > 0, "{counts:?}");
@@ -375,9 +344,7 @@ async fn an_election_has_one_leader_at_a_time() {
         );
         assert_eq!(own.name, "e", "{product:?}");
         // Campaigning again with another value proclaims that value.
-        let again = campaign(&client, 0x1f, "uno")
-            .await
-            .expect("still the leader");
+        let again = campaign(&client, 0x1f, "uno").await.expect("still the leader");
         assert_eq!(again.header.expect("a header").revision, 2, "{product:?}");
         let response = leader(&client).await.expect("a leader").kv.expect("a pair");
         assert_eq!(
@@ -393,15 +360,10 @@ async fn an_election_has_one_leader_at_a_time() {
         wait_for_key(&client, "e/2f").await;
         assert!(!second.is_finished(), "{product:?}");
         assert_eq!(
-            proclaim(&client, Some(own.clone()), "still")
-                .await
-                .expect("proclaimed"),
+            proclaim(&client, Some(own.clone()), "still").await.expect("proclaimed"),
             5
         );
-        let stranger = LeaderKey {
-            rev: 1,
-            ..own.clone()
-        };
+        let stranger = LeaderKey { rev: 1, ..own.clone() };
         let refused = proclaim(&client, Some(stranger.clone()), "no").await;
         assert_unknown(refused, "election: not leader");
         let missing = "\"leader\" field must be provided";
@@ -413,11 +375,7 @@ async fn an_election_has_one_leader_at_a_time() {
             "{product:?}"
         );
         assert!(!second.is_finished(), "{product:?}");
-        assert_eq!(
-            resign(&client, Some(own)).await.expect("resigned"),
-            6,
-            "{product:?}"
-        );
+        assert_eq!(resign(&client, Some(own)).await.expect("resigned"), 6, "{product:?}");
         let second = second.await.expect("no panic").expect("the lock");
         assert_eq!(second.leader.expect("a key").key, "e/2f", "{product:?}");
         let response = leader(&client).await.expect("a leader").kv.expect("a pair");
@@ -459,9 +417,7 @@ async fn an_observer_sees_every_leader() {
             (value, response.header.expect("a header").revision)
         };
         assert_eq!(next().await, ("one".to_owned(), 2), "{product:?}");
-        proclaim(&client, first.clone(), "uno")
-            .await
-            .expect("the leader");
+        proclaim(&client, first.clone(), "uno").await.expect("the leader");
         assert_eq!(next().await, ("uno".to_owned(), 3), "{product:?}");
         resign(&client, first).await.expect("resigned");
         tokio::time::sleep(BLOCKED_AFTER).await;
@@ -489,9 +445,6 @@ async fn campaign_fails_if_its_key_is_gone() {
     wait_for_key(&client, "e/3").await;
     client.revoke_lease(2).await.expect("revoked");
     client.revoke_lease(1).await.expect("revoked");
-    assert_unknown(
-        second.await.expect("no panic"),
-        "election: session is expired",
-    );
+    assert_unknown(second.await.expect("no panic"), "election: session is expired");
     third.await.expect("no panic").expect("elected");
 }

@@ -64,18 +64,10 @@ async fn start(product: Product, lines: &str, encode: fn(&str) -> Vec<u8>) -> St
     let api = Client::new(&format!("http://127.0.0.1:{client}"));
     let started = tokio::time::Instant::now();
     while !api.is_serving().await {
-        if server
-            .0
-            .try_wait()
-            .expect("the exit status of a child")
-            .is_some()
-        {
+        if server.0.try_wait().expect("the exit status of a child").is_some() {
             return StartOutcome::Exited;
         }
-        assert!(
-            started.elapsed() < START_MAX,
-            "{product:?} does not respond: {lines}"
-        );
+        assert!(started.elapsed() < START_MAX, "{product:?} does not respond: {lines}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let members = api.members().await.expect("a list");
@@ -103,10 +95,7 @@ async fn config_file_is_interpreted_like_etcd() {
             "Name: a\nQuota-Backend-Bytes: 3000000000\nLog-Level: INFO",
             as_utf_8 as fn(&str) -> _,
         ),
-        (
-            "name: a\nname: b\nNAME: c\nquota-backend-bytes: 4e9",
-            as_utf_8,
-        ),
+        ("name: a\nname: b\nNAME: c\nquota-backend-bytes: 4e9", as_utf_8),
         ("name: a\nquota-backend-bytes: 4_000_000_000", as_utf_8),
         ("name: a\nquota-backend-bytes: 0x10000000", as_utf_8),
         ("name: a\nquota-backend-bytes: 010000000000", as_utf_8),
@@ -132,8 +121,7 @@ async fn config_file_is_interpreted_like_etcd() {
 #[tokio::test]
 async fn member_starts_with_config_files_from_public_guides_and_charts() {
     let zoned = "http://[fe80::1%25lo]:$PEER";
-    let zoned =
-        format!("initial-advertise-peer-urls: '{zoned}'\ninitial-cluster: 'default={zoned}'");
+    let zoned = format!("initial-advertise-peer-urls: '{zoned}'\ninitial-cluster: 'default={zoned}'");
     let files = [
         "initial-cluster: default=http://127.0.0.1:$PEER,",
         "client-transport-security: {ca-file: ca.pem}\npeer-transport-security: {ca-file: ca.pem}",

@@ -122,9 +122,7 @@ async fn foreign_cluster_at_peer_url_raises_no_alarm() {
     for number in 0..200 {
         other.put(format!("{number}"), "x").await.expect("a put");
     }
-    let mut cluster = PRODUCTION
-        .cluster(&[OURS, OURS, OURS], &CORRUPTION_CHECKS)
-        .await;
+    let mut cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &CORRUPTION_CHECKS).await;
     let index = (cluster.leader_index().await + 1) % 3;
     let gone = cluster.members[index].client().status().await;
     cluster.members[index].terminate();
@@ -136,12 +134,7 @@ async fn foreign_cluster_at_peer_url_raises_no_alarm() {
         id: gone.header.expect("a header").member_id,
         peer_urls: others[0].peer_urls.clone(),
     };
-    leader
-        .cluster
-        .clone()
-        .member_update(request)
-        .await
-        .expect("updated");
+    leader.cluster.clone().member_update(request).await.expect("updated");
     // Long enough for three checks.
     tokio::time::sleep(Duration::from_secs(4)).await;
     cluster.members.remove(index);

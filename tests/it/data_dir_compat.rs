@@ -84,31 +84,17 @@ async fn data_dir_survives_alternating_servers() {
     let mut dir = MemberDir::new();
     let mut before: Option<StoreState> = None;
     for round in 0..ROUNDS {
-        let product = if round % 2 == 0 {
-            Product::subject()
-        } else {
-            ETCD_3_5
-        };
+        let product = if round % 2 == 0 { Product::subject() } else { ETCD_3_5 };
         // The snapshot count is low enough that a raft snapshot is taken in every second round.
-        let member = FIXTURE
-            .start_on(product, dir, &["--snapshot-count", "500"])
-            .await;
+        let member = FIXTURE.start_on(product, dir, &["--snapshot-count", "500"]).await;
         member.lower_for_etcd_3_5().await;
         let client = member.client();
         if let Some(before) = before {
-            assert_eq!(
-                StoreState::capture(&client).await,
-                before,
-                "round {round}, {product:?}"
-            );
+            assert_eq!(StoreState::capture(&client).await, before, "round {round}, {product:?}");
         }
         write(&client, &mut rng).await;
         before = Some(StoreState::capture(&client).await);
-        dir = if rng.one_in(2) {
-            member.kill()
-        } else {
-            member.stop()
-        };
+        dir = if rng.one_in(2) { member.kill() } else { member.stop() };
     }
 }
 
@@ -116,10 +102,7 @@ async fn data_dir_survives_alternating_servers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
     require!(EtcdVersion::V3_5);
-    for (from, to) in [
-        (Product::subject(), ETCD_3_5),
-        (ETCD_3_5, Product::subject()),
-    ] {
+    for (from, to) in [(Product::subject(), ETCD_3_5), (ETCD_3_5, Product::subject())] {
         // etcd commits after each compaction step.
         let slowly = [
             "--experimental-compaction-batch-limit=30",
@@ -136,18 +119,11 @@ async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
         let before = StoreState::capture(&client).await;
         let dir = writer.kill();
         let interrupted = CompactionState::read(&dir);
-        assert!(
-            interrupted.finished < newest - 30,
-            "{from:?}: {interrupted:?}"
-        );
+        assert!(interrupted.finished < newest - 30, "{from:?}: {interrupted:?}");
 
         let reader = FIXTURE.start_on(to, dir, &[]).await;
         let client = reader.client();
-        assert_eq!(
-            StoreState::capture(&client).await,
-            before,
-            "{from:?} to {to:?}"
-        );
+        assert_eq!(StoreState::capture(&client).await, before, "{from:?} to {to:?}");
         compact(&client, newest, true).await;
         let pairs = client.all_keys().await.kvs.len();
         let left = CompactionState::read(&reader.stop());
@@ -204,22 +180,12 @@ async fn etcdutl_restores_our_snapshot() {
     let state = StoreState::capture(&client).await;
     let backup = member.dir().sibling_path("backup");
     let path = backup.to_str().expect("a temporary path is text");
-    etcdctl(
-        EtcdVersion::V3_5,
-        &member.endpoint(),
-        ["snapshot", "save", path],
-    );
+    etcdctl(EtcdVersion::V3_5, &member.endpoint(), ["snapshot", "save", path]);
     assert_eq!(snapshot_status(&backup).revision, state.revision);
 
     let restored = MemberDir::new();
     let data = restored.data();
-    etcdutl([
-        "snapshot",
-        "restore",
-        path,
-        "--data-dir",
-        data.to_str().expect("text"),
-    ]);
+    etcdutl(["snapshot", "restore", path, "--data-dir", data.to_str().expect("text")]);
     // The restored directory belongs to a new cluster, with etcdutl's default names.
     let etcd = FIXTURE.start_on(ETCD_3_5, restored, &[]).await;
     assert_eq!(StoreState::capture(&etcd.client()).await, state);
@@ -258,11 +224,7 @@ async fn check_handover(from: Product, to: Product, end: Shutdown) {
     let after = StoreState::capture(&client).await;
     assert!(after.revision > before.revision);
     let again = FIXTURE.start_on(to, reader.kill(), &[]).await;
-    assert_eq!(
-        StoreState::capture(&again.client()).await,
-        after,
-        "{to:?} again"
-    );
+    assert_eq!(StoreState::capture(&again.client()).await, after, "{to:?} again");
 }
 
 /// The state that must stay the same when another server opens the directory.
@@ -325,8 +287,7 @@ async fn write(client: &Client, rng: &mut Rng) {
                     key: "other".into(),
                     ..put.clone()
                 };
-                let success =
-                    [Operation::RequestPut(put), Operation::RequestPut(other)].map(requests::op);
+                let success = [Operation::RequestPut(put), Operation::RequestPut(other)].map(requests::op);
                 let txn = requests::txn(success.into());
                 kv.txn(txn).await.expect("a txn");
             }

@@ -14,10 +14,9 @@ use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::response_op::Response as Outcome;
 use proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, HashKvRequest,
-    HashKvResponse, LeaseTimeToLiveRequest, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse, WatchCreateRequest,
-    WatchResponse,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, HashKvRequest, HashKvResponse,
+    LeaseTimeToLiveRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader,
+    ResponseOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
 };
 use proto::mvccpb::KeyValue;
 use serde_json::Value;
@@ -93,9 +92,7 @@ impl Request {
                 let response = client.maintenance.clone().hash_kv(request).await;
                 response.map(|a| CallResponse::HashKv(a.into_inner()))
             }
-            Request::Call(path, message) => call(client, path, message, token)
-                .await
-                .map(CallResponse::Json),
+            Request::Call(path, message) => call(client, path, message, token).await.map(CallResponse::Json),
         };
         response.unwrap_or_else(|status| error_response(&status))
     }
@@ -155,20 +152,14 @@ impl ServerPair {
     }
 
     /// Like [`ServerPair::send_to_both`], as a user who has authenticated on both servers.
-    pub(crate) async fn send_to_both_as(
-        &mut self,
-        user: &str,
-        request: &Request,
-    ) -> Result<CallResponse, String> {
+    pub(crate) async fn send_to_both_as(&mut self, user: &str, request: &Request) -> Result<CallResponse, String> {
         let tokens = self.tokens.get(user).cloned().unwrap_or_default();
         let (ours, theirs) = tokio::join!(
             request.send(&self.our_client, &tokens[0]),
             request.send(&self.their_client, &tokens[1])
         );
         let own_token = |response: &CallResponse| match response {
-            CallResponse::Json(json) => {
-                json.get("token").and_then(Value::as_str).map(str::to_owned)
-            }
+            CallResponse::Json(json) => json.get("token").and_then(Value::as_str).map(str::to_owned),
             _ => None,
         };
         if let (Some(own), Some(other)) = (own_token(&ours), own_token(&theirs)) {
@@ -282,24 +273,15 @@ fn without_leases_of_bare_keys(mut response: CallResponse) -> CallResponse {
 }
 
 /// The known differences of etcd 3.5 and 3.6 from 3.7, which Holdfast follows.
-fn difference_from_older(
-    request: &Request,
-    ours: &CallResponse,
-    theirs: &CallResponse,
-) -> Option<&'static str> {
+fn difference_from_older(request: &Request, ours: &CallResponse, theirs: &CallResponse) -> Option<&'static str> {
     let errors = [ours.error_message(), theirs.error_message()];
     if let (Request::HashKv(_), [Some(own), Some(other)]) = (request, errors)
         && own.strip_prefix("etcdserver: ") == other.strip_prefix("auth: ")
     {
-        return Some(
-            "AU-18: etcd 3.5 rejects maintenance calls with the error text of an inner layer",
-        );
+        return Some("AU-18: etcd 3.5 rejects maintenance calls with the error text of an inner layer");
     }
     if let Request::Call(path, _) = request {
-        let needs_root = [
-            "etcdserverpb.Auth/AuthStatus",
-            "etcdserverpb.Maintenance/Alarm",
-        ];
+        let needs_root = ["etcdserverpb.Auth/AuthStatus", "etcdserverpb.Maintenance/Alarm"];
         if needs_root.contains(path) && theirs.error_message().is_some() {
             return Some("AU-18: etcd 3.5 requires root for calls that need any user, or none");
         }
@@ -309,9 +291,7 @@ fn difference_from_older(
     }
     let is_sort_error = ours.error_message() == Some("etcdserver: invalid sort option");
     if is_sort_error && has_invalid_sort(request) {
-        return Some(
-            "KV-8: etcd checks sort options from 3.6 on, and we report that version or a later one",
-        );
+        return Some("KV-8: etcd checks sort options from 3.6 on, and we report that version or a later one");
     }
     let either = [ours.error_message(), theirs.error_message()];
     if matches!(request, Request::Txn(_))
@@ -324,9 +304,7 @@ fn difference_from_older(
              the operations in order, and 3.7 a put's lease before its key, as holdfast does",
         );
     }
-    if let (Request::HashKv(_), CallResponse::HashKv(ours), CallResponse::HashKv(theirs)) =
-        (request, ours, theirs)
-    {
+    if let (Request::HashKv(_), CallResponse::HashKv(ours), CallResponse::HashKv(theirs)) = (request, ours, theirs) {
         let without = HashKvResponse {
             hash_revision: 0,
             ..*ours
@@ -348,8 +326,7 @@ const TXN_PRECHECK_ERRORS: [&str; 4] = [
 
 fn has_invalid_sort(request: &Request) -> bool {
     let invalid = |range: &RangeRequest| {
-        SortOrder::try_from(range.sort_order).is_err()
-            || SortTarget::try_from(range.sort_target).is_err()
+        SortOrder::try_from(range.sort_order).is_err() || SortTarget::try_from(range.sort_target).is_err()
     };
     fn any(txn: &TxnRequest, invalid: &dyn Fn(&RangeRequest) -> bool) -> bool {
         txn.success
@@ -407,11 +384,7 @@ fn normalize_call(path: &str, json: &mut Value) {
         "etcdserverpb.Lease/LeaseLeases" => sort(json.get_mut("leases")),
         "etcdserverpb.Cluster/MemberList" => {
             let members = json.get_mut("members").and_then(Value::as_array_mut);
-            for member in members
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_object_mut)
-            {
+            for member in members.into_iter().flatten().filter_map(Value::as_object_mut) {
                 for name in ["ID", "clientURLs", "peerURLs"] {
                     member.remove(name);
                 }
@@ -479,10 +452,7 @@ impl WatchRecorder {
         if response.created || response.canceled {
             received.push(format!(
                 "created {} canceled {} compact_revision {} reason {:?}",
-                response.created,
-                response.canceled,
-                response.compact_revision,
-                response.cancel_reason
+                response.created, response.canceled, response.compact_revision, response.cancel_reason
             ));
         }
         received.extend(response.events.iter().map(|event| format!("{event:?}")));
@@ -564,10 +534,7 @@ impl ServerPair {
             return Ok(());
         };
         tokio::join!(ours.receive_until(revision), theirs.receive_until(revision));
-        let (ours, theirs) = (
-            std::mem::take(&mut ours.received),
-            std::mem::take(&mut theirs.received),
-        );
+        let (ours, theirs) = (std::mem::take(&mut ours.received), std::mem::take(&mut theirs.received));
         if ours == theirs {
             return Ok(());
         }
@@ -590,10 +557,7 @@ impl ServerPair {
     pub(crate) async fn wait_for_lease_expiry(&self, id: i64, user: &str) -> Result<(), String> {
         let tokens = self.tokens.get(user).cloned().unwrap_or_default();
         let started = tokio::time::Instant::now();
-        for (client, token) in [&self.our_client, &self.their_client]
-            .into_iter()
-            .zip(tokens)
-        {
+        for (client, token) in [&self.our_client, &self.their_client].into_iter().zip(tokens) {
             loop {
                 let request = LeaseTimeToLiveRequest { id, keys: false };
                 let mut lease = client.lease.clone();
@@ -634,8 +598,7 @@ fn normalize_txn(request: &TxnRequest, found: &mut TxnResponse) {
     } else {
         &request.failure
     };
-    for (RequestOp { request }, ResponseOp { response }) in branch.iter().zip(&mut found.responses)
-    {
+    for (RequestOp { request }, ResponseOp { response }) in branch.iter().zip(&mut found.responses) {
         match (request, response) {
             (Some(Operation::RequestRange(inner)), Some(Outcome::ResponseRange(found))) => {
                 normalize_range(inner, found);
@@ -662,11 +625,7 @@ fn normalize_range(request: &RangeRequest, found: &mut RangeResponse) {
     }
     assert_sorted(request, target, &found.kvs);
     if request.limit > 0 {
-        found.kvs = found
-            .kvs
-            .iter()
-            .map(|pair| only_sort_key(target, pair))
-            .collect();
+        found.kvs = found.kvs.iter().map(|pair| only_sort_key(target, pair)).collect();
     } else {
         found.kvs.sort_by(|one, other| one.key.cmp(&other.key));
     }
@@ -683,11 +642,7 @@ fn assert_sorted(request: &RangeRequest, target: SortTarget, pairs: &[KeyValue])
     let descending = order == SortOrder::Descend;
     let in_order = pairs.windows(2).all(|pair| {
         let (one, other) = (sort_key(target, &pair[0]), sort_key(target, &pair[1]));
-        if descending {
-            one >= other
-        } else {
-            one <= other
-        }
+        if descending { one >= other } else { one <= other }
     });
     assert!(in_order, "{request:?} is out of order: {pairs:?}");
 }

@@ -67,10 +67,7 @@ const AUTHENTICATION_COMMANDS: &[(&str, &str)] = &[
     ("etcdctl user add root:SECRET", "created"),
     ("etcdctl user grant-role root root", "granted"),
     ("etcdctl role add reader", "created"),
-    (
-        "etcdctl role grant-permission reader read /app/ --prefix",
-        "updated",
-    ),
+    ("etcdctl role grant-permission reader read /app/ --prefix", "updated"),
     ("etcdctl user add ann:PASSWORD", "created"),
     ("etcdctl user grant-role ann reader", "granted"),
     ("etcdctl auth enable", "Enabled"),
@@ -126,12 +123,7 @@ fn pages() -> Vec<Page> {
     paths.iter().map(|path| Page::read(&top, path)).collect()
 }
 
-const TOP_PAGES: [&str; 4] = [
-    "README.md",
-    "ARCHITECTURE.md",
-    "CHANGELOG.md",
-    "SECURITY.md",
-];
+const TOP_PAGES: [&str; 4] = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "SECURITY.md"];
 
 /// Every command in the documentation, from code blocks and inline code, with its location.
 fn all_commands(pages: &[Page]) -> Vec<(String, String)> {
@@ -211,11 +203,7 @@ async fn documented_commands_work() {
 
 /// Runs a command in `work_dir`. The programs in that directory come first in `PATH`.
 fn shell(work_dir: &Path, url: &str, command: &str) -> Output {
-    let path = format!(
-        "{}:{}",
-        work_dir.display(),
-        std::env::var("PATH").expect("a path")
-    );
+    let path = format!("{}:{}", work_dir.display(), std::env::var("PATH").expect("a path"));
     let mut shell = Command::new("sh");
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCD") {
@@ -326,9 +314,7 @@ impl HelpCache {
         let output = command.arg("--help").output().expect("it can be run");
         let text = String::from_utf8(output.stdout).expect("text");
         assert!(output.status.success(), "{called:?} --help: {text}");
-        self.texts
-            .borrow_mut()
-            .insert(called.to_owned(), text.clone());
+        self.texts.borrow_mut().insert(called.to_owned(), text.clone());
         text
     }
 }
@@ -364,9 +350,7 @@ fn check_make(arguments: &[String]) -> Result<(), String> {
     for argument in arguments {
         let found = match argument.split_once('=') {
             Some((variable, _)) => has_word(&makefile, variable),
-            None => makefile
-                .lines()
-                .any(|line| line.starts_with(&format!("{argument}:"))),
+            None => makefile.lines().any(|line| line.starts_with(&format!("{argument}:"))),
         };
         if !found {
             return Err(format!("the Makefile has no {argument}"));
@@ -450,17 +434,10 @@ fn documented_configurations_are_accepted() {
                 let file = root.path().join("cluster.toml");
                 fs::write(&file, &block.text).expect("written");
                 let mut deploy = Command::new(tools::provision());
-                let output = deploy
-                    .args(["deploy", "--replace=absent"])
-                    .arg(file)
-                    .output();
+                let output = deploy.args(["deploy", "--replace=absent"]).arg(file).output();
                 let errors = String::from_utf8(output.expect("it can be run").stderr);
                 let errors = errors.expect("text");
-                assert!(
-                    errors.contains("has no such host"),
-                    "{}: {errors}",
-                    page.path.display()
-                );
+                assert!(errors.contains("has no such host"), "{}: {errors}", page.path.display());
                 continue;
             }
             let of_host = root.path().join("etc/holdfast/provision.d");
@@ -569,11 +546,7 @@ fn documented_paths_units_settings_and_metrics_exist() {
             }
         }
     }
-    assert!(
-        wrong.is_empty(),
-        "these do not exist:\n{}",
-        wrong.join("\n")
-    );
+    assert!(wrong.is_empty(), "these do not exist:\n{}", wrong.join("\n"));
 }
 
 /// What a piece of inline code names.
@@ -597,17 +570,11 @@ impl SpanKind<'_> {
             !rest.is_empty() && letters.all(|c| c.is_ascii_lowercase() || "_.".contains(c))
         };
         match span {
-            _ if span.starts_with("--") => {
-                SpanKind::Flag(span.split([' ', '=']).next().unwrap_or_default())
-            }
+            _ if span.starts_with("--") => SpanKind::Flag(span.split([' ', '=']).next().unwrap_or_default()),
             _ if !is_one_word || span.starts_with(['/', '.']) => SpanKind::Other,
-            _ if is_file || (span.contains('/') && checkout().join(first).is_dir()) => {
-                SpanKind::Path
-            }
+            _ if is_file || (span.contains('/') && checkout().join(first).is_dir()) => SpanKind::Path,
             _ if span.starts_with("etcd_") || span.starts_with("holdfast_") => SpanKind::Metric,
-            _ if sections.contains(first) && is_key(rest) && !span.ends_with(".db") => {
-                SpanKind::Setting
-            }
+            _ if sections.contains(first) && is_key(rest) && !span.ends_with(".db") => SpanKind::Setting,
             _ => SpanKind::Other,
         }
     }
@@ -624,9 +591,7 @@ fn has_path(span: &str) -> bool {
     ];
     span.starts_with("target/")
         || made.contains(&span)
-        || tree()
-            .iter()
-            .any(|path| path.ends_with(span.trim_end_matches('/')))
+        || tree().iter().any(|path| path.ends_with(span.trim_end_matches('/')))
 }
 
 /// The help texts of all commands.
@@ -652,11 +617,7 @@ fn doc_pages_referenced_in_code_exist() {
             .chars()
             .take_while(|c| c.is_ascii_lowercase() || "-./".contains(*c))
             .collect();
-        if let Some(page) = name
-            .split_inclusive(".md")
-            .next()
-            .filter(|name| name.ends_with(".md"))
-        {
+        if let Some(page) = name.split_inclusive(".md").next().filter(|name| name.ends_with(".md")) {
             assert!(
                 top.join("docs").join(page).is_file(),
                 "docs/{page} is named, but does not exist"
@@ -668,10 +629,7 @@ fn doc_pages_referenced_in_code_exist() {
 /// The tables of flags and settings are generated from the output of the binaries. `make manual` rewrites them.
 #[test]
 fn generated_reference_pages_are_current() {
-    for (name, tables) in [
-        ("flags.md", flag_tables()),
-        ("provision-toml.md", setting_tables()),
-    ] {
+    for (name, tables) in [("flags.md", flag_tables()), ("provision-toml.md", setting_tables())] {
         let path = checkout().join("docs/reference").join(name);
         let page = fs::read_to_string(&path).expect("a page");
         let (introduction, old) = page.split_once("-->\n").expect("a marker");

@@ -22,12 +22,7 @@ async fn every_acknowledged_write_survives_kill_9() {
     let seed = rng::seed(9);
     let mut rng = Rng::new(seed);
     // Small enough for several raft snapshots during the run.
-    let flags = [
-        "--snapshot-count",
-        "700",
-        "--backend-batch-interval",
-        "30ms",
-    ];
+    let flags = ["--snapshot-count", "700", "--backend-batch-interval", "30ms"];
     let mut member = FIXTURE.start_with(Product::subject(), &flags).await;
     let mut ledger = WriteLedger::default();
     for round in 0..KILLS {
@@ -59,12 +54,9 @@ async fn every_acknowledged_write_survives_kill_9() {
 /// the member's own database.
 #[tokio::test]
 async fn stale_snapshot_databases_are_removed_at_runtime() {
-    let member = FIXTURE
-        .start_with(Product::Holdfast, &["--snapshot-count", "20"])
-        .await;
+    let member = FIXTURE.start_with(Product::Holdfast, &["--snapshot-count", "20"]).await;
     let dir = member.dir().data().join("member/snap");
-    let [stale, future] =
-        ["0000000000000003.snap.db", "00000000000fffff.snap.db"].map(|name| dir.join(name));
+    let [stale, future] = ["0000000000000003.snap.db", "00000000000fffff.snap.db"].map(|name| dir.join(name));
     for path in [&stale, &future] {
         std::fs::write(path, "a database").expect("written");
     }

@@ -14,8 +14,8 @@ use prerequisites::require;
 use proto::etcdserverpb::compare::TargetUnion;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
-    AlarmRequest, AuthUserChangePasswordRequest, CompactionRequest, Compare, LeaseGrantRequest,
-    LeaseLeasesRequest, LeaseRevokeRequest, PutRequest, RangeRequest, TxnRequest,
+    AlarmRequest, AuthUserChangePasswordRequest, CompactionRequest, Compare, LeaseGrantRequest, LeaseLeasesRequest,
+    LeaseRevokeRequest, PutRequest, RangeRequest, TxnRequest,
 };
 
 const HOLDFAST: Product = Product::Holdfast;
@@ -37,10 +37,7 @@ async fn check_extreme_numbers(release: EtcdVersion) {
     for restarted in [false, true] {
         let clients = cluster.clients();
         for number in [0, 1, -1, i64::MIN, i64::MAX] {
-            for (index, request) in edge_case_requests(number, restarted)
-                .into_iter()
-                .enumerate()
-            {
+            for (index, request) in edge_case_requests(number, restarted).into_iter().enumerate() {
                 let what = format!("{request:?}");
                 let result = request.send(&clients[index % 3]).await;
                 match &result {
@@ -56,10 +53,7 @@ async fn check_extreme_numbers(release: EtcdVersion) {
                     hashes.push((revision, hash.compact_revision, hash.hash));
                 }
                 let first = hashes[0];
-                assert!(
-                    hashes.iter().all(|it| *it == first),
-                    "{hashes:?}: {what}: {result:?}"
-                );
+                assert!(hashes.iter().all(|it| *it == first), "{hashes:?}: {what}: {result:?}");
             }
         }
         cluster.wait_for_same_hash().await;
@@ -146,9 +140,7 @@ impl EdgeCaseRequest {
             EdgeCaseRequest::Put(request) => kv.put(request).await.map(drop),
             EdgeCaseRequest::Txn(request) => kv.txn(request).await.map(drop),
             EdgeCaseRequest::Compact(request) => kv.compact(request).await.map(drop),
-            EdgeCaseRequest::Alarm(request) => {
-                client.maintenance.clone().alarm(request).await.map(drop)
-            }
+            EdgeCaseRequest::Alarm(request) => client.maintenance.clone().alarm(request).await.map(drop),
         }
     }
 }
@@ -166,10 +158,7 @@ fn edge_case_requests(number: i64, is_second: bool) -> Vec<EdgeCaseRequest> {
 
     let mut requests = vec![
         EdgeCaseRequest::Put(put(format!("early {number}"), number)),
-        EdgeCaseRequest::Grant(LeaseGrantRequest {
-            id: number,
-            ttl: 600,
-        }),
+        EdgeCaseRequest::Grant(LeaseGrantRequest { id: number, ttl: 600 }),
         EdgeCaseRequest::Grant(LeaseGrantRequest {
             id: 1_000 + number % 10,
             ttl: number.max(600),
@@ -185,10 +174,7 @@ fn edge_case_requests(number: i64, is_second: bool) -> Vec<EdgeCaseRequest> {
             limit: number,
             ..range()
         },
-        RangeRequest {
-            revision,
-            ..range()
-        },
+        RangeRequest { revision, ..range() },
         RangeRequest {
             min_mod_revision: number,
             ..range()

@@ -10,8 +10,7 @@ use holdfast_tests::watch_session::watch;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    CompactionRequest, Compare, LeaseKeepAliveRequest, RangeRequest, RequestOp, TxnRequest,
-    WatchRequest,
+    CompactionRequest, Compare, LeaseKeepAliveRequest, RangeRequest, RequestOp, TxnRequest, WatchRequest,
 };
 
 const FIXTURE: Fixture = PRODUCTION
@@ -30,9 +29,7 @@ async fn member_with(keys: usize, value_bytes: usize, flags: &[&str]) -> (Member
     let value = Bytes::from(vec![b'v'; value_bytes]);
     let numbers: Vec<usize> = (0..keys).collect();
     for chunk in numbers.chunks((MIB / value_bytes.max(1)).clamp(1, 5_000)) {
-        let puts = chunk
-            .iter()
-            .map(|number| put(format!("k/{number}"), value.clone()));
+        let puts = chunk.iter().map(|number| put(format!("k/{number}"), value.clone()));
         client.txn(txn(puts)).await.expect("puts");
     }
     (member, client)
@@ -67,10 +64,7 @@ async fn large_range_response_does_not_block_keepalives_or_watch_events() {
     let (member, client) = member_with(48, MIB, &[]).await;
     client.grant_lease(7, 600).await.expect("a lease");
     let mut raw = RawGrpc::connect(&member.endpoint(), LARGE_WINDOW);
-    let (renewals, events) = (
-        raw.open("Lease/LeaseKeepAlive", &[]),
-        raw.open("Watch/Watch", &[]),
-    );
+    let (renewals, events) = (raw.open("Lease/LeaseKeepAlive", &[]), raw.open("Watch/Watch", &[]));
     let request_union = Some(RequestUnion::CreateRequest(watch("w", "", 0)));
     raw.send(events, &WatchRequest { request_union });
     raw.wait_for(DATA, events);
@@ -111,10 +105,7 @@ async fn slow_ranges_do_not_block_a_get_on_the_same_connection() {
             result: 1,
             ..Default::default()
         }],
-        ..txn([Operation::RequestRange(RangeRequest {
-            revision,
-            ..get("x")
-        })])
+        ..txn([Operation::RequestRange(RangeRequest { revision, ..get("x") })])
     };
     let sorted = RangeRequest {
         limit: 1,
@@ -134,9 +125,7 @@ async fn slow_ranges_do_not_block_a_get_on_the_same_connection() {
     check("compares", &|raw| raw.call("KV/Txn", &compare));
     delete_all(&client).await;
     let deleted = RangeRequest { revision, ..list() };
-    check("lists of deleted keys", &|raw| {
-        raw.call("KV/Range", &deleted)
-    });
+    check("lists of deleted keys", &|raw| raw.call("KV/Range", &deleted));
 }
 
 /// [X4]
@@ -146,10 +135,7 @@ async fn write_responses_wait_for_memory_budget() {
     client.all_keys().await;
     let before = member.resident_bytes();
     let mut raw = RawGrpc::connect(&member.endpoint(), 0);
-    let page = RangeRequest {
-        limit: 500,
-        ..list()
-    };
+    let page = RangeRequest { limit: 500, ..list() };
     let request = txn([Operation::RequestRange(page), put("p", Bytes::new())]);
     for _ in 0..60 {
         raw.call("KV/Txn", &request);
@@ -158,10 +144,7 @@ async fn write_responses_wait_for_memory_budget() {
     let last = raw.call("KV/Txn", &txn([put("last", Bytes::new())]));
     raw.wait_for(HEADERS, last);
     let more = member.resident_bytes().saturating_sub(before);
-    assert!(
-        more < 200 << 20,
-        "{more} bytes for 60 unread responses of 10 MiB"
-    );
+    assert!(more < 200 << 20, "{more} bytes for 60 unread responses of 10 MiB");
 }
 
 /// [X4]
@@ -170,9 +153,7 @@ async fn calls_fail_once_a_clients_unread_small_responses_exceed_the_memory_budg
     let (member, client) = member_with(1, 15_000, &["--answer-memory-bytes=1048576"]).await;
     // The second kind of call has a task of its own.
     for metadata in [&[][..], &[("grpc-encoding", "gzip")]] {
-        let noise: Vec<u8> = (0..15_000_u32)
-            .map(|it| (it.wrapping_mul(it) % 65_521) as u8)
-            .collect();
+        let noise: Vec<u8> = (0..15_000_u32).map(|it| (it.wrapping_mul(it) % 65_521) as u8).collect();
         client.put("k/0", noise).await.expect("a put");
         let mut raw = RawGrpc::connect(&member.endpoint(), 0);
         for _ in 0..400 {

@@ -187,12 +187,7 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
     let seed = rng::seed(4);
     let mut rng = Rng::new(seed);
     let dir = MemberDir::with_data_at(disk.path().join("data"));
-    let flags = [
-        "--snapshot-count",
-        "300",
-        "--backend-batch-interval",
-        "20ms",
-    ];
+    let flags = ["--snapshot-count", "300", "--backend-batch-interval", "20ms"];
     let mut fixture = LoadedMember::start(dir, &flags).await;
     let mut pages_lost = 0;
     for round in 0..ROUNDS {
@@ -217,10 +212,7 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
         let found = fixture.member.client().all_keys().await;
         fixture.ledger.check(&found, &when);
     }
-    assert!(
-        pages_lost > 0,
-        "there was no unsynced data at any power loss"
-    );
+    assert!(pages_lost > 0, "there was no unsynced data at any power loss");
     fixture.member.kill_process();
     fixture.assert_recovers().await;
 }
@@ -232,8 +224,7 @@ async fn acknowledged_writes_survive_kill_9_during_defrag() {
     const GARBAGE: i64 = 40;
     let seed = rng::seed(3);
     let mut rng = Rng::new(seed);
-    let mut fixture =
-        LoadedMember::start(MemberDir::new(), &["--backend-batch-interval", "20ms"]).await;
+    let mut fixture = LoadedMember::start(MemberDir::new(), &["--backend-batch-interval", "20ms"]).await;
     let mut defragmented = 0;
     for round in 0..KILLS {
         let client = fixture.member.client();
@@ -293,10 +284,7 @@ impl LoadedMember {
     async fn write_until_exit(&mut self, round: &str) -> String {
         let writers = Writers::start(&self.member, round, LARGE_VALUES);
         self.ledger.add(writers.join().await);
-        assert!(
-            self.ledger.acknowledged() > 100,
-            "too few writes were acknowledged"
-        );
+        assert!(self.ledger.acknowledged() > 100, "too few writes were acknowledged");
         self.last_log_line()
     }
 
@@ -304,11 +292,7 @@ impl LoadedMember {
     fn last_log_line(&mut self) -> String {
         let ended = self.member.wait_for_exit(EXIT_SECONDS_MAX);
         let log = self.member.log();
-        let last = log
-            .lines()
-            .last()
-            .expect("the log has the cause")
-            .to_owned();
+        let last = log.lines().last().expect("the log has the cause").to_owned();
         assert_eq!(ended.code(), Some(EXIT_STORAGE), "{last}");
         assert!(!log.contains("did not finish in time"), "{log}");
         assert_contains(&last, "the member has stopped");
@@ -336,8 +320,7 @@ impl LoadedMember {
         self.member.launch();
         self.member.wait_until_ready().await;
         let client = self.member.client();
-        self.ledger
-            .check(&client.all_keys().await, "after the fault");
+        self.ledger.check(&client.all_keys().await, "after the fault");
         client.put("zz", "after").await.expect("a put");
         let revision = delete(&client, "0", "zz").await;
         client.compact(revision).await.expect("a compaction");

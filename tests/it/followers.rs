@@ -17,8 +17,8 @@ use prost::Message;
 use proto::authpb::Permission;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest, AuthenticateRequest, LeaseKeepAliveRequest, PutRequest, TxnRequest,
+    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    AuthenticateRequest, LeaseKeepAliveRequest, PutRequest, TxnRequest,
 };
 
 use crate::differential::{CallResponse, Request, normalize};
@@ -26,8 +26,8 @@ use crate::random_requests::{
     any_auth_call, any_key, any_lease_call, any_request, contains_delete, encoded, revision_of,
 };
 
-const FIXTURE: Fixture = PRODUCTION
-    .plaintext("etcd grants leases to a certificate without a user, and Holdfast does not");
+const FIXTURE: Fixture =
+    PRODUCTION.plaintext("etcd grants leases to a certificate without a user, and Holdfast does not");
 
 const REQUESTS: usize = 3_000;
 const AUTHENTICATE: &str = "etcdserverpb.Auth/Authenticate";
@@ -55,11 +55,8 @@ impl Servers {
             request.send(&self.clients[index], &our_token),
             request.send(&self.etcd, &their_token)
         );
-        if let (
-            Request::Call(AUTHENTICATE, message),
-            CallResponse::Json(ours),
-            CallResponse::Json(theirs),
-        ) = (request, &ours, &theirs)
+        if let (Request::Call(AUTHENTICATE, message), CallResponse::Json(ours), CallResponse::Json(theirs)) =
+            (request, &ours, &theirs)
         {
             let login = AuthenticateRequest::decode(&message[..]).expect("our own");
             let token = |json: &serde_json::Value| json["token"].as_str().expect("text").to_owned();
@@ -85,9 +82,7 @@ impl Servers {
     }
 
     async fn call(&mut self, path: &'static str, message: &impl Message) {
-        let response = self
-            .send_to_both("", &Request::Call(path, encoded(message)))
-            .await;
+        let response = self.send_to_both("", &Request::Call(path, encoded(message))).await;
         assert_eq!(response.error_message(), None, "{path}");
     }
 
@@ -121,8 +116,7 @@ impl Servers {
                         range_end: range_end.into(),
                     }),
                 };
-                self.call("etcdserverpb.Auth/RoleGrantPermission", &grant)
-                    .await;
+                self.call("etcdserverpb.Auth/RoleGrantPermission", &grant).await;
             }
         }
         self.call("etcdserverpb.Auth/AuthEnable", &()).await;
@@ -140,9 +134,11 @@ impl Servers {
 fn reads_local_state(request: &Request) -> bool {
     match request {
         Request::Range(range) => range.serializable,
-        Request::Txn(txn) => txn.success.iter().chain(&txn.failure).all(
-            |it| matches!(&it.request, Some(Operation::RequestRange(range)) if range.serializable),
-        ),
+        Request::Txn(txn) => txn
+            .success
+            .iter()
+            .chain(&txn.failure)
+            .all(|it| matches!(&it.request, Some(Operation::RequestRange(range)) if range.serializable)),
         Request::HashKv(_) => true,
         Request::Call(path, _) => ["LeaseLeases", "LeaseTimeToLive", "LeaseKeepAlive"]
             .iter()
@@ -236,9 +232,7 @@ async fn round_robin_requests_to_three_members_match_etcd() {
                 continue;
             }
             // These calls are avoided, because most later requests would be denied after any of them.
-            Request::Call(path, _)
-                if is_early && (path.ends_with("Delete") || path.ends_with("RevokeRole")) =>
-            {
+            Request::Call(path, _) if is_early && (path.ends_with("Delete") || path.ends_with("RevokeRole")) => {
                 continue;
             }
             _ => {}

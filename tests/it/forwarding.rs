@@ -80,17 +80,14 @@ async fn renew_through_a_follower(https: bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batched_lease_renewals_are_served_only_by_the_leader() {
     let cluster = PRODUCTION.cluster(&[OURS; 3], &[]).await;
-    grant(&cluster.members[0].client(), 7, 100)
-        .await
-        .expect("granted");
+    grant(&cluster.members[0].client(), 7, 100).await.expect("granted");
     let batch = [7i64, 8].map(i64::to_be_bytes).concat();
     let post = |member: &Member| http::post(&member.peer_endpoint(), "/leases/batch", &[], &batch);
     let ttls = retry(async || {
         let leader = cluster.leader_index().await;
         // Waits until the leader has applied the grant.
         renew(&cluster.members[leader].client(), &[7]).await?;
-        let [renewed, refused] =
-            [leader, (leader + 1) % 3].map(|index| post(&cluster.members[index]));
+        let [renewed, refused] = [leader, (leader + 1) % 3].map(|index| post(&cluster.members[index]));
         match (renewed.status, refused.status) {
             (200, 500) => Ok(renewed.body),
             other => Err(Status::unknown(format!("{other:?}"))),
@@ -166,22 +163,16 @@ async fn a_deposed_leader_forwards_lease_calls() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         deposed.signal(Signal::SIGCONT);
     };
-    let (revoked, new, renewed, ()) =
-        tokio::join!(granted_ttl(7), granted_ttl(9), renew(&client, &[8]), resume);
+    let (revoked, new, renewed, ()) = tokio::join!(granted_ttl(7), granted_ttl(9), renew(&client, &[8]), resume);
     assert_eq!((revoked, new), (0, 600));
     assert_eq!(renewed.expect("renewed"), [600]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_shutdown_deletes_keys_of_pending_lock_calls() {
-    let mut cluster = PRODUCTION
-        .cluster(&[OURS; 3], &["--election-timeout=2000"])
-        .await;
+    let mut cluster = PRODUCTION.cluster(&[OURS; 3], &["--election-timeout=2000"]).await;
     let index = (cluster.leader_index().await + 1) % 3;
-    let (client, mut waiter) = (
-        cluster.leader().await.client(),
-        cluster.members[index].client().lock,
-    );
+    let (client, mut waiter) = (cluster.leader().await.client(), cluster.members[index].client().lock);
     let request = LockRequest {
         name: "lock".into(),
         lease: 0,
@@ -194,9 +185,6 @@ async fn follower_shutdown_deletes_keys_of_pending_lock_calls() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(cluster.members[index].terminate_async().await.success());
-    waiting
-        .await
-        .expect("no panic")
-        .expect_err("the member has stopped");
+    waiting.await.expect("no panic").expect_err("the member has stopped");
     assert_eq!(client.all_keys().await.count, 1);
 }

@@ -27,14 +27,7 @@ fn post(member: &Member, path: &str, body: &str) -> CurlResponse {
 fn comparable(mut response: Value) -> Value {
     fn clean(value: &mut Value) {
         if let Value::Object(members) = value {
-            for name in [
-                "cluster_id",
-                "member_id",
-                "raft_term",
-                "error",
-                "ID",
-                "hash",
-            ] {
+            for name in ["cluster_id", "member_id", "raft_term", "error", "ID", "hash"] {
                 if members.get(name).is_some_and(Value::is_string) {
                     members.remove(name);
                 }
@@ -59,19 +52,13 @@ async fn gateway_responses_match_etcd() {
     let theirs = FIXTURE.start(Product::Etcd(ETCD)).await;
     let requests = [
         ("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#),
-        (
-            "/v3/kv/put",
-            r#"{"key":"Zm9v","value":"YmF6","prev_kv":true}"#,
-        ),
+        ("/v3/kv/put", r#"{"key":"Zm9v","value":"YmF6","prev_kv":true}"#),
         (
             "/v3/kv/put",
             r#"{"key":"Zm9v","value":"YmF6","prevKv":true,"nonsense":[1]}"#,
         ),
         ("/v3/kv/put", r#"{"key":"_-8","value":"","lease":"0"}"#),
-        (
-            "/v3/kv/range",
-            r#"{"key":"AA==","range_end":"AA==","limit":"1"}"#,
-        ),
+        ("/v3/kv/range", r#"{"key":"AA==","range_end":"AA==","limit":"1"}"#),
         (
             "/v3/kv/range",
             r#"{"key":"Zm9v","sort_order":"DESCEND","sort_target":1}"#,
@@ -129,10 +116,7 @@ async fn gateway_responses_match_etcd() {
         ("/v3/election/proclaim", "{}"),
         ("/v3/lease/grant", r#"{"TTL":"60.0","ID":"7.8e1"}"#),
         ("/v3/lease/grant", r#"{"TTL":"600e-1","ID":"78"}"#),
-        (
-            "/v3/lease/grant",
-            r#"{"TTL":"6e1","ID":"9007199254740993.0"}"#,
-        ),
+        ("/v3/lease/grant", r#"{"TTL":"6e1","ID":"9007199254740993.0"}"#),
         ("/v3/lease/revoke", r#"{"ID":"9007199254740993"}"#),
         ("/v3/lease/grant", r#"{"TTL":"60.5"}"#),
         ("/v3/lease/grant", r#"{"TTL":"1e30"}"#),
@@ -166,11 +150,7 @@ async fn gateway_responses_match_etcd() {
         } else {
             assert_eq!(own_json, other_json, "{path} {body}");
         }
-        assert_eq!(
-            own.header("content-type"),
-            Some("application/json"),
-            "{path}"
-        );
+        assert_eq!(own.header("content-type"), Some("application/json"), "{path}");
         if own.status == 200 {
             let name = "grpc-metadata-content-type";
             assert_eq!(own.header(name), other.header(name), "{path}");
@@ -194,10 +174,7 @@ async fn unknown_paths_and_methods_return_json_errors() {
     let off = ["--enable-grpc-gateway=false"];
     let member = FIXTURE.start_with(Product::Holdfast, &off).await;
     let response = post(&member, "/v3/kv/range", "{}");
-    assert_eq!(
-        (response.status, response.text()),
-        (404, "404 page not found\n")
-    );
+    assert_eq!((response.status, response.text()), (404, "404 page not found\n"));
 }
 
 /// A raw HTTP request whose response is read line by line.
@@ -236,8 +213,7 @@ impl StreamingResponse {
             let mut bytes = [0; 4096];
             let read = self.stream.read(&mut bytes).expect("a response in time");
             assert!(read > 0, "the stream has ended: {:?}", self.text);
-            self.text
-                .push_str(std::str::from_utf8(&bytes[..read]).expect("text"));
+            self.text.push_str(std::str::from_utf8(&bytes[..read]).expect("text"));
         }
     }
 }
@@ -251,10 +227,7 @@ async fn streams_are_newline_delimited_json() {
         let create = r#"{"create_request":{"key":"Zm9v"}}"#;
         let mut watch = StreamingResponse::open(&member, "/v3/watch", create);
         let created = comparable(watch.next());
-        assert_eq!(
-            created,
-            json!({"result":{"header":{"revision":"1"},"created":true}})
-        );
+        assert_eq!(created, json!({"result":{"header":{"revision":"1"},"created":true}}));
         post(&member, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
         let event = comparable(watch.next());
         let kv = json!({
@@ -265,8 +238,7 @@ async fn streams_are_newline_delimited_json() {
         post(&member, "/v3/kv/deleterange", r#"{"key":"Zm9v"}"#);
         let event = comparable(watch.next());
         let kv = json!({"key":"Zm9v","mod_revision":"3"});
-        let expected =
-            json!({"result":{"header":{"revision":"3"},"events":[{"type":"DELETE","kv":kv}]}});
+        let expected = json!({"result":{"header":{"revision":"3"},"events":[{"type":"DELETE","kv":kv}]}});
         assert_eq!(event, expected, "{product:?}");
 
         post(&member, "/v3/lease/grant", r#"{"TTL":"100","ID":"7"}"#);
@@ -286,51 +258,21 @@ async fn gateway_supports_token_authentication() {
     for product in subject_and(ETCD) {
         let cheap = ["--bcrypt-cost", "4"];
         let member = FIXTURE.start_with(product, &cheap).await;
-        post(
-            &member,
-            "/v3/auth/user/add",
-            r#"{"name":"root","password":"pw"}"#,
-        );
-        post(
-            &member,
-            "/v3/auth/user/grant",
-            r#"{"user":"root","role":"root"}"#,
-        );
+        post(&member, "/v3/auth/user/add", r#"{"name":"root","password":"pw"}"#);
+        post(&member, "/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#);
         post(&member, "/v3/auth/enable", "{}");
-        let response = post(
-            &member,
-            "/v3/auth/authenticate",
-            r#"{"name":"root","password":"pw"}"#,
-        );
-        let token = response.json()["token"]
-            .as_str()
-            .expect("a token")
-            .to_owned();
+        let response = post(&member, "/v3/auth/authenticate", r#"{"name":"root","password":"pw"}"#);
+        let token = response.json()["token"].as_str().expect("a token").to_owned();
         let url = format!("{}/v3/kv/put", member.url());
         let put = |header: &str| curl(&["--header", header, "--data", r#"{"key":"YQ=="}"#, &url]);
-        assert_eq!(
-            put("X-Nothing: 1").json()["message"],
-            "etcdserver: user name is empty"
-        );
-        assert_eq!(
-            put(&format!("Authorization: {token}")).status,
-            200,
-            "{product:?}"
-        );
-        assert_eq!(
-            put(&format!("Grpc-Metadata-Token: {token}")).status,
-            200,
-            "{product:?}"
-        );
+        assert_eq!(put("X-Nothing: 1").json()["message"], "etcdserver: user name is empty");
+        assert_eq!(put(&format!("Authorization: {token}")).status, 200, "{product:?}");
+        assert_eq!(put(&format!("Grpc-Metadata-Token: {token}")).status, 200, "{product:?}");
         let refused = put("Authorization: nonsense");
         assert_eq!(refused.status, 401, "{product:?}");
         let text = "etcdserver: invalid auth token";
         assert_eq!(refused.json()["message"], text, "{product:?}");
-        assert_eq!(
-            refused.header("www-authenticate"),
-            Some(text),
-            "{product:?}"
-        );
+        assert_eq!(refused.header("www-authenticate"), Some(text), "{product:?}");
     }
 }
 
@@ -361,10 +303,7 @@ async fn watch_works_over_websocket() {
         assert_eq!(next().await["result"]["created"], true, "{product:?}");
         post(&member, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
         let event = next().await;
-        assert_eq!(
-            event["result"]["events"][0]["kv"]["value"], "YmFy",
-            "{product:?}"
-        );
+        assert_eq!(event["result"]["events"][0]["kv"]["value"], "YmFy", "{product:?}");
     }
 }
 
@@ -383,14 +322,8 @@ async fn unary_call_works_over_websocket() {
     let get = Message::text(r#"{"key":"Zm9v"}"#);
     socket.send(get).await.expect("sent");
     let response = tokio::time::timeout(Duration::from_secs(20), socket.next()).await;
-    let response = response
-        .expect("in time")
-        .expect("a response")
-        .expect("no error");
-    assert!(
-        response.to_text().expect("text").contains("YmFy"),
-        "{response}"
-    );
+    let response = response.expect("in time").expect("a response").expect("no error");
+    assert!(response.to_text().expect("text").contains("YmFy"), "{response}");
 }
 
 /// [HT-11], [HT-12], [HT-13], [A11]
@@ -425,17 +358,9 @@ async fn host_whitelist_and_cors_are_enforced() {
             curl(&[good[0], good[1], "--header", &origin, &url])
         };
         let allowed = from("http://friend:80");
-        assert_eq!(
-            allowed.header(name),
-            Some("http://friend:80"),
-            "{product:?}"
-        );
+        assert_eq!(allowed.header(name), Some("http://friend:80"), "{product:?}");
         let methods = allowed.header("access-control-allow-methods");
-        assert_eq!(
-            methods,
-            Some("post, get, options, put, delete"),
-            "{product:?}"
-        );
+        assert_eq!(methods, Some("post, get, options, put, delete"), "{product:?}");
         assert_eq!(from("http://stranger").header(name), None, "{product:?}");
         let options = curl(&[good[0], good[1], "--request", "OPTIONS", &url]);
         assert_eq!((options.status, options.text()), (200, ""), "{product:?}");
@@ -447,11 +372,7 @@ async fn host_whitelist_and_cors_are_enforced() {
             "{product:?}"
         );
         let put = curl(&[good[0], good[1], "--request", "PUT", &url]);
-        assert_eq!(
-            (put.status, put.header("allow")),
-            (405, Some("get")),
-            "{product:?}"
-        );
+        assert_eq!((put.status, put.header("allow")), (405, Some("get")), "{product:?}");
     }
 }
 
@@ -464,25 +385,15 @@ async fn debug_vars_reports_process_variables() {
         let member = FIXTURE.start(product).await;
         let response = curl(&[&format!("{}/debug/vars", member.url())]);
         assert_eq!(response.status, 200, "{product:?}");
-        assert_eq!(
-            response.header("content-type"),
-            Some("application/json; charset=utf-8")
-        );
+        assert_eq!(response.header("content-type"), Some("application/json; charset=utf-8"));
         let vars = response.json();
         assert!(
             vars["cmdline"].is_array() && vars["memstats"].is_object(),
             "{product:?}"
         );
         assert!(vars["file_descriptor_limit"].is_number(), "{product:?}");
-        assert_eq!(
-            vars["raft.status"]["raftState"], "StateLeader",
-            "{product:?}"
-        );
-        let gone = curl(&[
-            "--request",
-            "PUT",
-            &format!("{}/config/local/log", member.url()),
-        ]);
+        assert_eq!(vars["raft.status"]["raftState"], "StateLeader", "{product:?}");
+        let gone = curl(&["--request", "PUT", &format!("{}/config/local/log", member.url())]);
         assert_eq!(gone.status, 404, "{product:?}");
     }
 }
@@ -496,22 +407,11 @@ async fn http_can_use_a_separate_listener() {
         let flags = ["--listen-client-http-urls", &http];
         let member = FIXTURE.start_with(product, &flags).await;
         member.client().put("a", "1").await.expect("a put");
-        assert_eq!(
-            curl(&[&format!("{http}/version")]).status,
-            200,
-            "{product:?}"
-        );
-        let response = curl(&[
-            "--data",
-            r#"{"key":"YQ=="}"#,
-            &format!("{http}/v3/kv/range"),
-        ]);
+        assert_eq!(curl(&[&format!("{http}/version")]).status, 200, "{product:?}");
+        let response = curl(&["--data", r#"{"key":"YQ=="}"#, &format!("{http}/v3/kv/range")]);
         assert_eq!(response.json()["count"], "1", "{product:?}");
         let response = holdfast_tests::curl::try_curl(&[&format!("{}/version", member.url())]);
-        assert!(
-            response.is_none_or(|response| response.status != 200),
-            "{product:?}"
-        );
+        assert!(response.is_none_or(|response| response.status != 200), "{product:?}");
     }
 }
 
@@ -552,12 +452,8 @@ async fn blocked_requests_end_on_client_disconnect() {
     require!("curl");
     let member = FIXTURE.start(Product::Holdfast).await;
     let client = member.client();
-    assert_eq!(
-        post(&member, "/v3/lock/lock", r#"{"name":"bA=="}"#).status,
-        200
-    );
-    let mut watch =
-        StreamingResponse::open(&member, "/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#);
+    assert_eq!(post(&member, "/v3/lock/lock", r#"{"name":"bA=="}"#).status, 200);
+    let mut watch = StreamingResponse::open(&member, "/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#);
     watch.next();
     let lock = StreamingResponse::open(&member, "/v3/lock/lock", r#"{"name":"bA=="}"#);
     let wait_for_keys = async |count: usize| {
@@ -583,10 +479,7 @@ async fn unclean_paths_are_redirected() {
         assert_eq!(response.header("location"), expected, "{path}");
         assert_eq!(response.status == 307, expected.is_some(), "{path}");
     };
-    check(
-        "//health?serializable=true",
-        Some("/health?serializable=true"),
-    );
+    check("//health?serializable=true", Some("/health?serializable=true"));
     check("/v3//kv/put", Some("/v3/kv/put"));
     check("/a/../.././version", Some("/version"));
     check("//livez//", Some("/livez/"));
@@ -596,11 +489,6 @@ async fn unclean_paths_are_redirected() {
     check("/health/", None);
 
     let url = format!("{}//v3/kv/put", member.url());
-    curl(&[
-        "--location",
-        "--data",
-        r#"{"key":"YQ==","value":"Yg=="}"#,
-        &url,
-    ]);
+    curl(&["--location", "--data", r#"{"key":"YQ==","value":"Yg=="}"#, &url]);
     assert_eq!(member.client().value_of("a").await, Some("b".into()));
 }

@@ -83,10 +83,7 @@ async fn check(program: Command) {
     let early: Vec<_> = (1..=CALLS)
         .map(|number| Duration::from_micros(9) * number.pow(3))
         .collect();
-    for (ending, expected) in [
-        ("deadline", Code::DeadlineExceeded),
-        ("cancel", Code::Cancelled),
-    ] {
+    for (ending, expected) in [("deadline", Code::DeadlineExceeded), ("cancel", Code::Cancelled)] {
         for (method, message, bytes_min) in &unary {
             for (code, bytes) in caller.call(method, message, ending, &early) {
                 let is_complete = code == Code::Ok && bytes >= *bytes_min;
@@ -204,13 +201,7 @@ impl ClientDriver {
     }
 
     /// Makes one call for each of `times`. Returns the status codes and response sizes.
-    fn call(
-        &mut self,
-        method: &str,
-        message: &[u8],
-        ending: &str,
-        times: &[Duration],
-    ) -> Vec<(Code, usize)> {
+    fn call(&mut self, method: &str, message: &[u8], ending: &str, times: &[Duration]) -> Vec<(Code, usize)> {
         fs::write(self.dir.path().join("message"), message).expect("a file");
         let words: Vec<_> = times.iter().map(|it| it.as_micros().to_string()).collect();
         let input = self.child.stdin.as_mut().expect("a pipe");

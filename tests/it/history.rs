@@ -47,20 +47,11 @@ async fn history_lists_all_changes_and_compaction_point() {
         client.put("a", "three").await.expect("a put");
         let output = run_tool(&member, &["history", "a"]).success();
         let is_time = |word: &str| word.starts_with("20") && word.ends_with('Z');
-        let times = output
-            .split_whitespace()
-            .filter(|word| is_time(word))
-            .count();
-        assert_eq!(
-            times,
-            if product == Product::Holdfast { 4 } else { 0 },
-            "{output}"
-        );
+        let times = output.split_whitespace().filter(|word| is_time(word)).count();
+        assert_eq!(times, if product == Product::Holdfast { 4 } else { 0 }, "{output}");
         assert_eq!(output.matches("by root").count(), times, "{output}");
         let without = |line: &str| {
-            let words = line
-                .split("  ")
-                .filter(|word| !is_time(word) && *word != "by root");
+            let words = line.split("  ").filter(|word| !is_time(word) && *word != "by root");
             format!("{}\n", words.collect::<Vec<_>>().join("  "))
         };
         let output: String = output.lines().map(without).collect();
@@ -101,17 +92,11 @@ async fn du_sizes_are_exact_across_pagination() {
         let client = member.client();
         // The first page of results is not representative: many small keys come before the large ones.
         for number in 0..400 {
-            client
-                .put(format!("/a/{number:03}"), "1")
-                .await
-                .expect("a put");
+            client.put(format!("/a/{number:03}"), "1").await.expect("a put");
         }
         for number in 0..12 {
             let value = vec![b'v'; 1 << 20];
-            client
-                .put(format!("/b/{number:03}"), value)
-                .await
-                .expect("a put");
+            client.put(format!("/b/{number:03}"), value).await.expect("a put");
         }
         client.put("/a/000", "2").await.expect("a put");
         client.put("single", "").await.expect("a put");
@@ -132,25 +117,17 @@ async fn du_sizes_are_exact_across_pagination() {
         }
         assert_eq!(output["prefixes"], expected, "{product:?}");
         assert_eq!(output["all"]["keys"], 413, "{output}");
-        assert!(
-            output["database_bytes_in_use"].as_u64() > Some(0),
-            "{output}"
-        );
+        assert!(output["database_bytes_in_use"].as_u64() > Some(0), "{output}");
         let output = run_tool(&member, &["du", "/a", "--top", "1"]).success();
         let line = match product {
-            Product::Holdfast => {
-                "   2.7 KiB         7 B         400           401          401  /a/\n"
-            }
+            Product::Holdfast => "   2.7 KiB         7 B         400           401          401  /a/\n",
             Product::Etcd(_) => "   2.7 KiB         400           401  /a/\n",
         };
         assert_contains(&output, line);
     }
     let empty = PRODUCTION.start(Product::subject()).await;
     let output = run_tool(&empty, &["du"]).success();
-    assert_contains(
-        &output,
-        "0 B           0             0            0  total\n",
-    );
+    assert_contains(&output, "0 B           0             0            0  total\n");
 }
 
 /// Space usage by prefix also appears in the metrics, after the first scrape.
@@ -184,10 +161,7 @@ async fn metrics_report_prefix_sizes() {
         "holdfast_prefix_keys{prefix=\"/app/users/\"} 1",
         "holdfast_prefix_keys{prefix=\"\"} 1",
     ] {
-        assert!(
-            metrics.lines().any(|found| found == line),
-            "{line}\n{metrics}"
-        );
+        assert!(metrics.lines().any(|found| found == line), "{line}\n{metrics}");
     }
 }
 
@@ -233,10 +207,7 @@ async fn history_diff_and_undo_show_the_author() {
         let expected = "changed  /a/1  changed  TIME by ann  (was before)\n\
                         deleted  /a/2  TIME by root  (was x)\n\
                         2 keys differ between revisions 3 and 6\n";
-        assert_eq!(
-            run_as_ann(&["diff", "/a/", "--since-revision", "3"]),
-            expected
-        );
+        assert_eq!(run_as_ann(&["diff", "/a/", "--since-revision", "3"]), expected);
         let expected = "\nchange   /a/1  before  (written TIME by ann)\nTotal: ";
         let undo = ["undo", "/a/", "--prefix", "--to-revision", "2"];
         let plan = run_as_ann(&undo);

@@ -76,10 +76,7 @@ fn acyclic_imports(dir: &str) -> BTreeMap<String, BTreeSet<String>> {
 fn import_prefixes(dir: &str, below: &Path) -> [String; 2] {
     let (_, module) = dir.split_once("/src").expect("a source directory");
     let depth = below.iter().count() - usize::from(below.ends_with("mod.rs"));
-    [
-        format!("crate{}::", module.replace('/', "::")),
-        "super::".repeat(depth),
-    ]
+    [format!("crate{}::", module.replace('/', "::")), "super::".repeat(depth)]
 }
 
 /// The modules that follow `prefix` in code.
@@ -104,20 +101,13 @@ fn imported_modules(code: &str, prefix: &str) -> Vec<String> {
 
 #[test]
 fn import_parser_recognizes_every_use_syntax() {
-    let code =
-        "use crate::clock;\nuse crate::{api, watch};\n// crate::no\nlet a = crate::wire::put();";
-    assert_eq!(
-        imported_modules(code, "crate::"),
-        ["clock", "api", "watch", "wire"]
-    );
+    let code = "use crate::clock;\nuse crate::{api, watch};\n// crate::no\nlet a = crate::wire::put();";
+    assert_eq!(imported_modules(code, "crate::"), ["clock", "api", "watch", "wire"]);
 }
 
 #[test]
 fn import_prefix_has_one_super_per_level_of_module_nesting() {
     let prefixes = |below: &str| import_prefixes("provision/src/commands", Path::new(below));
     assert_eq!(prefixes("pki/mod.rs"), ["crate::commands::", "super::"]);
-    assert_eq!(
-        prefixes("pki/token.rs"),
-        ["crate::commands::", "super::super::"]
-    );
+    assert_eq!(prefixes("pki/token.rs"), ["crate::commands::", "super::super::"]);
 }

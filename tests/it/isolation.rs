@@ -41,8 +41,7 @@ async fn health_probes_are_not_blocked_by_queued_client_requests() {
     // The only worker thread needs much longer to parse all these requests than the probes take in total.
     let txn = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(90_000));
     let length = txn.len();
-    let request =
-        format!("POST /v3/kv/txn HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{txn}");
+    let request = format!("POST /v3/kv/txn HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{txn}");
     let send = |_| {
         let mut stream = TcpStream::connect(member.endpoint()).expect("the server listens");
         stream.write_all(request.as_bytes()).expect("sent");
@@ -74,11 +73,7 @@ fn served_connection(endpoint: &str) -> Option<TcpStream> {
     let request = b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n";
     stream.write_all(request).ok()?;
     let read = stream.read_exact(&mut [0]).map_err(|error| error.kind());
-    assert_ne!(
-        read,
-        Err(ErrorKind::WouldBlock),
-        "neither served nor refused"
-    );
+    assert_ne!(read, Err(ErrorKind::WouldBlock), "neither served nor refused");
     read.ok().map(|()| stream)
 }
 

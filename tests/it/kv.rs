@@ -89,10 +89,7 @@ async fn txn_ignore_value_after_delete_fails_without_crash() {
     // In the opposite order, the key still exists when the put keeps its value.
     let success = vec![nested_keep(), nested_delete()];
     let txn = requests::txn(success);
-    client
-        .txn(txn)
-        .await
-        .expect("the key exists when its value is kept");
+    client.txn(txn).await.expect("the key exists when its value is kept");
     client.put("a", "3").await.expect("the member is running");
     let before = client.all_keys().await.kvs;
     member.restart().await;
@@ -172,21 +169,13 @@ async fn unknown_sort_order_or_target_is_rejected() {
         let error = member.client().range(request).await.err();
         let message = error.map(|status| status.message().to_owned());
         let expected = refuses.then(|| "etcdserver: invalid sort option".to_owned());
-        assert_eq!(
-            message, expected,
-            "order {sort_order}, target {sort_target}"
-        );
+        assert_eq!(message, expected, "order {sort_order}, target {sort_target}");
     }
 }
 
 const CASES: &[Case] = &[
     ("KV-1", "an empty range_end selects the single key", |_| {
-        vec![
-            ok(put("a", "1")),
-            ok(put("a1", "2")),
-            ok(get("a")),
-            ok(get("missing")),
-        ]
+        vec![ok(put("a", "1")), ok(put("a1", "2")), ok(get("a")), ok(get("missing"))]
     }),
     (
         "KV-1",
@@ -206,18 +195,14 @@ const CASES: &[Case] = &[
             ]
         },
     ),
-    (
-        "KV-1",
-        "a range_end at or below the key selects nothing",
-        |_| {
-            vec![
-                ok(put("b", "1")),
-                ok(range("b", "b")),
-                ok(range("b", "a")),
-                ok(delete("b", "a")),
-            ]
-        },
-    ),
+    ("KV-1", "a range_end at or below the key selects nothing", |_| {
+        vec![
+            ok(put("b", "1")),
+            ok(range("b", "b")),
+            ok(range("b", "a")),
+            ok(delete("b", "a")),
+        ]
+    }),
     ("KV-1", "keys are bytes, including zero and 0xff", |_| {
         let odd: [&'static [u8]; 6] = [b"\0", b"\0\0", b"\xff", b"\xff\xff", b"a\0", b"a\xff"];
         let mut steps: Vec<Step> = odd.iter().map(|key| ok(put(*key, "x"))).collect();
@@ -239,38 +224,30 @@ const CASES: &[Case] = &[
             ok(range("\0", "\0")),
         ]
     }),
-    (
-        "KV-3",
-        "version and create revision start again after a delete",
-        |_| {
-            vec![
-                ok(put("a", "1")),
-                ok(put("a", "1")),
-                ok(get("a")),
-                ok(delete("a", "")),
-                ok(get("a")),
-                ok(put("a", "2")),
-                ok(get("a")),
-            ]
-        },
-    ),
-    (
-        "KV-7",
-        "headers inside a txn contain only a revision",
-        |_| {
-            vec![
-                ok(put("a", "1")),
-                ok(txn_of(vec![
-                    op_range("a", ""),
-                    op_delete("missing", ""),
-                    op_put("b", "2"),
-                    op_range("b", ""),
-                    op_delete("missing", ""),
-                    op_txn_of(vec![op_put("c", "3")]),
-                ])),
-            ]
-        },
-    ),
+    ("KV-3", "version and create revision start again after a delete", |_| {
+        vec![
+            ok(put("a", "1")),
+            ok(put("a", "1")),
+            ok(get("a")),
+            ok(delete("a", "")),
+            ok(get("a")),
+            ok(put("a", "2")),
+            ok(get("a")),
+        ]
+    }),
+    ("KV-7", "headers inside a txn contain only a revision", |_| {
+        vec![
+            ok(put("a", "1")),
+            ok(txn_of(vec![
+                op_range("a", ""),
+                op_delete("missing", ""),
+                op_put("b", "2"),
+                op_range("b", ""),
+                op_delete("missing", ""),
+                op_txn_of(vec![op_put("c", "3")]),
+            ])),
+        ]
+    }),
     ("KV-8", "an empty key is rejected", |_| {
         vec![
             fails(get(""), EMPTY_KEY),
@@ -278,28 +255,24 @@ const CASES: &[Case] = &[
             fails(delete("", ""), EMPTY_KEY),
         ]
     }),
-    (
-        "KV-9",
-        "older revisions can be read, future ones not",
-        |base| {
-            vec![
-                ok(put("a", "1")),
-                ok(put("a", "2")),
-                ok(put("b", "3")),
-                ok(delete("a", "")),
-                ok(at(range("\0", "\0"), base)),
-                ok(at(range("\0", "\0"), base + 1)),
-                ok(at(range("\0", "\0"), base + 2)),
-                ok(at(range("\0", "\0"), base + 3)),
-                ok(at(range("\0", "\0"), base + 4)),
-                fails(at(range("\0", "\0"), base + 5), FUTURE_REVISION),
-                fails(at(get("missing"), i64::MAX), FUTURE_REVISION),
-                ok(at(get("b"), 0)),
-                ok(at(get("b"), -1)),
-                ok(at(get("b"), i64::MIN)),
-            ]
-        },
-    ),
+    ("KV-9", "older revisions can be read, future ones not", |base| {
+        vec![
+            ok(put("a", "1")),
+            ok(put("a", "2")),
+            ok(put("b", "3")),
+            ok(delete("a", "")),
+            ok(at(range("\0", "\0"), base)),
+            ok(at(range("\0", "\0"), base + 1)),
+            ok(at(range("\0", "\0"), base + 2)),
+            ok(at(range("\0", "\0"), base + 3)),
+            ok(at(range("\0", "\0"), base + 4)),
+            fails(at(range("\0", "\0"), base + 5), FUTURE_REVISION),
+            fails(at(get("missing"), i64::MAX), FUTURE_REVISION),
+            ok(at(get("b"), 0)),
+            ok(at(get("b"), -1)),
+            ok(at(get("b"), i64::MIN)),
+        ]
+    }),
     (
         "KV-10",
         "a serializable read sees what a linearizable one sees when no write is in flight",
@@ -334,56 +307,46 @@ const CASES: &[Case] = &[
             steps
         },
     ),
-    (
-        "KV-12",
-        "more is true if the limit cut off the result",
-        |_| {
-            let mut steps: Vec<Step> = KEYS.iter().map(|key| ok(put(*key, "x"))).collect();
-            for limit in [-1, 0, 1, 3, 4, 5, 6, i64::MAX] {
-                steps.push(ok(with(range("a", "z"), |range| range.limit = limit)));
-            }
-            steps
-        },
-    ),
-    (
-        "KV-13",
-        "filters apply before sort and limit, not to count",
-        |base| {
-            let mut steps: Vec<Step> = KEYS.iter().map(|key| ok(put(*key, "x"))).collect();
-            steps.push(ok(put("b", "y")));
+    ("KV-12", "more is true if the limit cut off the result", |_| {
+        let mut steps: Vec<Step> = KEYS.iter().map(|key| ok(put(*key, "x"))).collect();
+        for limit in [-1, 0, 1, 3, 4, 5, 6, i64::MAX] {
+            steps.push(ok(with(range("a", "z"), |range| range.limit = limit)));
+        }
+        steps
+    }),
+    ("KV-13", "filters apply before sort and limit, not to count", |base| {
+        let mut steps: Vec<Step> = KEYS.iter().map(|key| ok(put(*key, "x"))).collect();
+        steps.push(ok(put("b", "y")));
+        steps.extend([
+            ok(with(range("a", "z"), |range| range.min_mod_revision = 4)),
+            ok(with(at(range("a", "z"), base + 6), |range| {
+                range.max_create_revision = 1;
+            })),
+        ]);
+        for offset in [0, 1, 3, 6, 9] {
+            let revision = base + offset;
             steps.extend([
-                ok(with(range("a", "z"), |range| range.min_mod_revision = 4)),
-                ok(with(at(range("a", "z"), base + 6), |range| {
-                    range.max_create_revision = 1;
+                ok(with(range("a", "z"), |range| {
+                    range.min_mod_revision = revision;
+                })),
+                ok(with(range("a", "z"), |range| {
+                    range.max_mod_revision = revision;
+                })),
+                ok(with(range("a", "z"), |range| {
+                    range.min_create_revision = revision;
+                })),
+                ok(with(range("a", "z"), |range| {
+                    range.max_create_revision = revision;
+                    range.limit = 2;
                 })),
             ]);
-            for offset in [0, 1, 3, 6, 9] {
-                let revision = base + offset;
-                steps.extend([
-                    ok(with(range("a", "z"), |range| {
-                        range.min_mod_revision = revision;
-                    })),
-                    ok(with(range("a", "z"), |range| {
-                        range.max_mod_revision = revision;
-                    })),
-                    ok(with(range("a", "z"), |range| {
-                        range.min_create_revision = revision;
-                    })),
-                    ok(with(range("a", "z"), |range| {
-                        range.max_create_revision = revision;
-                        range.limit = 2;
-                    })),
-                ]);
-            }
-            steps
-        },
-    ),
+        }
+        steps
+    }),
     ("KV-14", "every order with every target", |_| sort_steps(0)),
-    (
-        "KV-15",
-        "a limit without an order sorts only the first keys",
-        |_| sort_steps(3),
-    ),
+    ("KV-15", "a limit without an order sorts only the first keys", |_| {
+        sort_steps(3)
+    }),
     (
         "KV-16",
         "keys_only removes the values, even after sorting by them",
@@ -398,40 +361,27 @@ const CASES: &[Case] = &[
             steps
         },
     ),
-    (
-        "KV-22",
-        "contradictory puts are rejected before any lookup",
-        |_| {
-            vec![
-                fails(put("", "x"), EMPTY_KEY),
-                fails(
-                    put_with("a", "x", |put| put.ignore_value = true),
-                    VALUE_PROVIDED,
-                ),
-                fails(
-                    put_with("a", "", |put| {
-                        put.ignore_lease = true;
-                        put.lease = 5;
-                    }),
-                    LEASE_PROVIDED,
-                ),
-                fails(put_with("", "x", |put| put.ignore_value = true), EMPTY_KEY),
-            ]
-        },
-    ),
+    ("KV-22", "contradictory puts are rejected before any lookup", |_| {
+        vec![
+            fails(put("", "x"), EMPTY_KEY),
+            fails(put_with("a", "x", |put| put.ignore_value = true), VALUE_PROVIDED),
+            fails(
+                put_with("a", "", |put| {
+                    put.ignore_lease = true;
+                    put.lease = 5;
+                }),
+                LEASE_PROVIDED,
+            ),
+            fails(put_with("", "x", |put| put.ignore_value = true), EMPTY_KEY),
+        ]
+    }),
     (
         "KV-23",
         "a value or lease to keep must exist, and so must a new lease",
         |_| {
             vec![
-                fails(
-                    put_with("a", "", |put| put.ignore_value = true),
-                    KEY_NOT_FOUND,
-                ),
-                fails(
-                    put_with("a", "", |put| put.ignore_lease = true),
-                    KEY_NOT_FOUND,
-                ),
+                fails(put_with("a", "", |put| put.ignore_value = true), KEY_NOT_FOUND),
+                fails(put_with("a", "", |put| put.ignore_lease = true), KEY_NOT_FOUND),
                 fails(put_with("a", "x", |put| put.lease = 12345), LEASE_NOT_FOUND),
                 fails(put_with("a", "x", |put| put.lease = -1), LEASE_NOT_FOUND),
                 ok(range("\0", "\0")),
@@ -475,27 +425,16 @@ const CASES: &[Case] = &[
             steps
         },
     ),
-    (
-        "KV-27",
-        "prev_kvs contains the deleted pairs in key order",
-        |_| {
-            let mut steps: Vec<Step> = KEYS.iter().rev().map(|key| ok(put(*key, "x"))).collect();
-            steps.extend([
-                ok(delete_with_previous("b", "e")),
-                ok(delete_with_previous("\0", "\0")),
-            ]);
-            steps
-        },
-    ),
+    ("KV-27", "prev_kvs contains the deleted pairs in key order", |_| {
+        let mut steps: Vec<Step> = KEYS.iter().rev().map(|key| ok(put(*key, "x"))).collect();
+        steps.extend([ok(delete_with_previous("b", "e")), ok(delete_with_previous("\0", "\0"))]);
+        steps
+    }),
     (
         "KV-29",
         "each list of a txn is limited, and nested ones to the rest",
         |_| {
-            let puts = |count: usize| {
-                (0..count)
-                    .map(|n| op_put(format!("k{n:03}"), "x"))
-                    .collect()
-            };
+            let puts = |count: usize| (0..count).map(|n| op_put(format!("k{n:03}"), "x")).collect();
             let compares = |count: usize| vec![version_is("a", 0); count];
             vec![
                 ok(txn_of(puts(128))),
@@ -511,10 +450,7 @@ const CASES: &[Case] = &[
     ("KV-30", "a compare needs a key", |_| {
         vec![
             fails(txn(vec![version_is("", 0)], vec![], vec![]), EMPTY_KEY),
-            fails(
-                txn_of(vec![op_txn(vec![version_is("", 0)], vec![], vec![])]),
-                EMPTY_KEY,
-            ),
+            fails(txn_of(vec![op_txn(vec![version_is("", 0)], vec![], vec![])]), EMPTY_KEY),
         ]
     }),
     (
@@ -555,20 +491,11 @@ const CASES: &[Case] = &[
                 fails(txn_of(vec![op_delete("a", "b"), put_a()]), DUPLICATE_KEY),
                 ok(txn_of(vec![op_delete("b", "c"), put_a()])),
                 ok(txn_of(vec![op_delete("a", "b"), op_delete("a", "")])),
-                fails(
-                    txn_of(vec![put_a(), nested(vec![put_a()], vec![])]),
-                    DUPLICATE_KEY,
-                ),
-                fails(
-                    txn_of(vec![nested(vec![], vec![put_a()]), put_a()]),
-                    DUPLICATE_KEY,
-                ),
+                fails(txn_of(vec![put_a(), nested(vec![put_a()], vec![])]), DUPLICATE_KEY),
+                fails(txn_of(vec![nested(vec![], vec![put_a()]), put_a()]), DUPLICATE_KEY),
                 ok(txn_of(vec![nested(vec![put_a()], vec![put_a()])])),
                 fails(
-                    txn_of(vec![
-                        nested(vec![put_a()], vec![]),
-                        nested(vec![], vec![put_a()]),
-                    ]),
+                    txn_of(vec![nested(vec![put_a()], vec![]), nested(vec![], vec![put_a()])]),
                     DUPLICATE_KEY,
                 ),
                 fails(
@@ -607,11 +534,7 @@ const CASES: &[Case] = &[
                 ok(txn(
                     vec![version_is("a", 1), version_is("b", 0)],
                     vec![op_put("c", "then")],
-                    vec![
-                        op_delete("a", "c"),
-                        op_range("\0", "\0"),
-                        op_put("d", "else"),
-                    ],
+                    vec![op_delete("a", "c"), op_range("\0", "\0"), op_put("d", "else")],
                 )),
                 ok(range("\0", "\0")),
             ]
@@ -634,35 +557,31 @@ const CASES: &[Case] = &[
             ]
         },
     ),
-    (
-        "KV-35",
-        "a compare over a range must hold for every key in it",
-        |_| {
-            let over = |target, union, result| {
-                let mut compare = compare("k", target, union, result);
-                compare.range_end = "l".into();
-                ok(txn(vec![compare], vec![op_range("k1", "")], vec![]))
-            };
-            use {CompareResult as R, CompareTarget as T, TargetUnion as U};
-            let all = || {
-                vec![
-                    over(T::Value, U::Value("x".into()), R::Equal),
-                    over(T::Value, U::Value("y".into()), R::NotEqual),
-                    over(T::Version, U::Version(0), R::Equal),
-                    over(T::Version, U::Version(0), R::Greater),
-                    over(T::Create, U::CreateRevision(0), R::Equal),
-                    over(T::Mod, U::ModRevision(1), R::Less),
-                    over(T::Lease, U::Lease(0), R::Equal),
-                ]
-            };
-            let mut steps = all();
-            steps.push(ok(put("k1", "x")));
-            steps.extend(all());
-            steps.push(ok(put("k2", "y")));
-            steps.extend(all());
-            steps
-        },
-    ),
+    ("KV-35", "a compare over a range must hold for every key in it", |_| {
+        let over = |target, union, result| {
+            let mut compare = compare("k", target, union, result);
+            compare.range_end = "l".into();
+            ok(txn(vec![compare], vec![op_range("k1", "")], vec![]))
+        };
+        use {CompareResult as R, CompareTarget as T, TargetUnion as U};
+        let all = || {
+            vec![
+                over(T::Value, U::Value("x".into()), R::Equal),
+                over(T::Value, U::Value("y".into()), R::NotEqual),
+                over(T::Version, U::Version(0), R::Equal),
+                over(T::Version, U::Version(0), R::Greater),
+                over(T::Create, U::CreateRevision(0), R::Equal),
+                over(T::Mod, U::ModRevision(1), R::Less),
+                over(T::Lease, U::Lease(0), R::Equal),
+            ]
+        };
+        let mut steps = all();
+        steps.push(ok(put("k1", "x")));
+        steps.extend(all());
+        steps.push(ok(put("k2", "y")));
+        steps.extend(all());
+        steps
+    }),
     (
         "KV-36",
         "an operand of another type counts as zero, and an unknown relation holds",
@@ -726,59 +645,51 @@ const CASES: &[Case] = &[
             ok(range("\0", "\0")),
         ]
     }),
-    (
-        "KV-38",
-        "operations see the earlier changes of their txn",
-        |_| {
-            let put = |key: &'static str, value: &'static str| {
-                requests::op(Operation::RequestPut(PutRequest {
-                    key: key.into(),
-                    value: value.into(),
-                    prev_kv: true,
-                    ..Default::default()
-                }))
-            };
-            let delete = requests::op(Operation::RequestDeleteRange(DeleteRangeRequest {
-                key: "b".into(),
-                range_end: "\0".into(),
+    ("KV-38", "operations see the earlier changes of their txn", |_| {
+        let put = |key: &'static str, value: &'static str| {
+            requests::op(Operation::RequestPut(PutRequest {
+                key: key.into(),
+                value: value.into(),
                 prev_kv: true,
-            }));
-            vec![
-                ok(txn_of(vec![
-                    op_range("a", "\0"),
-                    put("b", "1"),
-                    op_range("a", "\0"),
-                    delete,
-                    op_range("a", "\0"),
-                    put("c", "2"),
-                    op_range("a", "\0"),
-                ])),
-                ok(range("\0", "\0")),
-            ]
-        },
-    ),
-    (
-        "KV-39, KV-40",
-        "a txn of ranges creates no revision",
-        |_| {
-            vec![
-                ok(put("a", "1")),
-                ok(txn(
-                    vec![version_is("a", 1)],
-                    vec![op_range("a", "")],
-                    vec![op_range("b", "")],
-                )),
-                ok(txn(
-                    vec![version_is("a", 2)],
-                    vec![op_range("a", "")],
-                    vec![op_range("b", "")],
-                )),
-                ok(txn(vec![version_is("a", 1)], vec![], vec![])),
-                ok(txn(vec![version_is("a", 2)], vec![], vec![])),
-                ok(txn_of(vec![op_txn_of(vec![op_range("a", "")])])),
-            ]
-        },
-    ),
+                ..Default::default()
+            }))
+        };
+        let delete = requests::op(Operation::RequestDeleteRange(DeleteRangeRequest {
+            key: "b".into(),
+            range_end: "\0".into(),
+            prev_kv: true,
+        }));
+        vec![
+            ok(txn_of(vec![
+                op_range("a", "\0"),
+                put("b", "1"),
+                op_range("a", "\0"),
+                delete,
+                op_range("a", "\0"),
+                put("c", "2"),
+                op_range("a", "\0"),
+            ])),
+            ok(range("\0", "\0")),
+        ]
+    }),
+    ("KV-39, KV-40", "a txn of ranges creates no revision", |_| {
+        vec![
+            ok(put("a", "1")),
+            ok(txn(
+                vec![version_is("a", 1)],
+                vec![op_range("a", "")],
+                vec![op_range("b", "")],
+            )),
+            ok(txn(
+                vec![version_is("a", 2)],
+                vec![op_range("a", "")],
+                vec![op_range("b", "")],
+            )),
+            ok(txn(vec![version_is("a", 1)], vec![], vec![])),
+            ok(txn(vec![version_is("a", 2)], vec![], vec![])),
+            ok(txn_of(vec![op_txn_of(vec![op_range("a", "")])])),
+        ]
+    }),
     (
         "KV-41",
         "a compaction at an old or future revision is rejected",
@@ -865,17 +776,13 @@ const CASES: &[Case] = &[
             ]
         },
     ),
-    (
-        "KV-45",
-        "a request larger than the limit is rejected",
-        |_| {
-            vec![
-                ok(put("a", "x".repeat(1_572_000))),
-                fails(put("a", "y".repeat(1_572_864)), TOO_LARGE),
-                ok(with(get("a"), |range| range.keys_only = true)),
-            ]
-        },
-    ),
+    ("KV-45", "a request larger than the limit is rejected", |_| {
+        vec![
+            ok(put("a", "x".repeat(1_572_000))),
+            fails(put("a", "y".repeat(1_572_864)), TOO_LARGE),
+            ok(with(get("a"), |range| range.keys_only = true)),
+        ]
+    }),
 ];
 
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -922,11 +829,7 @@ fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Request {
     put_with(key, value, |_| {})
 }
 
-fn put_with(
-    key: impl Into<Bytes>,
-    value: impl Into<Bytes>,
-    change: impl FnOnce(&mut PutRequest),
-) -> Request {
+fn put_with(key: impl Into<Bytes>, value: impl Into<Bytes>, change: impl FnOnce(&mut PutRequest)) -> Request {
     let mut put = requests::put(key, value);
     change(&mut put);
     Request::Put(put)
@@ -999,12 +902,7 @@ fn op_txn(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<RequestOp
     requests::op(Operation::RequestTxn(txn))
 }
 
-fn compare(
-    key: impl Into<Bytes>,
-    target: CompareTarget,
-    union: TargetUnion,
-    result: CompareResult,
-) -> Compare {
+fn compare(key: impl Into<Bytes>, target: CompareTarget, union: TargetUnion, result: CompareResult) -> Compare {
     Compare {
         result: result.into(),
         target: target.into(),

@@ -58,10 +58,7 @@ fn compatibility_rule_labels_are_unique_and_found_in_comments_and_strings() {
     let text = "/// [KV-1], [D2]: UTF-8\n(\"KV-39, KV-40\", XKV-3, D5)";
     let found = labels_in(text, &rules);
     let expected = [(1, "KV-1"), (1, "D2"), (2, "KV-39"), (2, "KV-40")];
-    assert_eq!(
-        found,
-        expected.map(|(line, label)| (line, label.to_owned()))
-    );
+    assert_eq!(found, expected.map(|(line, label)| (line, label.to_owned())));
 }
 
 /// A line of the page: `- **KV-17** The rule.`
@@ -102,9 +99,8 @@ fn labels_in(text: &str, rules: &[Rule]) -> Vec<(usize, String)> {
     let kinds: BTreeSet<&str> = rules.iter().map(Rule::kind).collect();
     let mut found = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
-        let words = line.split_inclusive(|letter: char| {
-            !letter.is_ascii_alphanumeric() && letter != '-' && letter != '_'
-        });
+        let words =
+            line.split_inclusive(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-' && letter != '_');
         let mut before = None;
         for word in words {
             let after = word.chars().next_back();
@@ -127,8 +123,7 @@ fn read(file: &Path) -> String {
 /// The test code in a file: the whole of a test file, or the tests at the end of a source file.
 fn tests_in(file: &Path) -> String {
     let text = read(file);
-    let is_tests_only =
-        file.components().any(|part| part.as_os_str() == "tests") || file.ends_with("tests.rs");
+    let is_tests_only = file.components().any(|part| part.as_os_str() == "tests") || file.ends_with("tests.rs");
     if is_tests_only {
         text
     } else {

@@ -10,8 +10,7 @@ use holdfast_tests::member::{Product, both_products};
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
 use proto::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -35,11 +34,7 @@ async fn time_to_live(client: &Client, id: i64) -> LeaseTimeToLiveResponse {
 }
 
 async fn leases(client: &Client) -> Vec<i64> {
-    let response = client
-        .lease
-        .clone()
-        .lease_leases(LeaseLeasesRequest {})
-        .await;
+    let response = client.lease.clone().lease_leases(LeaseLeasesRequest {}).await;
     let leases = response.expect("a response").into_inner().leases;
     leases.into_iter().map(|lease| lease.id).collect()
 }
@@ -94,10 +89,7 @@ async fn grant_validates_id_and_ttl() {
         let granted = client.grant_lease(77, 100).await.expect("granted");
         assert_eq!((granted.id, granted.ttl), (77, 100), "{product:?}");
         let header = granted.header.expect("a header");
-        assert_eq!(
-            header.revision, 1,
-            "{product:?}: a lease creates no revision"
-        );
+        assert_eq!(header.revision, 1, "{product:?}: a lease creates no revision");
         assert_error(
             client.grant_lease(77, 100).await,
             Code::FailedPrecondition,
@@ -108,10 +100,7 @@ async fn grant_validates_id_and_ttl() {
             Code::OutOfRange,
             "etcdserver: too large lease TTL",
         );
-        let longest = client
-            .grant_lease(78, 9_000_000_000)
-            .await
-            .expect("granted");
+        let longest = client.grant_lease(78, 9_000_000_000).await.expect("granted");
         assert_eq!(longest.ttl, 9_000_000_000, "{product:?}");
         for ttl in [0, -5, TTL_MIN] {
             let chosen = client.grant_lease(0, ttl).await.expect("granted");
@@ -173,19 +162,11 @@ async fn time_to_live_reports_remaining_ttl_and_keys() {
         client.put_with_lease("a", "", 2).await.expect("a put");
         client.put_with_lease("b", "", 2).await.expect("a put");
         let mut reported = time_to_live(&client, 2).await;
-        assert!(
-            (40..100).contains(&reported.ttl),
-            "{product:?}: {}",
-            reported.ttl
-        );
+        assert!((40..100).contains(&reported.ttl), "{product:?}: {}", reported.ttl);
         assert_eq!(reported.granted_ttl, 100, "{product:?}");
         reported.keys.sort();
         assert_eq!(reported.keys, ["a", "b"], "{product:?}");
-        assert_eq!(
-            reported.header.expect("a header").revision,
-            3,
-            "{product:?}"
-        );
+        assert_eq!(reported.header.expect("a header").revision, 3, "{product:?}");
         assert_eq!(leases(&client).await, [2, 3, 1], "{product:?}");
     }
 }
@@ -206,11 +187,7 @@ async fn keepalive_responds_in_order_and_ends_on_half_close() {
         let mut reported = Vec::new();
         for _ in 0..4 {
             let response = renewals.next_response().await;
-            assert_eq!(
-                response.header.expect("a header").revision,
-                2,
-                "{product:?}"
-            );
+            assert_eq!(response.header.expect("a header").revision, 2, "{product:?}");
             reported.push((response.id, response.ttl));
         }
         assert_eq!(reported, [(2, 60), (9, 0), (1, 50), (2, 60)], "{product:?}");
@@ -228,20 +205,14 @@ async fn leases_expire_in_order_unless_renewed() {
         let client = member.client();
         for (id, ttl) in [(1, 9), (2, 3), (3, 6), (4, 4)] {
             client.grant_lease(id, ttl).await.expect("granted");
-            client
-                .put_with_lease(format!("key-{id}"), "", id)
-                .await
-                .expect("a put");
+            client.put_with_lease(format!("key-{id}"), "", id).await.expect("a put");
         }
         let mut renewals = KeepAliveStream::open(&client, 4).await;
         assert_eq!(renewals.next_response().await.ttl, 4, "{product:?}");
         let started = tokio::time::Instant::now();
         let mut ended: Vec<i64> = Vec::new();
         while ended.len() < 3 {
-            assert!(
-                started.elapsed() < Duration::from_secs(EXPIRY_SECONDS_MAX),
-                "{ended:?}"
-            );
+            assert!(started.elapsed() < Duration::from_secs(EXPIRY_SECONDS_MAX), "{ended:?}");
             renewals.send(4);
             assert_eq!(renewals.next_response().await.ttl, 4, "{product:?}");
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -328,17 +299,10 @@ async fn leases_survive_migration_to_and_from_etcd() {
         let member = PRODUCTION.start_on(to, dir, &[]).await;
         let client = member.client();
         let reported = time_to_live(&client, 3).await;
-        assert_eq!(
-            (reported.granted_ttl, reported.keys.len()),
-            (600, 1),
-            "{to:?}"
-        );
+        assert_eq!((reported.granted_ttl, reported.keys.len()), (600, 1), "{to:?}");
         let started = tokio::time::Instant::now();
         while keys(&client).await != ["a"] {
-            assert!(
-                started.elapsed() < Duration::from_secs(EXPIRY_SECONDS_MAX),
-                "{to:?}"
-            );
+            assert!(started.elapsed() < Duration::from_secs(EXPIRY_SECONDS_MAX), "{to:?}");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         revoke(&client, 3).await.expect("revoked");
@@ -419,10 +383,7 @@ async fn lease_metrics_count_operations() {
             "etcd_debugging_lease_ttl_total_bucket{le=\"2\"} 1",
             "etcd_debugging_lease_ttl_total_count 3",
         ] {
-            assert!(
-                metrics.lines().any(|other| other == line),
-                "{product:?}: no {line}"
-            );
+            assert!(metrics.lines().any(|other| other == line), "{product:?}: no {line}");
         }
     }
 }

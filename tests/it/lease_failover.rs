@@ -151,9 +151,7 @@ async fn deposed_leader_stops_revoking_leases() {
                 for &id in ids {
                     let client = client.clone();
                     calls.spawn(async move {
-                        grant(&client, id, TTL.as_secs() as i64)
-                            .await
-                            .expect("granted");
+                        grant(&client, id, TTL.as_secs() as i64).await.expect("granted");
                         put_with_lease(&client, format!("leased/{id}"), id).await;
                     });
                 }
@@ -164,8 +162,7 @@ async fn deposed_leader_stops_revoking_leases() {
             // On a slow machine, the first leases have expired already.
             let remaining = client.all_keys().await;
             let revision = remaining.header.expect("a header").revision;
-            let mut watching =
-                WatchSession::open(&witness, watch("leased/", "leased0", revision + 1)).await;
+            let mut watching = WatchSession::open(&witness, watch("leased/", "leased0", revision + 1)).await;
             watching.created().await;
             transfer_leadership(&cluster, before, index).await;
 
@@ -212,8 +209,5 @@ async fn deposed_leader_stops_revoking_leases() {
             cluster.wait_for_same_hash().await;
         }
     }
-    assert!(
-        survivors > RENEWED,
-        "too few leases were renewed: {survivors}"
-    );
+    assert!(survivors > RENEWED, "too few leases were renewed: {survivors}");
 }

@@ -15,9 +15,8 @@ use prost::Message;
 use proto::authpb::Permission;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, Compare, InternalRaftRequest,
-    LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
-    RequestHeader, TxnRequest,
+    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, Compare, InternalRaftRequest, LeaseGrantRequest,
+    LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest, RequestHeader, TxnRequest,
 };
 use state_machine::{LogPosition, StateMachine, StateMachineSettings};
 use storage::Store;
@@ -42,11 +41,7 @@ async fn grant_all(client: &Client, count: i64, ttl: i64) -> Result<(), Status> 
             let client = client.clone();
             calls.spawn(async move { grant(&client, id, ttl).await });
         }
-        calls
-            .join_all()
-            .await
-            .into_iter()
-            .collect::<Result<(), _>>()?;
+        calls.join_all().await.into_iter().collect::<Result<(), _>>()?;
     }
     Ok(())
 }
@@ -60,9 +55,7 @@ async fn new_leader_does_not_extend_ttls_of_many_leases() {
         .single_member("the test restarts or observes the leader")
         .start_with(Product::Holdfast, &flags)
         .await;
-    grant_all(&member.client(), LEASES, 600)
-        .await
-        .expect("granted");
+    grant_all(&member.client(), LEASES, 600).await.expect("granted");
     member.terminate();
     member.launch();
     member.wait_until_ready().await;

@@ -203,10 +203,7 @@ async fn one_port_serves_http_and_https() {
     let [certificate, key] = ["server.crt", "server.key"].map(|name| certificates.path(name));
     for product in both_products() {
         let port = free_port();
-        let (plain, secure) = (
-            format!("http://127.0.0.1:{port}"),
-            format!("https://127.0.0.1:{port}"),
-        );
+        let (plain, secure) = (format!("http://127.0.0.1:{port}"), format!("https://127.0.0.1:{port}"));
         let urls = format!("{plain},{secure},{plain}");
         let mut flags = vec![
             ("listen-client-urls", urls.as_str()),
@@ -215,8 +212,7 @@ async fn one_port_serves_http_and_https() {
             ("key-file", &key),
         ];
         let peers = free_port();
-        let [plain_peer, secure_peer] =
-            ["http", "https"].map(|scheme| format!("{scheme}://127.0.0.1:{peers}"));
+        let [plain_peer, secure_peer] = ["http", "https"].map(|scheme| format!("{scheme}://127.0.0.1:{peers}"));
         let peer_urls = format!("{plain_peer},{secure_peer}");
         if product == Product::Holdfast {
             // etcd does not support this for peer URLs.
@@ -243,11 +239,7 @@ async fn one_port_serves_http_and_https() {
         }
         for url in pages {
             let page = try_curl(&["--cacert", &authority, &format!("{url}/version")]);
-            assert_eq!(
-                page.map(|page| page.status),
-                Some(200),
-                "{product:?}: {url}"
-            );
+            assert_eq!(page.map(|page| page.status), Some(200), "{product:?}: {url}");
         }
     }
 }
@@ -282,8 +274,7 @@ async fn idle_http1_connection_stays_open() {
         http_get(&mut stream, "/version").expect("a response");
         // This connection starts a request but never completes it.
         let mut slow = TcpStream::connect(member.endpoint()).expect("a connection");
-        slow.write_all(b"GET /version HTTP/1.1\r\nHo")
-            .expect("written");
+        slow.write_all(b"GET /version HTTP/1.1\r\nHo").expect("written");
         connections.push((member, stream, slow));
     }
     tokio::time::sleep(SILENCE).await;
@@ -305,11 +296,7 @@ fn peers_and_clients_work_over_unix_sockets() {
     require!(EtcdVersion::V3_5);
     let dir = tempfile::tempdir().expect("a directory can be made");
     let host = Host::here(dir.path());
-    let products = [
-        Product::subject(),
-        Product::Etcd(EtcdVersion::V3_5),
-        Product::subject(),
-    ];
+    let products = [Product::subject(), Product::Etcd(EtcdVersion::V3_5), Product::subject()];
     // etcd requires a number after the colon, and allows no path in peer URLs.
     let peer_url = |number: usize| format!("unix://peer:{number}");
     let initial: Vec<String> = (0..products.len())
@@ -336,10 +323,7 @@ fn peers_and_clients_work_over_unix_sockets() {
         host.etcdctl_with_retry(&endpoint, &["put", &key, "value"]);
     }
     for number in 0..products.len() {
-        let read = host.etcdctl(
-            &format!("unix://client:{number}"),
-            &["get", "--prefix", "key"],
-        );
+        let read = host.etcdctl(&format!("unix://client:{number}"), &["get", "--prefix", "key"]);
         let expected = "key0\nvalue\nkey1\nvalue\nkey2\nvalue\n";
         assert_eq!(read.as_deref(), Some(expected), "member {number}");
     }
@@ -408,10 +392,7 @@ async fn members_bootstrap_through_discovery() {
                 ("listen-peer-urls", &format!("http://{peer}")),
                 ("initial-advertise-peer-urls", &format!("http://{peer}")),
                 ("discovery-token", "t"),
-                (
-                    "discovery-endpoints",
-                    &format!("127.0.0.1:1,{}", registry.url()),
-                ),
+                ("discovery-endpoints", &format!("127.0.0.1:1,{}", registry.url())),
             ],
         );
         (server, client)

@@ -21,16 +21,12 @@ fn only_synced_data_survives() {
     sync(disk.path());
     let kept = write(&dir.join("kept"), b"first");
     kept.sync_data().expect("a sync");
-    write(&dir.join("old"), b"moved")
-        .sync_all()
-        .expect("a sync");
+    write(&dir.join("old"), b"moved").sync_all().expect("a sync");
     sync(&dir);
 
     kept.write_all_at(b"later", 3).expect("a write");
     fs::rename(dir.join("old"), dir.join("new")).expect("a rename");
-    write(&dir.join("unnamed"), b"content")
-        .sync_all()
-        .expect("a sync");
+    write(&dir.join("unnamed"), b"content").sync_all().expect("a sync");
     assert_eq!(names(&dir), ["kept", "new", "unnamed"]);
     drop(kept);
     let lost = disk.crash_and_remount(Loss::Everything);
@@ -81,11 +77,7 @@ fn unsynced_pages_are_lost_independently() {
         let lost = disk.crash_and_remount(Loss::Random(Rng::new(seed))).pages;
         let found = fs::read(&path).expect("a read");
         let pages: Vec<u8> = found.chunks(PAGE).map(|page| page[0]).collect();
-        assert!(
-            found
-                .chunks(PAGE)
-                .all(|page| page.iter().all(|it| *it == page[0]))
-        );
+        assert!(found.chunks(PAGE).all(|page| page.iter().all(|it| *it == page[0])));
         assert_eq!(pages.iter().filter(|it| **it == 1).count(), lost);
         seen.insert(pages);
     }

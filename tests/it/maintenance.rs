@@ -10,8 +10,8 @@ use holdfast_tests::requests;
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, CompactionRequest, DefragmentRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, RangeRequest, SnapshotRequest, TxnRequest,
+    AlarmRequest, AlarmResponse, CompactionRequest, DefragmentRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    RangeRequest, SnapshotRequest, TxnRequest,
 };
 use tonic::{Code, Status};
 
@@ -61,10 +61,7 @@ async fn try_all_requests(client: &Client) -> Vec<(&'static str, String)> {
         ("put", outcome(kv.put(put.clone()).await)),
         ("delete", outcome(kv.delete_range(delete.clone()).await)),
         ("range", outcome(kv.range(range.clone()).await)),
-        (
-            "txn of a put",
-            outcome(kv.txn(txn(Operation::RequestPut(put))).await),
-        ),
+        ("txn of a put", outcome(kv.txn(txn(Operation::RequestPut(put))).await)),
         (
             "txn of a delete",
             outcome(kv.txn(txn(Operation::RequestDeleteRange(delete))).await),
@@ -102,38 +99,14 @@ async fn alarms_block_requests_until_cleared() {
         expect(&[]).await;
         assert_eq!(alarm(&client, ACTIVATE, 5, 0).await, [], "{product:?}");
         let raised = [(5, NOSPACE_ALARM)];
-        assert_eq!(
-            alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await,
-            raised,
-            "{product:?}"
-        );
-        assert_eq!(
-            alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await,
-            raised,
-            "{product:?}"
-        );
+        assert_eq!(alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await, raised, "{product:?}");
+        assert_eq!(alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await, raised, "{product:?}");
         assert_eq!(alarm(&client, GET, 0, 0).await, raised, "{product:?}");
-        assert_eq!(
-            alarm(&client, GET, 77, NOSPACE_ALARM).await,
-            raised,
-            "{product:?}"
-        );
-        assert_eq!(
-            alarm(&client, GET, 0, CORRUPT_ALARM).await,
-            [],
-            "{product:?}"
-        );
-        let full = [
-            ("put", NO_SPACE),
-            ("txn of a put", NO_SPACE),
-            ("grant", NO_SPACE),
-        ];
+        assert_eq!(alarm(&client, GET, 77, NOSPACE_ALARM).await, raised, "{product:?}");
+        assert_eq!(alarm(&client, GET, 0, CORRUPT_ALARM).await, [], "{product:?}");
+        let full = [("put", NO_SPACE), ("txn of a put", NO_SPACE), ("grant", NO_SPACE)];
         expect(&full).await;
-        assert_eq!(
-            alarm(&client, DEACTIVATE, 0, NOSPACE_ALARM).await,
-            [],
-            "{product:?}"
-        );
+        assert_eq!(alarm(&client, DEACTIVATE, 0, NOSPACE_ALARM).await, [], "{product:?}");
         if product != Product::Holdfast {
             // When one alarm is cleared, etcd 3.5 also ignores the remaining ones.
             alarm(&client, DEACTIVATE, 5, NOSPACE_ALARM).await;
@@ -149,10 +122,7 @@ async fn alarms_block_requests_until_cleared() {
             "compact",
         ];
         expect(&corrupt.map(|what| (what, CORRUPT))).await;
-        assert_eq!(
-            alarm(&client, DEACTIVATE, 6, CORRUPT_ALARM).await,
-            [(6, CORRUPT_ALARM)]
-        );
+        assert_eq!(alarm(&client, DEACTIVATE, 6, CORRUPT_ALARM).await, [(6, CORRUPT_ALARM)]);
         if product == Product::Holdfast {
             expect(&full).await;
             let cleared = alarm(&client, DEACTIVATE, 5, NOSPACE_ALARM).await;
@@ -182,18 +152,12 @@ async fn reaching_quota_raises_nospace_alarm() {
             // The quota applies to the file size, which grows only shortly after a write, so the test pauses.
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         };
-        assert_eq!(
-            (refused.code(), refused.message()),
-            (Code::ResourceExhausted, NO_SPACE)
-        );
+        assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, NO_SPACE));
         let alarms = alarm(&client, GET, 0, 0).await;
         let own = client.all_keys().await.header.expect("a header").member_id;
         assert_eq!(alarms, [(own, NOSPACE_ALARM)], "{product:?}");
         // The quota is checked before everything else, and deletions still work.
-        let empty = client
-            .put("", vec![b'v'; 20_000])
-            .await
-            .expect_err("no key");
+        let empty = client.put("", vec![b'v'; 20_000]).await.expect_err("no key");
         assert_eq!(empty.message(), NO_SPACE, "{product:?}");
         let deleted = client.delete("key", "kez").await.expect("a delete");
         assert!(deleted.deleted > 10, "{product:?}");
@@ -242,37 +206,17 @@ async fn status_reports_member_state() {
         client.put("a", "1").await.expect("a put");
         let status = client.status().await;
         let header = status.header.expect("a header");
-        assert_eq!(
-            (header.revision, header.member_id),
-            (2, status.leader),
-            "{product:?}"
-        );
-        assert!(
-            status.version.starts_with("3."),
-            "{product:?}: {}",
-            status.version
-        );
+        assert_eq!((header.revision, header.member_id), (2, status.leader), "{product:?}");
+        assert!(status.version.starts_with("3."), "{product:?}: {}", status.version);
         assert!(status.db_size >= status.db_size_in_use && status.db_size_in_use > 0);
         assert!(status.raft_applied_index > 0 && status.raft_index >= status.raft_applied_index);
-        assert_eq!(
-            (status.raft_term, status.is_learner),
-            (header.raft_term, false)
-        );
+        assert_eq!((status.raft_term, status.is_learner), (header.raft_term, false));
         assert!(status.errors.is_empty(), "{product:?}");
         alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await;
         let errors = client.status().await.errors;
         assert_eq!(errors.len(), 1, "{product:?}");
-        assert_eq!(
-            errors[0].trim_end(),
-            "memberID:5 alarm:NOSPACE",
-            "{product:?}"
-        );
-        let response = call(
-            &client,
-            "etcdserverpb.Maintenance/Defragment",
-            bytes::Bytes::new(),
-            "",
-        );
+        assert_eq!(errors[0].trim_end(), "memberID:5 alarm:NOSPACE", "{product:?}");
+        let response = call(&client, "etcdserverpb.Maintenance/Defragment", bytes::Bytes::new(), "");
         assert_eq!(
             response.await.expect("done"),
             serde_json::json!({}),
@@ -289,8 +233,7 @@ async fn response_headers_carry_the_revision() {
         let client = member.client();
         let revision = async |path: &str, message: Vec<u8>| {
             let response = call(&client, path, message.into(), "").await;
-            let response =
-                response.unwrap_or_else(|status| panic!("{product:?}, {path}: {status:?}"));
+            let response = response.unwrap_or_else(|status| panic!("{product:?}, {path}: {status:?}"));
             let header = &response["header"];
             let has_ids = header["cluster_id"].is_string() && header["member_id"].is_string();
             assert!(
@@ -319,29 +262,13 @@ async fn response_headers_carry_the_revision() {
             ("etcdserverpb.KV/Put", put("a").encode_to_vec(), 2),
             ("etcdserverpb.KV/Put", put("a").encode_to_vec(), 3),
             ("etcdserverpb.KV/Range", old.encode_to_vec(), 3),
-            (
-                "etcdserverpb.KV/DeleteRange",
-                delete("nothing").encode_to_vec(),
-                3,
-            ),
-            (
-                "etcdserverpb.KV/Txn",
-                TxnRequest::default().encode_to_vec(),
-                3,
-            ),
+            ("etcdserverpb.KV/DeleteRange", delete("nothing").encode_to_vec(), 3),
+            ("etcdserverpb.KV/Txn", TxnRequest::default().encode_to_vec(), 3),
             ("etcdserverpb.KV/Txn", txn.encode_to_vec(), 4),
-            (
-                "etcdserverpb.KV/DeleteRange",
-                delete("b").encode_to_vec(),
-                5,
-            ),
+            ("etcdserverpb.KV/DeleteRange", delete("b").encode_to_vec(), 5),
             ("etcdserverpb.KV/Compact", compaction.encode_to_vec(), 5),
             ("etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec(), 5),
-            (
-                "etcdserverpb.Lease/LeaseTimeToLive",
-                revoke.encode_to_vec(),
-                5,
-            ),
+            ("etcdserverpb.Lease/LeaseTimeToLive", revoke.encode_to_vec(), 5),
             ("etcdserverpb.Lease/LeaseLeases", Vec::new(), 5),
             ("etcdserverpb.Lease/LeaseRevoke", revoke.encode_to_vec(), 5),
             ("etcdserverpb.Cluster/MemberList", Vec::new(), 0),
@@ -352,11 +279,7 @@ async fn response_headers_carry_the_revision() {
             ("etcdserverpb.Auth/AuthStatus", Vec::new(), 5),
         ];
         for (path, message, expected) in steps {
-            assert_eq!(
-                revision(path, message).await,
-                expected,
-                "{product:?}, {path}"
-            );
+            assert_eq!(revision(path, message).await, expected, "{product:?}, {path}");
         }
     }
 }
@@ -378,9 +301,7 @@ async fn health_service_rejects_named_services() {
             "SERVING",
             "{product:?}"
         );
-        let refused = check_health("etcdserverpb.KV")
-            .await
-            .expect_err("an unknown service");
+        let refused = check_health("etcdserverpb.KV").await.expect_err("an unknown service");
         let expected = (Code::NotFound, "unknown service");
         assert_eq!((refused.code(), refused.message()), expected, "{product:?}");
     }

@@ -16,8 +16,8 @@ use holdfast_tests::watch_session::WatchSession;
 use nix::sys::signal::Signal;
 use prerequisites::{available, require};
 use proto::etcdserverpb::{
-    DefragmentRequest, LeaseKeepAliveRequest, MemberAddRequest, MemberAddResponse,
-    MemberPromoteRequest, MemberRemoveRequest, WatchCreateRequest,
+    DefragmentRequest, LeaseKeepAliveRequest, MemberAddRequest, MemberAddResponse, MemberPromoteRequest,
+    MemberRemoveRequest, WatchCreateRequest,
 };
 use tonic::{Code, Status};
 
@@ -41,9 +41,7 @@ async fn add(client: &Client, url: &str, is_learner: bool) -> Result<MemberAddRe
 /// learner that has not caught up with the leader. [CL-6], [CL-7]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_is_promoted_only_when_in_sync() {
-    let mut cluster = PRODUCTION
-        .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &[])
-        .await;
+    let mut cluster = PRODUCTION.cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
     for number in 0..50 {
         let client = cluster.members[0].client();
         client.put(format!("{number}"), "x").await.expect("a put");
@@ -65,16 +63,11 @@ async fn learner_is_promoted_only_when_in_sync() {
 
     for (client, of) in [(&leader, "leader"), (&follower, "follower")] {
         let promote = async |id| {
-            let response = client
-                .cluster
-                .clone()
-                .member_promote(MemberPromoteRequest { id })
-                .await;
+            let response = client.cluster.clone().member_promote(MemberPromoteRequest { id }).await;
             let status = response.expect_err("an error");
             (status.code(), status.message().to_owned())
         };
-        let not_ready =
-            "etcdserver: can only promote a learner member which is in sync with leader";
+        let not_ready = "etcdserver: can only promote a learner member which is in sync with leader";
         let expected = (Code::FailedPrecondition, not_ready.to_owned());
         assert_eq!(promote(id).await, expected, "{of}");
         let expected = (Code::NotFound, "etcdserver: member not found".to_owned());
@@ -153,9 +146,7 @@ async fn last_voter_cannot_be_removed() {
         .await;
     let own = cluster.members[0].id().await;
     let client = cluster.members[0].client();
-    add(&client, "http://127.0.0.1:1", true)
-        .await
-        .expect("a learner");
+    add(&client, "http://127.0.0.1:1", true).await.expect("a learner");
     let request = MemberRemoveRequest { id: own };
     let refused = client.cluster.clone().member_remove(request).await;
     let refused = refused.expect_err("no voting member would be left");
@@ -211,9 +202,7 @@ async fn concurrent_membership_changes_fail_with_unavailable() {
 /// [M3] Each of the members can continue alone, as the only member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn force_new_cluster_leaves_a_single_member() {
-    let mut cluster = PRODUCTION
-        .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &[])
-        .await;
+    let mut cluster = PRODUCTION.cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
     let client = cluster.leader().await.client();
     client.put("k", "v").await.expect("a put");
     retry(async || add(&client, "http://127.0.0.1:1", true).await).await;
@@ -259,9 +248,7 @@ async fn removed_member_cannot_rejoin_with_old_data() {
 /// with a snapshot from the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_miss_no_events_across_snapshot_install() {
-    let cluster = PRODUCTION
-        .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG)
-        .await;
+    let cluster = PRODUCTION.cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG).await;
     let index = cluster.leader_index().await;
     let lagging = &cluster.members[(index + 1) % 3];
     let client = cluster.members[index].client();
@@ -333,9 +320,7 @@ async fn watchers_miss_no_events_across_snapshot_install() {
 async fn defrag_during_snapshot_install_loses_no_data() {
     // More entries than between two raft snapshots.
     const PUTS_BEYOND_WINDOW_AFTER: usize = 120;
-    let mut cluster = PRODUCTION
-        .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG)
-        .await;
+    let mut cluster = PRODUCTION.cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG).await;
     for round in 0..4 {
         let leader = cluster.leader_index().await;
         let lagging = (leader + 1) % 3;
@@ -384,10 +369,7 @@ async fn defrag_during_snapshot_install_loses_no_data() {
         cluster.members[lagging].kill_process();
         cluster.members[lagging].launch();
         cluster.wait_until_ready().await;
-        let last = cluster.members[lagging]
-            .client()
-            .value_of("after 119")
-            .await;
+        let last = cluster.members[lagging].client().value_of("after 119").await;
         assert_eq!(last, Some(format!("{round}").into()));
         cluster.wait_for_same_hash().await;
     }
@@ -412,9 +394,7 @@ async fn defragment_forever(client: Client) {
 /// leader does when it resumes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_leader_does_not_revoke_live_leases() {
-    let cluster = PRODUCTION
-        .cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &[])
-        .await;
+    let cluster = PRODUCTION.cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
     let index = cluster.leader_index().await;
     let other = cluster.members[(index + 1) % 3].client();
     other.grant_lease(5, 4).await.expect("a lease");

@@ -3,16 +3,12 @@
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{
-    CORRUPTION_CHECKS, Cluster, ClusterOptions, SMALL_LOG, retry, retry_delete,
-};
+use holdfast_tests::cluster::{CORRUPTION_CHECKS, Cluster, ClusterOptions, SMALL_LOG, retry, retry_delete};
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use holdfast_tests::tools::EtcdVersion;
 use prerequisites::require;
-use proto::etcdserverpb::{
-    self as wire, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest,
-};
+use proto::etcdserverpb::{self as wire, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest};
 use tokio::sync::watch;
 
 const HOLDFAST: Product = Product::Holdfast;
@@ -119,9 +115,7 @@ async fn membership_changes_survive_switching_members_between_etcd_and_holdfast(
 }
 
 async fn switch_each_member(etcd: Product) {
-    let mut cluster = PRODUCTION
-        .cluster(&[HOLDFAST, etcd, HOLDFAST], &SMALL_LOG)
-        .await;
+    let mut cluster = PRODUCTION.cluster(&[HOLDFAST, etcd, HOLDFAST], &SMALL_LOG).await;
     cluster.join(etcd).await;
     cluster.replace(0, ClusterOptions::default()).await;
     let client = cluster.members[0].client();
@@ -160,8 +154,7 @@ async fn members(client: &Client) -> Vec<wire::Member> {
 /// [M5] Members that repeatedly need a snapshot from the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_member_catches_up_from_snapshot() {
-    let mixes =
-        newest_etcd_release().flat_map(|etcd| [[etcd, etcd, HOLDFAST], [HOLDFAST, HOLDFAST, etcd]]);
+    let mixes = newest_etcd_release().flat_map(|etcd| [[etcd, etcd, HOLDFAST], [HOLDFAST, HOLDFAST, etcd]]);
     for products in [[HOLDFAST, HOLDFAST, HOLDFAST]].into_iter().chain(mixes) {
         let mut cluster = PRODUCTION.cluster(&products, &SMALL_LOG).await;
         for round in 0..3 {
@@ -197,10 +190,7 @@ async fn replace_all_members_and_back(etcd: Product) {
     let mut cluster = PRODUCTION.cluster(&[etcd, etcd, etcd], &SMALL_LOG).await;
     for number in 0..200 {
         let client = cluster.leader().await.client();
-        client
-            .put(format!("key{number}"), "x")
-            .await
-            .expect("a put");
+        client.put(format!("key{number}"), "x").await.expect("a put");
     }
     for product in [HOLDFAST, HOLDFAST, HOLDFAST, etcd, etcd, etcd] {
         cluster.join(product).await;
@@ -250,11 +240,7 @@ async fn upgrade_3_5_to_3_7_and_downgrade_to_3_6_lose_nothing() {
 
 /// Creates at least ten keys, numbered from `next`, through each member in turn until it is stopped. Returns the next
 /// unused number.
-async fn write_until(
-    stopped: watch::Receiver<bool>,
-    clients: Vec<Client>,
-    mut next: usize,
-) -> usize {
+async fn write_until(stopped: watch::Receiver<bool>, clients: Vec<Client>, mut next: usize) -> usize {
     let enough = next + 10;
     for client in clients.iter().cycle() {
         // A put can block for seconds if the leader has just stopped.

@@ -25,25 +25,14 @@ const BOTH_PRODUCTS: [Product; 2] = [Product::Holdfast, Product::Etcd(EtcdVersio
 /// The lines with this message in a member's log.
 fn lines(member: &Member, message: &str) -> Vec<Map<String, Value>> {
     let log = member.log();
-    let lines = log
-        .lines()
-        .filter_map(|line| serde_json::from_str(line).ok());
+    let lines = log.lines().filter_map(|line| serde_json::from_str(line).ok());
     lines
-        .filter(|line: &Map<String, Value>| {
-            line["msg"]
-                .as_str()
-                .is_some_and(|text| text.contains(message))
-        })
+        .filter(|line: &Map<String, Value>| line["msg"].as_str().is_some_and(|text| text.contains(message)))
         .collect()
 }
 
 /// Waits for `count` lines, because a line may be written after the response that it describes.
-async fn wait_for_lines(
-    member: &Member,
-    message: &str,
-    about: &str,
-    count: usize,
-) -> Vec<Map<String, Value>> {
+async fn wait_for_lines(member: &Member, message: &str, about: &str, count: usize) -> Vec<Map<String, Value>> {
     for _ in 0..1_000 {
         let mut found = lines(member, message);
         found.retain(|line| Value::from(line.clone()).to_string().contains(about));
@@ -52,11 +41,7 @@ async fn wait_for_lines(
         }
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
-    panic!(
-        "{:?} has not logged {message:?}: {}",
-        member.product(),
-        member.log()
-    );
+    panic!("{:?} has not logged {message:?}: {}", member.product(), member.log());
 }
 
 async fn line(member: &Member, message: &str) -> Map<String, Value> {
@@ -144,10 +129,7 @@ async fn slow_request_logs_match_etcd() {
         ("etcdserverpb.KV/Txn", txn),
         ("etcdserverpb.KV/DeleteRange", json!({"key": key})),
     ];
-    let flags = [
-        "--warning-unary-request-duration=1ns",
-        "--warning-apply-duration=1ns",
-    ];
+    let flags = ["--warning-unary-request-duration=1ns", "--warning-apply-duration=1ns"];
     let mut logged = Vec::new();
     for product in BOTH_PRODUCTS {
         let member = FIXTURE.start_with(product, &flags).await;
@@ -173,8 +155,8 @@ async fn slow_request_logs_match_etcd() {
                 let found = ours.get(name);
                 let found = found.unwrap_or_else(|| panic!("no {name} in {ours:?}"));
                 match name.as_str() {
-                    "ts" | "caller" | "took" | "start time" | "time spent" | "remote"
-                    | "response size" | "response" => {}
+                    "ts" | "caller" | "took" | "start time" | "time spent" | "remote" | "response size"
+                    | "response" => {}
                     _ => assert_eq!(normalize(found), normalize(expected), "{name}"),
                 }
             }
@@ -190,9 +172,7 @@ async fn slow_request_logs_match_etcd() {
 fn normalize(value: &Value) -> String {
     let text = value.to_string().replace(['{', '}', '<', '>', ' '], "");
     match text.split_once("header:ID:") {
-        Some((before, after)) => {
-            before.to_owned() + after.trim_start_matches(|letter: char| letter.is_ascii_digit())
-        }
+        Some((before, after)) => before.to_owned() + after.trim_start_matches(|letter: char| letter.is_ascii_digit()),
         None => text,
     }
 }
@@ -222,10 +202,7 @@ async fn each_put_is_counted_in_the_duration_histogram_of_every_request_stage() 
         assert_eq!(more(&format!("{stages}_count"), &labels), 5.0, "{stage}");
     }
     let log_sync = more(&format!("{stages}_sum"), &[("stage", "log_sync")]);
-    let whole = more(
-        "grpc_server_handling_seconds_sum",
-        &[("grpc_method", "Put")],
-    );
+    let whole = more("grpc_server_handling_seconds_sum", &[("grpc_method", "Put")]);
     assert!(0.0 < log_sync && log_sync < whole, "{log_sync} of {whole}");
     let labels = [("type", "Put"), ("success", "true")];
     let put = "etcd_server_request_duration_seconds_count";
@@ -283,9 +260,7 @@ async fn log_messages_have_etcd_fields() {
     }
     for (message, ours) in &found[0] {
         let missing: Vec<_> = found[1][message].difference(ours).collect();
-        let absent = missing
-            .iter()
-            .all(|name| ABSENT_FIELDS.contains(&name.as_str()));
+        let absent = missing.iter().all(|name| ABSENT_FIELDS.contains(&name.as_str()));
         assert!(absent, "{message}: no {missing:?}");
     }
 }
@@ -405,30 +380,18 @@ async fn prefix_metrics_need_a_flag_once_authentication_is_on() {
     assert_eq!(prefix_keys(&listener).await, expected);
     assert_eq!(prefix_keys(&member.endpoint()).await, expected);
 
-    for line in [
-        "user add root:pw",
-        "user grant-role root root",
-        "auth enable",
-    ] {
+    for line in ["user add root:pw", "user grant-role root root", "auth enable"] {
         etcdctl(EtcdVersion::V3_5, &member.endpoint(), line.split(' '));
     }
     for endpoint in [&listener, &member.endpoint()] {
-        for path in [
-            "/metrics",
-            "/debug/vars",
-            "/health",
-            "/readyz?verbose",
-            "/version",
-        ] {
+        for path in ["/metrics", "/debug/vars", "/health", "/readyz?verbose", "/version"] {
             let body = request("GET", endpoint, path).body;
             assert!(!body.contains("/secret"), "{path}: {body}");
         }
     }
 
     let flags = ["--metrics-key-prefixes", &urls];
-    let member = FIXTURE
-        .start_on(Product::Holdfast, member.stop(), &flags)
-        .await;
+    let member = FIXTURE.start_on(Product::Holdfast, member.stop(), &flags).await;
     assert_eq!(prefix_keys(&listener).await, expected);
     assert_eq!(prefix_keys(&member.endpoint()).await, expected);
 }

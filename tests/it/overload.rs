@@ -9,9 +9,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use holdfast_tests::client::Client;
 use holdfast_tests::curl::curl;
-use holdfast_tests::dynamic_client::{
-    Call, CallProtocol, DynamicClient, all_methods, framed, read_more,
-};
+use holdfast_tests::dynamic_client::{Call, CallProtocol, DynamicClient, all_methods, framed, read_more};
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
@@ -81,17 +79,11 @@ async fn stalled_handshakes_do_not_block_other_clients() {
     require!("curl", "openssl");
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("a higher limit");
-    assert!(
-        hard > 11_000,
-        "ulimit -n leaves too few files for this test"
-    );
+    assert!(hard > 11_000, "ulimit -n leaves too few files for this test");
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     let [certificate, key] = ["server.crt", "server.key"].map(|name| certificates.path(name));
-    let secure = TlsMember::start(
-        Product::Holdfast,
-        &["--cert-file", &certificate, "--key-file", &key],
-    );
+    let secure = TlsMember::start(Product::Holdfast, &["--cert-file", &certificate, "--key-file", &key]);
     let trusting = certificates.curl_tls_args("ca", None);
     secure.request_with_retry(&trusting, "/version").await;
     let before = secure.member.resident_bytes();
@@ -105,10 +97,7 @@ async fn stalled_handshakes_do_not_block_other_clients() {
         }
     }
     let more = secure.member.resident_bytes().saturating_sub(before);
-    assert!(
-        more < MEMORY_BYTES_MAX,
-        "{more} more bytes for idle connections"
-    );
+    assert!(more < MEMORY_BYTES_MAX, "{more} more bytes for idle connections");
     let files = std::fs::read_dir(format!("/proc/{}/fd", secure.member.pid()));
     let files = files.expect("readable").count();
     assert!(files < 2_000, "{files} files are open");
@@ -238,9 +227,7 @@ fn frame(kind: u8, flags: u8, stream: u32, content: &[u8]) -> Vec<u8> {
 fn flood(endpoint: &str, frames: impl Iterator<Item = Vec<u8>>) -> bool {
     let mut stream = connect(endpoint);
     let settings = frame(4, 0, 0, &[]);
-    stream
-        .write_all(&[PREFACE, &settings].concat())
-        .expect("sent");
+    stream.write_all(&[PREFACE, &settings].concat()).expect("sent");
     // Discards the server's output, so that the server never blocks on writing.
     let mut reading = stream.try_clone().expect("a second handle");
     let reader = std::thread::spawn(move || {
@@ -284,14 +271,8 @@ async fn frame_floods_close_the_connection() {
     let begun = || std::iter::once(frame(HEADERS, 0, 1, BLOCK));
     // An 8 kB header that is not added to the compression table.
     let large = [&b"\x00\x01x\x7f\xc1\x3e"[..], &[b'y'; 8_128]].concat();
-    let large = begun().chain(std::iter::repeat_n(
-        frame(CONTINUATION, 0, 1, &large),
-        20_000,
-    ));
-    let empty = begun().chain(std::iter::repeat_n(
-        frame(CONTINUATION, 0, 1, &[]),
-        10_000_000,
-    ));
+    let large = begun().chain(std::iter::repeat_n(frame(CONTINUATION, 0, 1, &large), 20_000));
+    let empty = begun().chain(std::iter::repeat_n(frame(CONTINUATION, 0, 1, &[]), 10_000_000));
     let endpoint = member.endpoint();
     assert!(flood(&endpoint, rapid), "a million streams were reset");
     assert!(flood(&endpoint, large), "the server read 160 MB of headers");
@@ -313,20 +294,12 @@ async fn large_responses_wait_for_memory_budget() {
     let client = member.client();
     for number in 0..VALUES {
         let value = vec![b'v'; VALUE_BYTES];
-        client
-            .put(format!("k{number}"), value)
-            .await
-            .expect("a put");
+        client.put(format!("k{number}"), value).await.expect("a put");
     }
     let all = json!({"key": "aw==", "range_end": "bA=="});
     // Loads the database into memory before the measurement.
     let connection = DynamicClient::connect(&member.endpoint()).await;
-    assert!(
-        connection
-            .call(&Call::new("etcdserverpb.KV/Range", &all))
-            .await
-            .is_ok
-    );
+    assert!(connection.call(&Call::new("etcdserverpb.KV/Range", &all)).await.is_ok);
     let txn = json!({"success": [{"request_range": all}]});
     let before = member.resident_bytes();
     let cases = [
@@ -354,10 +327,7 @@ async fn stalled_reader_releases_memory_budget_to_waiting_readers() {
     let client = member.client();
     for number in 0..6 {
         let value = vec![b'v'; 1 << 20];
-        client
-            .put(format!("k{number}"), value)
-            .await
-            .expect("a put");
+        client.put(format!("k{number}"), value).await.expect("a put");
     }
     let all = json!({"key": "aw==", "range_end": "bA=="});
     for protocol in [CallProtocol::Grpc, CallProtocol::Json] {
@@ -369,9 +339,7 @@ async fn stalled_reader_releases_memory_budget_to_waiting_readers() {
         assert!(other.call(&call).await.is_ok, "{protocol:?}");
         drop(untaken);
     }
-    member
-        .wait_for_log_line("too slowly while others wait", 0)
-        .await;
+    member.wait_for_log_line("too slowly while others wait", 0).await;
 }
 
 /// Starts readers that read nothing until two of them have a response; then all continue. Returns the highest memory
@@ -398,10 +366,7 @@ async fn read_slowly(
             go.notify_one();
             // On a slow machine, the last readers exceed the server's time limit for waiting.
             let is_refused = response.status() == http::StatusCode::TOO_MANY_REQUESTS
-                || response
-                    .headers()
-                    .get("grpc-status")
-                    .is_some_and(|code| code == "8");
+                || response.headers().get("grpc-status").is_some_and(|code| code == "8");
             let mut body = response.into_body();
             let mut bytes = 0;
             let mut chunk = BytesMut::new();
@@ -479,9 +444,7 @@ async fn txn_limits_are_checked_before_decoding() {
         let connection = DynamicClient::connect(&member.endpoint()).await;
         calls.spawn(async move {
             let many = empty_operations(1_000_000);
-            let response = connection
-                .try_send("/etcdserverpb.KV/Txn", &GRPC, many)
-                .await;
+            let response = connection.try_send("/etcdserverpb.KV/Txn", &GRPC, many).await;
             assert_eq!(status_of(response.expect("a response")).await, "3");
             let many = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(1_000_000));
             let json = [("content-type", "application/json")];
@@ -493,10 +456,7 @@ async fn txn_limits_are_checked_before_decoding() {
         done.expect("no panic");
     }
     let more = member.resident_bytes().saturating_sub(before);
-    assert!(
-        more < 3 * MEMORY_BYTES_MAX,
-        "{more} more bytes for rejected requests"
-    );
+    assert!(more < 3 * MEMORY_BYTES_MAX, "{more} more bytes for rejected requests");
     // Every accepted request can be read from the log again.
     member.kill_process();
     member.launch();
@@ -581,20 +541,14 @@ async fn malformed_messages_and_metadata_do_not_crash() {
             if rng.one_in(2) {
                 headers.push(rng.pick(&odd));
             }
-            let response = connection
-                .try_send(&format!("/{method}"), &headers, message)
-                .await;
+            let response = connection.try_send(&format!("/{method}"), &headers, message).await;
             response.unwrap_or_else(|error| panic!("{method}: {error}"));
         }
         if round == 0 {
             before = call_series(&member);
         }
     }
-    assert_eq!(
-        call_series(&member),
-        before,
-        "there are no new label values"
-    );
+    assert_eq!(call_series(&member), before, "there are no new label values");
     assert!(!before.iter().any(|name| name.contains("Odd")));
     assert!(!member.log().contains("panic"), "{}", member.log());
     clear_alarms(&member.client()).await;
@@ -630,16 +584,10 @@ async fn decompression_bombs_are_rejected() {
         let connection = DynamicClient::connect(&member.endpoint()).await;
         let headers = [GRPC[0], GRPC[1], ("grpc-encoding", "gzip")];
         let message = framed(1, &bomb);
-        let response = connection
-            .try_send(&format!("/{method}"), &headers, message)
-            .await;
+        let response = connection.try_send(&format!("/{method}"), &headers, message).await;
         let status = status_of(response.expect("a response")).await;
         // The health service accepts no compressed messages.
-        let expected = if method.starts_with("grpc.health") {
-            "12"
-        } else {
-            "8"
-        };
+        let expected = if method.starts_with("grpc.health") { "12" } else { "8" };
         assert_eq!(status, expected, "{method}");
     }
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
@@ -650,8 +598,5 @@ async fn decompression_bombs_are_rejected() {
     let response = curl(&[packed[0], packed[1], packed[2], &data, &url]);
     assert_eq!(response.status, 400, "compressed JSON is rejected");
     let more = member.resident_bytes().saturating_sub(before);
-    assert!(
-        more < MEMORY_BYTES_MAX,
-        "{more} more bytes for decompression bombs"
-    );
+    assert!(more < MEMORY_BYTES_MAX, "{more} more bytes for decompression bombs");
 }

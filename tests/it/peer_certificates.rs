@@ -39,21 +39,14 @@ async fn peers_use_mutual_tls() {
     require!(EtcdVersion::V3_5, "curl", "openssl");
     let certificates = Certificates::new();
     certificates.issue("peer", "ca", "peer");
-    let [certificate, key, authority] =
-        ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
+    let [certificate, key, authority] = ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
     let flags = mutual_tls_flags(&certificate, &key, &authority);
-    let cluster = FIXTURE
-        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https())
-        .await;
+    let cluster = FIXTURE.cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
     write_through_all_members(&cluster).await;
     for member in &cluster.members {
         let url = format!("https://{}/members", member.dir().peer_endpoint());
         let of_stranger = try_curl(&["--http1.1", "--cacert", &authority, &url]);
-        assert!(
-            of_stranger.is_none(),
-            "{:?} admits a stranger",
-            member.product()
-        );
+        assert!(of_stranger.is_none(), "{:?} admits a stranger", member.product());
         let known = [
             "--http1.1",
             "--cacert",
@@ -95,12 +88,9 @@ async fn peer_certificate_san_must_match_the_host() {
     for (name, hosts, _) in rows {
         certificates.issue_for(name, "ca", "peer", hosts);
     }
-    let [certificate, key, authority] =
-        ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
+    let [certificate, key, authority] = ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
     let flags = mutual_tls_flags(&certificate, &key, &authority);
-    let cluster = FIXTURE
-        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https())
-        .await;
+    let cluster = FIXTURE.cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
     for (name, _, expected) in rows {
         for member in &cluster.members {
             let found = is_accepted(member, &certificates, name);
@@ -109,15 +99,10 @@ async fn peer_certificate_san_must_match_the_host() {
     }
     let mut flags = flags.to_vec();
     flags.push("--experimental-peer-skip-client-san-verification");
-    let cluster = FIXTURE
-        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https())
-        .await;
+    let cluster = FIXTURE.cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
     for member in &cluster.members {
         let product = member.product();
-        assert!(
-            is_accepted(member, &certificates, "other-address"),
-            "{product:?}"
-        );
+        assert!(is_accepted(member, &certificates, "other-address"), "{product:?}");
     }
 }
 
@@ -126,16 +111,10 @@ async fn peer_certificate_san_must_match_the_host() {
 async fn shared_self_signed_certificate_works_as_ca_and_leaf() {
     require!(EtcdVersion::V3_5, "openssl");
     let certificates = Certificates::new();
-    self_signed(
-        &certificates,
-        "all",
-        "-newkey ec -pkeyopt ec_paramgen_curve:P-521",
-    );
+    self_signed(&certificates, "all", "-newkey ec -pkeyopt ec_paramgen_curve:P-521");
     let [certificate, key] = ["all.crt", "all.key"].map(|name| certificates.path(name));
     let flags = mutual_tls_flags(&certificate, &key, &certificate);
-    let cluster = FIXTURE
-        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https())
-        .await;
+    let cluster = FIXTURE.cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, https()).await;
     write_through_all_members(&cluster).await;
 }
 
@@ -145,17 +124,14 @@ async fn peers_fall_back_to_system_ca_store() {
     require!(EtcdVersion::V3_5, "openssl");
     let certificates = Certificates::new();
     certificates.issue("peer", "ca", "peer");
-    let [certificate, key, authority] =
-        ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
+    let [certificate, key, authority] = ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
     let flags = ["--peer-cert-file", &certificate, "--peer-key-file", &key];
     let options = ClusterOptions {
         https: true,
         environment: &[("SSL_CERT_FILE", &authority)],
         ..ClusterOptions::default()
     };
-    let cluster = FIXTURE
-        .cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, options)
-        .await;
+    let cluster = FIXTURE.cluster_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, options).await;
     write_through_all_members(&cluster).await;
 }
 

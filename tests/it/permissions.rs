@@ -117,27 +117,15 @@ fn table() -> Vec<(&'static str, Value, Row)> {
         ("v3lockpb.Lock/Lock", lock_request("x/lock", 8), ROOT),
         ("v3lockpb.Lock/Unlock", of_key("k/9"), ENTITLED),
         ("v3lockpb.Lock/Unlock", of_key("x/9"), ROOT),
-        (
-            "v3electionpb.Election/Campaign",
-            lock_request("k/vote", 8),
-            ENTITLED,
-        ),
-        (
-            "v3electionpb.Election/Campaign",
-            lock_request("k/poll", 7),
-            ROOT,
-        ),
+        ("v3electionpb.Election/Campaign", lock_request("k/vote", 8), ENTITLED),
+        ("v3electionpb.Election/Campaign", lock_request("k/poll", 7), ROOT),
         ("v3electionpb.Election/Proclaim", leader.clone(), ENTITLED),
         (
             "v3electionpb.Election/Leader",
             json!({"name": encode_key("k/vote")}),
             ENTITLED,
         ),
-        (
-            "v3electionpb.Election/Leader",
-            json!({"name": encode_key("x")}),
-            ROOT,
-        ),
+        ("v3electionpb.Election/Leader", json!({"name": encode_key("x")}), ROOT),
         (
             "v3electionpb.Election/Observe",
             json!({"name": encode_key("k/vote")}),
@@ -145,21 +133,9 @@ fn table() -> Vec<(&'static str, Value, Row)> {
         ),
         ("v3electionpb.Election/Resign", leader, ENTITLED),
         ("etcdserverpb.Lease/LeaseGrant", json!({"TTL": "60"}), USERS),
-        (
-            "etcdserverpb.Lease/LeaseKeepAlive",
-            of_lease(FORBIDDEN_LEASE),
-            ROOT,
-        ),
-        (
-            "etcdserverpb.Lease/LeaseKeepAlive",
-            of_lease(PERMITTED_LEASE),
-            ENTITLED,
-        ),
-        (
-            "etcdserverpb.Lease/LeaseTimeToLive",
-            of_lease(FORBIDDEN_LEASE),
-            USERS,
-        ),
+        ("etcdserverpb.Lease/LeaseKeepAlive", of_lease(FORBIDDEN_LEASE), ROOT),
+        ("etcdserverpb.Lease/LeaseKeepAlive", of_lease(PERMITTED_LEASE), ENTITLED),
+        ("etcdserverpb.Lease/LeaseTimeToLive", of_lease(FORBIDDEN_LEASE), USERS),
         (
             "etcdserverpb.Lease/LeaseTimeToLive",
             keys_of_lease(FORBIDDEN_LEASE),
@@ -177,22 +153,14 @@ fn table() -> Vec<(&'static str, Value, Row)> {
             json!({"peerURLs": ["PEER"]}),
             ROOT,
         ),
-        (
-            "etcdserverpb.Cluster/MemberRemove",
-            json!({"ID": "1"}),
-            ROOT,
-        ),
+        ("etcdserverpb.Cluster/MemberRemove", json!({"ID": "1"}), ROOT),
         (
             "etcdserverpb.Cluster/MemberUpdate",
             json!({"ID": "1", "peerURLs": urls}),
             ROOT,
         ),
         ("etcdserverpb.Cluster/MemberList", json!({}), USERS),
-        (
-            "etcdserverpb.Cluster/MemberPromote",
-            json!({"ID": "1"}),
-            ROOT,
-        ),
+        ("etcdserverpb.Cluster/MemberPromote", json!({"ID": "1"}), ROOT),
         ("etcdserverpb.Maintenance/Alarm", json!({}), USERS),
         (
             "etcdserverpb.Maintenance/Alarm",
@@ -209,11 +177,7 @@ fn table() -> Vec<(&'static str, Value, Row)> {
         ("etcdserverpb.Maintenance/Hash", json!({}), ROOT),
         ("etcdserverpb.Maintenance/HashKV", json!({}), ROOT),
         ("etcdserverpb.Maintenance/Snapshot", json!({}), ROOT),
-        (
-            "etcdserverpb.Maintenance/MoveLeader",
-            json!({"targetID": "1"}),
-            ROOT,
-        ),
+        ("etcdserverpb.Maintenance/MoveLeader", json!({"targetID": "1"}), ROOT),
         (
             "etcdserverpb.Maintenance/Downgrade",
             json!({"action": "VALIDATE", "version": "3.4.0"}),
@@ -232,11 +196,7 @@ fn table() -> Vec<(&'static str, Value, Row)> {
             ROOT,
         ),
         ("etcdserverpb.Auth/UserGet", json!({"name": "root"}), ROOT),
-        (
-            "etcdserverpb.Auth/UserGet",
-            json!({"name": "user"}),
-            ENTITLED,
-        ),
+        ("etcdserverpb.Auth/UserGet", json!({"name": "user"}), ENTITLED),
         ("etcdserverpb.Auth/UserList", json!({}), ROOT),
         (
             "etcdserverpb.Auth/UserChangePassword",
@@ -254,11 +214,7 @@ fn table() -> Vec<(&'static str, Value, Row)> {
             json!({"name": "new", "perm": permission}),
             ROOT,
         ),
-        (
-            "etcdserverpb.Auth/RoleGet",
-            json!({"role": "role"}),
-            ENTITLED,
-        ),
+        ("etcdserverpb.Auth/RoleGet", json!({"role": "role"}), ENTITLED),
         ("etcdserverpb.Auth/RoleGet", json!({"role": "root"}), ROOT),
         ("etcdserverpb.Auth/RoleList", json!({}), ROOT),
         (
@@ -280,11 +236,7 @@ fn table() -> Vec<(&'static str, Value, Row)> {
         ("holdfastpb.Past/Changes", of_key("x/1"), ROOT),
         ("holdfastpb.Past/Position", json!({}), USERS),
         ("holdfastpb.Past/Log", json!({}), ROOT),
-        (
-            "holdfastpb.Space/Usage",
-            json!({"prefix": encode_key("k/")}),
-            ENTITLED,
-        ),
+        ("holdfastpb.Space/Usage", json!({"prefix": encode_key("k/")}), ENTITLED),
         ("holdfastpb.Space/Usage", json!({}), ROOT),
         ("grpc.health.v1.Health/Check", json!({}), EVERYBODY),
         ("grpc.health.v1.Health/List", json!({}), EVERYBODY),
@@ -292,16 +244,8 @@ fn table() -> Vec<(&'static str, Value, Row)> {
     ];
     rows.extend(transactions());
     rows.extend([
-        (
-            "etcdserverpb.Lease/LeaseRevoke",
-            of_lease(FORBIDDEN_LEASE),
-            ROOT,
-        ),
-        (
-            "etcdserverpb.Lease/LeaseRevoke",
-            of_lease(PERMITTED_LEASE),
-            ENTITLED,
-        ),
+        ("etcdserverpb.Lease/LeaseRevoke", of_lease(FORBIDDEN_LEASE), ROOT),
+        ("etcdserverpb.Lease/LeaseRevoke", of_lease(PERMITTED_LEASE), ENTITLED),
         ("etcdserverpb.Auth/AuthDisable", json!({}), ROOT),
     ]);
     rows
@@ -315,7 +259,8 @@ fn transactions() -> Vec<(&'static str, Value, Row)> {
         put.as_object_mut().expect("an object").extend(fields);
         json!({"request_put": put})
     };
-    let delete = |name: &str, previous: bool| json!({"request_delete_range": {"key": encode_key(name), "prev_kv": previous}});
+    let delete =
+        |name: &str, previous: bool| json!({"request_delete_range": {"key": encode_key(name), "prev_kv": previous}});
     let lease = |id: i64| json!({"lease": id.to_string()});
     let range = |name: &str| json!({"request_range": {"key": encode_key(name)}});
     let operations = [
@@ -334,8 +279,7 @@ fn transactions() -> Vec<(&'static str, Value, Row)> {
         (delete("k/9", true), ENTITLED),
         (delete("x/9", false), ROOT),
     ];
-    let compare =
-        |name: &str| json!([{"key": encode_key(name), "target": "VERSION", "version": "9999"}]);
+    let compare = |name: &str| json!([{"key": encode_key(name), "target": "VERSION", "version": "9999"}]);
     // The conditions and operations of a transaction.
     let mut lists = Vec::new();
     for (operation, row) in operations {
@@ -349,10 +293,7 @@ fn transactions() -> Vec<(&'static str, Value, Row)> {
         let inner = json!({"failure": [range("k/1"), {"request_txn": txn}]});
         json!({"compare": compare("k/1"), "success": [{"request_txn": inner}]})
     };
-    let deep = lists
-        .clone()
-        .into_iter()
-        .map(|(txn, row)| (nested(txn), row));
+    let deep = lists.clone().into_iter().map(|(txn, row)| (nested(txn), row));
     let all: Vec<_> = lists.into_iter().chain(deep).collect();
     all.into_iter()
         .map(|(txn, row)| ("etcdserverpb.KV/Txn", txn, row))
@@ -552,15 +493,11 @@ async fn key_range_is_denied_unless_a_role_permission_covers_all_of_it() {
         ("l", "\0"),
     ];
     for grant in grants {
-        fixture
-            .auth_call_as_root("RoleAdd", &json!({"name": "of-range"}))
-            .await;
+        fixture.auth_call_as_root("RoleAdd", &json!({"name": "of-range"})).await;
         if let Some((from, end)) = grant {
             let perm = json!({"permType": "READWRITE", "key": encode_key(from), "range_end": encode_key(end)});
             let request = json!({"name": "of-range", "perm": perm});
-            fixture
-                .auth_call_as_root("RoleGrantPermission", &request)
-                .await;
+            fixture.auth_call_as_root("RoleGrantPermission", &request).await;
         }
         let role = json!({"user": "idle", "role": "of-range"});
         fixture.auth_call_as_root("UserGrantRole", &role).await;
@@ -584,10 +521,7 @@ async fn key_range_is_denied_unless_a_role_permission_covers_all_of_it() {
             } else {
                 Denied
             };
-            for response in fixture
-                .call_all_routes("etcdserverpb.Watch/Watch", &request)
-                .await
-            {
+            for response in fixture.call_all_routes("etcdserverpb.Watch/Watch", &request).await {
                 assert!(
                     outcome(&response) == expected || response.contains("\"canceled\":true"),
                     "{grant:?}, empty key, end {end:?}: {response}"
@@ -641,12 +575,7 @@ impl Fixture {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn role_revocation_takes_effect_on_all_members_at_once() {
     let fixture = Fixture::new(&[Product::Holdfast; 3]).await;
-    let endpoints: Vec<String> = fixture
-        .cluster
-        .members
-        .iter()
-        .map(|member| member.endpoint())
-        .collect();
+    let endpoints: Vec<String> = fixture.cluster.members.iter().map(|member| member.endpoint()).collect();
     let grant = json!({"user": "user", "role": "role"});
     let take = json!({"name": "user", "role": "role"});
     for round in 0..10 {
@@ -654,8 +583,7 @@ async fn role_revocation_takes_effect_on_all_members_at_once() {
         let mut writers = tokio::task::JoinSet::new();
         let (wrote, mut written) = tokio::sync::mpsc::unbounded_channel();
         for endpoint in endpoints.clone() {
-            let (token, stopped, wrote) =
-                (fixture.tokens[2].clone(), stopped.clone(), wrote.clone());
+            let (token, stopped, wrote) = (fixture.tokens[2].clone(), stopped.clone(), wrote.clone());
             writers.spawn(async move {
                 let connection = DynamicClient::connect(&endpoint).await;
                 // The flag is read before each put: a put that begins after the change was acknowledged must be

@@ -46,18 +46,9 @@ fn crate_dependencies_follow_the_layering() {
         ("provision-image", &["provision-base", "timespec"]),
         (
             "provision",
-            &[
-                "certificates",
-                "dialer",
-                "provision-base",
-                "timespec",
-                "proto",
-            ],
+            &["certificates", "dialer", "provision-base", "timespec", "proto"],
         ),
-        (
-            "holdfast-tests",
-            &["certificates", "dialer", "prerequisites", "proto"],
-        ),
+        ("holdfast-tests", &["certificates", "dialer", "prerequisites", "proto"]),
         ("test-drivers", &["holdfast-tests", "proto"]),
         ("test-runner", &[]),
         ("simulator", &[]),
@@ -81,8 +72,7 @@ fn crate_dependencies_follow_the_layering() {
         };
         let name = name.trim_end_matches('"');
         let permitted = allowed.get(name);
-        let permitted =
-            permitted.unwrap_or_else(|| panic!("{} is missing from the list of crates", name));
+        let permitted = permitted.unwrap_or_else(|| panic!("{} is missing from the list of crates", name));
         seen += 1;
         for dependency in dependencies(&text) {
             let ours = allowed.contains_key(&dependency[..]);
@@ -102,10 +92,7 @@ fn crate_dependencies_follow_the_layering() {
 
 /// The names under `[dependencies]`; dependencies of tests and build scripts are not restricted.
 fn dependencies(manifest: &str) -> Vec<String> {
-    let lines = manifest
-        .lines()
-        .skip_while(|line| *line != "[dependencies]")
-        .skip(1);
+    let lines = manifest.lines().skip_while(|line| *line != "[dependencies]").skip(1);
     let section = lines.take_while(|line| !line.starts_with('['));
     let names = section.filter_map(|line| line.split(['.', ' ', '=']).next());
     names
@@ -138,22 +125,10 @@ fn every_test_file_is_declared() {
         let dir = module.parent().expect("a module has a directory");
         let name = module.file_name().expect("a module has a name");
         let declaration = format!("mod {};", name.display());
-        let parents = [
-            dir.join("main.rs"),
-            dir.join("mod.rs"),
-            dir.with_extension("rs"),
-        ];
+        let parents = [dir.join("main.rs"), dir.join("mod.rs"), dir.with_extension("rs")];
         let mut parents = parents.iter().filter(|parent| sources.contains(parent));
-        let found = parents.any(|parent| {
-            read(parent)
-                .lines()
-                .any(|line| code(line).ends_with(&declaration))
-        });
-        assert!(
-            found,
-            "{} is not declared in its parent module",
-            file.display()
-        );
+        let found = parents.any(|parent| read(parent).lines().any(|line| code(line).ends_with(&declaration)));
+        assert!(found, "{} is not declared in its parent module", file.display());
         declared += 1;
     }
     assert!(declared > 5, "the test files were not found");
@@ -162,11 +137,7 @@ fn every_test_file_is_declared() {
 #[test]
 fn unsafe_code_is_confined_to_one_file() {
     // The second file is the counting allocator of a test; no released program contains it.
-    let allowed_files = [
-        "server/crates/storage/src/disk/map.rs",
-        "server/tests/fuzz/monitor.rs",
-    ]
-    .map(Path::new);
+    let allowed_files = ["server/crates/storage/src/disk/map.rs", "server/tests/fuzz/monitor.rs"].map(Path::new);
     let forms: Vec<String> = ["{", "fn", "impl", "trait", "extern"]
         .map(|what| ["unsafe", what].join(" "))
         .into();
@@ -181,9 +152,7 @@ fn unsafe_code_is_confined_to_one_file() {
 fn every_chain_of_container_scenarios_has_a_job() {
     let jobs = read(Path::new("tests/jobs.toml"));
     for (script, target) in [("cluster", "test-clusters"), ("deploy", "test-deploy")] {
-        let script = read(Path::new(&format!(
-            "provision/tests/{script}-in-containers"
-        )));
+        let script = read(Path::new(&format!("provision/tests/{script}-in-containers")));
         let chains: Vec<&str> = script
             .lines()
             .filter_map(|line| line.strip_prefix("chain ")?.split(' ').next())
@@ -248,15 +217,8 @@ pub(crate) fn files(wanted: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
             let kind = entry.file_type().expect("a file has a type");
             if kind.is_dir() {
                 dirs.push(path);
-            } else if kind.is_file()
-                && entry
-                    .metadata()
-                    .is_ok_and(|data| data.len() <= TEXT_BYTES_MAX)
-            {
-                let relative = path
-                    .strip_prefix(&top)
-                    .expect("below the top")
-                    .to_path_buf();
+            } else if kind.is_file() && entry.metadata().is_ok_and(|data| data.len() <= TEXT_BYTES_MAX) {
+                let relative = path.strip_prefix(&top).expect("below the top").to_path_buf();
                 if wanted(&relative) {
                     found.push(relative);
                 }

@@ -13,12 +13,11 @@ use proto::authpb::{Permission, UserAddOptions};
 use proto::etcdserverpb::compare::TargetUnion;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
-    AlarmRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest,
-    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
-    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
-    AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, AuthenticateRequest, CompactionRequest,
-    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    AlarmRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
+    AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
+    AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, AuthenticateRequest, CompactionRequest,
+    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
+    RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
 use proto::v3electionpb::LeaderRequest;
 use proto::v3lockpb::UnlockRequest;
@@ -56,11 +55,7 @@ async fn random_requests_match_etcd() {
     let worlds = std::env::var("TEST_WORLDS").map(|count| count.parse().expect("a number"));
     let replayed = std::env::var("TEST_SEED").is_ok() && worlds.is_err();
     let first = rng::seed(FIRST);
-    let count = if replayed {
-        1
-    } else {
-        worlds.unwrap_or(DEFAULT_RUNS)
-    };
+    let count = if replayed { 1 } else { worlds.unwrap_or(DEFAULT_RUNS) };
     let seeds = first..first + count;
     let keep: Option<Vec<usize>> = std::env::var("TEST_KEEP").ok().map(|list| {
         let numbers = list.split(',').map(|number| number.trim().parse());
@@ -81,10 +76,7 @@ async fn random_requests_match_etcd() {
             match run_sequence(seed, &all).await {
                 Ok(counts) => counts,
                 Err(divergence) => {
-                    let kept = all
-                        .iter()
-                        .copied()
-                        .filter(|number| *number <= divergence.number);
+                    let kept = all.iter().copied().filter(|number| *number <= divergence.number);
                     let (kept, divergence) = shrink(seed, kept.collect(), divergence).await;
                     let kept: Vec<String> = kept.iter().map(ToString::to_string).collect();
                     panic!(
@@ -127,11 +119,7 @@ impl Counts {
 }
 
 /// Shrinks a failing request sequence by removing ever smaller parts, as long as the responses still differ.
-async fn shrink(
-    seed: u64,
-    mut kept: Vec<usize>,
-    mut divergence: Divergence,
-) -> (Vec<usize>, Divergence) {
+async fn shrink(seed: u64, mut kept: Vec<usize>, mut divergence: Divergence) -> (Vec<usize>, Divergence) {
     let mut part = kept.len().div_ceil(2);
     let mut tries = 0;
     while part > 0 && tries < SHRINKING_TRIES {
@@ -142,10 +130,7 @@ async fn shrink(
             tries += 1;
             match run_sequence(seed, &rest).await {
                 Err(found) => {
-                    kept = rest
-                        .into_iter()
-                        .filter(|number| *number <= found.number)
-                        .collect();
+                    kept = rest.into_iter().filter(|number| *number <= found.number).collect();
                     divergence = found;
                 }
                 Ok(_) => at += part,
@@ -180,10 +165,7 @@ async fn run_sequence(seed: u64, kept: &[usize]) -> Result<Counts, Divergence> {
     };
     let mut counts = Counts::default();
     for (index, &number) in kept.iter().enumerate() {
-        let at = |description| Divergence {
-            number,
-            description,
-        };
+        let at = |description| Divergence { number, description };
         let mut rng = Rng::new(seed.wrapping_mul(1_000_003).wrapping_add(number as u64));
         rng.next_u64();
         counts.requests += 1;
@@ -201,9 +183,7 @@ async fn run_sequence(seed: u64, kept: &[usize]) -> Result<Counts, Divergence> {
     };
     pair.compare_watchers(state.revision).await.map_err(at)?;
     let user = if state.auth { "root" } else { "" };
-    pair.send_to_both_as(user, &Request::HashKv(0))
-        .await
-        .map_err(at)?;
+    pair.send_to_both_as(user, &Request::HashKv(0)).await.map_err(at)?;
     counts.watchers = usize::try_from(state.watchers).unwrap_or(0);
     Ok(counts)
 }
@@ -253,19 +233,11 @@ async fn step(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -> Res
 }
 
 /// Lets a lease with keys expire before the next request.
-async fn expire(
-    pair: &mut ServerPair,
-    state: &mut RunState,
-    user: &str,
-    rng: &mut Rng,
-) -> Result<(), String> {
+async fn expire(pair: &mut ServerPair, state: &mut RunState, user: &str, rng: &mut Rng) -> Result<(), String> {
     let id = rng.between(1_000, 1_000_000);
     let grant = LeaseGrantRequest { id, ttl: 1 };
     let granted = pair
-        .send_to_both_as(
-            user,
-            &Request::Call("etcdserverpb.Lease/LeaseGrant", encoded(&grant)),
-        )
+        .send_to_both_as(user, &Request::Call("etcdserverpb.Lease/LeaseGrant", encoded(&grant)))
         .await?;
     if granted.error_message().is_some() {
         return Ok(());
@@ -288,11 +260,7 @@ async fn expire(
 /// Raises an alarm, sends requests that it blocks, and clears it. Transactions are left out, because etcd 3.5 does not
 /// detect puts in nested transactions. Only root sends requests, because etcd 3.5 does not check permissions during the
 /// alarm.
-async fn out_of_space(
-    pair: &mut ServerPair,
-    state: &mut RunState,
-    rng: &mut Rng,
-) -> Result<(), String> {
+async fn out_of_space(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -> Result<(), String> {
     let alarm = |action| {
         let request = AlarmRequest {
             action,
@@ -344,8 +312,7 @@ async fn toggle_auth(pair: &mut ServerPair, state: &mut RunState) -> Result<(), 
         calls.push(("etcdserverpb.Auth/AuthEnable", Bytes::new()));
     }
     for (path, message) in calls {
-        pair.send_to_both_as("root", &Request::Call(path, message))
-            .await?;
+        pair.send_to_both_as("root", &Request::Call(path, message)).await?;
     }
     state.auth = !state.auth;
     if state.auth {
@@ -366,11 +333,7 @@ pub(crate) fn encoded(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-async fn any_watch(
-    pair: &mut ServerPair,
-    state: &mut RunState,
-    rng: &mut Rng,
-) -> Result<(), String> {
+async fn any_watch(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -> Result<(), String> {
     if state.watchers > 0 && rng.one_in(3) {
         let id = rng.between(0, state.watchers);
         return pair.cancel(id, state.revision).await;
@@ -393,11 +356,7 @@ async fn any_watch(
         },
         prev_kv: rng.one_in(2),
         // A cancelled id may become available again at different times on the two servers.
-        watch_id: if rng.one_in(8) {
-            10_000 + state.watchers
-        } else {
-            0
-        },
+        watch_id: if rng.one_in(8) { 10_000 + state.watchers } else { 0 },
         fragment: rng.one_in(4),
         progress_notify: false,
     };
@@ -436,9 +395,7 @@ pub(crate) fn any_auth_call(rng: &mut Rng, auth: bool) -> Request {
             encoded(&AuthUserAddRequest {
                 name: user(rng),
                 password: "u".to_owned(),
-                options: rng
-                    .one_in(4)
-                    .then_some(UserAddOptions { no_password: true }),
+                options: rng.one_in(4).then_some(UserAddOptions { no_password: true }),
                 ..Default::default()
             }),
         ),
@@ -468,10 +425,7 @@ pub(crate) fn any_auth_call(rng: &mut Rng, auth: bool) -> Request {
         6 => ("RoleAdd", encoded(&AuthRoleAddRequest { name: role(rng) })),
         7 => ("RoleGet", encoded(&AuthRoleGetRequest { role: role(rng) })),
         8 => ("RoleList", Bytes::new()),
-        9 => (
-            "RoleDelete",
-            encoded(&AuthRoleDeleteRequest { role: role(rng) }),
-        ),
+        9 => ("RoleDelete", encoded(&AuthRoleDeleteRequest { role: role(rng) })),
         10..13 => {
             let (key, range_end) = any_interval(rng);
             (
@@ -522,9 +476,7 @@ pub(crate) fn any_auth_call(rng: &mut Rng, auth: bool) -> Request {
         "etcdserverpb.Auth/Authenticate",
         "etcdserverpb.Auth/AuthStatus",
     ];
-    let path = paths
-        .into_iter()
-        .find(|whole| whole.ends_with(&format!("/{path}")));
+    let path = paths.into_iter().find(|whole| whole.ends_with(&format!("/{path}")));
     Request::Call(path.expect("listed"), message)
 }
 
@@ -536,10 +488,7 @@ fn any_other_call(rng: &mut Rng) -> Request {
             "v3electionpb.Election/Leader",
             encoded(&LeaderRequest { name: "k".into() }),
         ),
-        _ => Request::Call(
-            "v3lockpb.Lock/Unlock",
-            encoded(&UnlockRequest { key: any_key(rng) }),
-        ),
+        _ => Request::Call("v3lockpb.Lock/Unlock", encoded(&UnlockRequest { key: any_key(rng) })),
     }
 }
 
@@ -622,27 +571,15 @@ fn any_delete(rng: &mut Rng) -> DeleteRangeRequest {
 fn any_range(rng: &mut Rng, revision: i64) -> RangeRequest {
     let (key, range_end) = any_interval(rng);
     let filter = |rng: &mut Rng| {
-        if rng.one_in(10) {
-            any_revision(rng, revision)
-        } else {
-            0
-        }
+        if rng.one_in(10) { any_revision(rng, revision) } else { 0 }
     };
     RangeRequest {
         key,
         range_end,
         limit: if rng.one_in(2) { rng.between(-1, 6) } else { 0 },
-        revision: if rng.one_in(3) {
-            any_revision(rng, revision)
-        } else {
-            0
-        },
+        revision: if rng.one_in(3) { any_revision(rng, revision) } else { 0 },
         sort_order: rng.between(0, 2) as i32,
-        sort_target: if rng.one_in(3) {
-            rng.between(0, 4) as i32
-        } else {
-            0
-        },
+        sort_target: if rng.one_in(3) { rng.between(0, 4) as i32 } else { 0 },
         serializable: rng.one_in(4),
         keys_only: rng.one_in(5),
         count_only: rng.one_in(8),
@@ -689,9 +626,7 @@ pub(crate) fn contains_delete(txn: &TxnRequest) -> bool {
 
 fn any_operations(rng: &mut Rng, revision: i64, depth: u32) -> Vec<RequestOp> {
     let count = rng.below(4);
-    (0..count)
-        .map(|_| any_operation(rng, revision, depth))
-        .collect()
+    (0..count).map(|_| any_operation(rng, revision, depth)).collect()
 }
 
 fn any_operation(rng: &mut Rng, revision: i64, depth: u32) -> RequestOp {
@@ -702,9 +637,7 @@ fn any_operation(rng: &mut Rng, revision: i64, depth: u32) -> RequestOp {
         _ if depth > 0 => Operation::RequestTxn(any_txn(rng, revision, depth - 1)),
         _ => return RequestOp { request: None },
     };
-    RequestOp {
-        request: Some(request),
-    }
+    RequestOp { request: Some(request) }
 }
 
 fn any_compare(rng: &mut Rng, revision: i64) -> Compare {
@@ -725,11 +658,7 @@ fn any_compare(rng: &mut Rng, revision: i64) -> Compare {
     };
     let (key, range_end) = any_interval(rng);
     Compare {
-        result: if rng.one_in(20) {
-            9
-        } else {
-            rng.between(0, 3) as i32
-        },
+        result: if rng.one_in(20) { 9 } else { rng.between(0, 3) as i32 },
         target: if rng.one_in(6) {
             rng.between(0, 5) as i32
         } else {
@@ -737,11 +666,7 @@ fn any_compare(rng: &mut Rng, revision: i64) -> Compare {
         },
         key,
         target_union: union,
-        range_end: if rng.one_in(3) {
-            range_end
-        } else {
-            Bytes::new()
-        },
+        range_end: if rng.one_in(3) { range_end } else { Bytes::new() },
     }
 }
 

@@ -10,13 +10,9 @@ use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
 use tonic::{Code, Status};
 
-const FIXTURE: Fixture =
-    PRODUCTION.single_member("streams are read locally, from a store that is slow to fill");
+const FIXTURE: Fixture = PRODUCTION.single_member("streams are read locally, from a store that is slow to fill");
 
-async fn stream_chunks(
-    client: &Client,
-    request: RangeRequest,
-) -> Result<Vec<RangeResponse>, Status> {
+async fn stream_chunks(client: &Client, request: RangeRequest) -> Result<Vec<RangeResponse>, Status> {
     let mut stream = client.kv.clone().range_stream(request).await?.into_inner();
     let mut chunks = Vec::new();
     while let Some(chunk) = stream.message().await? {
@@ -34,10 +30,7 @@ async fn populated_member() -> (Member, Client) {
     let client = member.client();
     for number in 0..500 {
         let value = "v".repeat(number * 20);
-        client
-            .put(format!("k{number:03}"), value)
-            .await
-            .expect("a put");
+        client.put(format!("k{number:03}"), value).await.expect("a put");
     }
     (member, client)
 }
@@ -68,19 +61,12 @@ async fn chunks_add_up_to_the_range_response() {
         let chunks = stream_chunks(&client, request).await.expect("pieces");
         let (last, before) = chunks.split_last().expect("one at least");
         for chunk in before {
-            assert!(
-                chunk.header.is_none() && !chunk.more && chunk.count == 0,
-                "{number}"
-            );
+            assert!(chunk.header.is_none() && !chunk.more && chunk.count == 0, "{number}");
             assert!(!chunk.kvs.is_empty(), "{number}");
         }
         let kvs: Vec<_> = chunks.iter().flat_map(|chunk| chunk.kvs.clone()).collect();
         assert_eq!(kvs, whole.kvs, "{number}");
-        assert_eq!(
-            (last.more, last.count),
-            (whole.more, whole.count),
-            "{number}"
-        );
+        assert_eq!((last.more, last.count), (whole.more, whole.count), "{number}");
         assert_eq!(
             last.header.expect("a header").revision,
             whole.header.expect("a header").revision,
@@ -147,11 +133,7 @@ async fn unsupported_stream_requests_are_rejected() {
             Code::InvalidArgument,
             "etcdserver: key is not provided",
         ),
-        (
-            |r| r.sort_order = SortOrder::Descend.into(),
-            Code::Unimplemented,
-            order,
-        ),
+        (|r| r.sort_order = SortOrder::Descend.into(), Code::Unimplemented, order),
         (
             |r| {
                 r.sort_order = SortOrder::Ascend.into();

@@ -69,19 +69,12 @@ fn sigterm_ends_process_1_while_it_waits_for_another_member() {
         .args(["--name=one", "--initial-cluster-state=existing"])
         .arg(format!("--data-dir={}", dir.data().display()))
         .arg(format!("--initial-advertise-peer-urls={}", dir.peer_url()))
-        .arg(format!(
-            "--initial-cluster=one={},two=http://{other}",
-            dir.peer_url()
-        ))
+        .arg(format!("--initial-cluster=one={},two=http://{other}", dir.peer_url()))
         .spawn()
         .expect("unshare runs");
     let _query = silent.accept().expect("a connection");
     let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", unshare.id()));
-    let server = children
-        .expect("a process")
-        .trim()
-        .parse()
-        .expect("one child");
+    let server = children.expect("a process").trim().parse().expect("one child");
     kill(Pid::from_raw(server), Signal::SIGTERM).expect("it runs");
     // If the signal were lost, the query would time out, and the exit code would be 1.
     assert_eq!(unshare.wait().expect("it ends").code(), Some(0));

@@ -16,9 +16,7 @@ use prerequisites::require;
 use prost::Message;
 use proto::etcdserverpb::RangeRequest;
 use proto::holdfastpb::past_client::PastClient;
-use proto::holdfastpb::{
-    PastEntry, PastLogRequest, PastLogResponse, PastMoment, PastRevisionRequest,
-};
+use proto::holdfastpb::{PastEntry, PastLogRequest, PastLogResponse, PastMoment, PastRevisionRequest};
 use serde_json::Value;
 use tonic::Code;
 
@@ -59,10 +57,7 @@ fn store(dir: &Path, chunks: &[PastLogResponse], rng: &mut Rng) {
             return;
         }
         let (now, later) = rest.split_at(1 + rng.below(rest.len() as u64) as usize);
-        let content: Vec<u8> = now
-            .iter()
-            .flat_map(Message::encode_length_delimited_to_vec)
-            .collect();
+        let content: Vec<u8> = now.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
         std::fs::write(dir.join(format!("{number:03}")), content).expect("written");
         rest = later;
     }
@@ -118,9 +113,7 @@ async fn replay_restores_any_point_in_time() {
     let mut revisions = BTreeMap::new();
     for second in began + 1..=began + 5 {
         let until = format!("@{second}");
-        let arguments = [
-            "--log", &log, "--until", &until, "--output", &output, "-w", "json",
-        ];
+        let arguments = ["--log", &log, "--until", &until, "--output", &output, "-w", "json"];
         let report = run([&["snapshot", "replay", &backup], &arguments[..]].concat()).success();
         let report: Value = serde_json::from_str(&report).expect("JSON");
         let revision = report["revision"].as_i64().expect("a number");
@@ -187,21 +180,14 @@ async fn replay_rejects_log_gap_and_too_new_backup() {
             moments: vec![moment(0)],
             ..Default::default()
         };
-        std::fs::write(
-            dir.sibling_path("pieces/1"),
-            chunk.encode_length_delimited_to_vec(),
-        )
-        .expect("written");
+        std::fs::write(dir.sibling_path("pieces/1"), chunk.encode_length_delimited_to_vec()).expect("written");
     };
     std::fs::create_dir(&log).expect("a directory");
     let until = |until: &str| {
         let result = run([
             "snapshot", "replay", &backup, "--log", &log, "--until", until, "--output", &output,
         ]);
-        assert_eq!(
-            std::fs::exists(&output).expect("readable"),
-            result.code == 0
-        );
+        assert_eq!(std::fs::exists(&output).expect("readable"), result.code == 0);
         let names = std::fs::read_dir(dir.sibling_path("")).expect("a directory");
         let left = names.filter(|entry| {
             let name = entry.as_ref().expect("an entry").file_name();

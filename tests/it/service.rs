@@ -20,9 +20,7 @@ const NOTIFY_BYTES_MAX: usize = 4096;
 fn service_manager(dir: &MemberDir) -> (UnixDatagram, PathBuf) {
     let path = dir.sibling_path("notify");
     let socket = UnixDatagram::bind(&path).expect("a socket");
-    socket
-        .set_read_timeout(Some(NOTIFY_TIME_MAX))
-        .expect("a time-out");
+    socket.set_read_timeout(Some(NOTIFY_TIME_MAX)).expect("a time-out");
     (socket, path)
 }
 
@@ -88,9 +86,7 @@ async fn sigterm_under_load_stops_cleanly_and_loses_nothing() {
     let status = member.terminate();
     assert!(status.success(), "{status}");
     let acknowledged = writer.await.expect("the writer does not panic");
-    let again = FIXTURE
-        .start_on(Product::Holdfast, member.into_dir(), &[])
-        .await;
+    let again = FIXTURE.start_on(Product::Holdfast, member.into_dir(), &[]).await;
     let found = again.client().all_keys().await.count as u64;
     // The last put may have been written without a response.
     assert!(
@@ -103,11 +99,7 @@ async fn sigterm_under_load_stops_cleanly_and_loses_nothing() {
 async fn health_endpoints_match_etcd() {
     let member = FIXTURE.start(Product::subject()).await;
     let endpoint = member.endpoint();
-    for path in [
-        "/health",
-        "/health?serializable=true",
-        "/health?exclude=NOSPACE",
-    ] {
+    for path in ["/health", "/health?serializable=true", "/health?exclude=NOSPACE"] {
         let page = request("GET", &endpoint, path);
         assert_eq!(
             (page.status, &page.body[..]),
@@ -127,24 +119,13 @@ async fn health_endpoints_match_etcd() {
     let page = request("GET", &endpoint, "/readyz?verbose");
     assert_eq!(page.status, 200);
     for check in ["data_corruption", "serializable_read", "linearizable_read"] {
-        assert!(
-            page.body.contains(&format!("[+]{check} ok\n")),
-            "{}",
-            page.body
-        );
+        assert!(page.body.contains(&format!("[+]{check} ok\n")), "{}", page.body);
     }
     let page = request("POST", &endpoint, "/health");
     assert_eq!((page.status, &page.body[..]), (405, "Method Not Allowed\n"));
-    assert!(
-        page.head.to_ascii_lowercase().contains("allow: get"),
-        "{}",
-        page.head
-    );
+    assert!(page.head.to_ascii_lowercase().contains("allow: get"), "{}", page.head);
     let page = request("GET", &endpoint, "/nothing");
-    assert_eq!(
-        (page.status, page.body.trim_end()),
-        (404, "404 page not found")
-    );
+    assert_eq!((page.status, page.body.trim_end()), (404, "404 page not found"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -169,21 +150,17 @@ async fn metrics_used_by_dashboards_are_exported() {
     let flags = ["--listen-metrics-urls", &metrics];
     let member = FIXTURE.start_on(Product::subject(), dir, &flags).await;
     for number in 0..10 {
-        member
-            .client()
-            .put(format!("{number}"), "x")
-            .await
-            .expect("a put");
+        member.client().put(format!("{number}"), "x").await.expect("a put");
     }
     let endpoint = metrics.strip_prefix("http://").expect("an http URL");
     for endpoint in [&member.endpoint(), endpoint] {
         let page = request("GET", endpoint, "/metrics");
         assert_eq!(page.status, 200);
         for name in METRICS {
-            let found = page.body.lines().any(|line| {
-                line.strip_prefix(name)
-                    .is_some_and(|rest| rest.starts_with(['{', ' ']))
-            });
+            let found = page
+                .body
+                .lines()
+                .any(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' '])));
             assert!(found, "{name} is missing at {endpoint}");
         }
         let leader = page

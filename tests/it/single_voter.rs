@@ -10,8 +10,8 @@ use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::{Product, both_products};
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{
-    DowngradeRequest, HashRequest, Member as MemberMessage, MemberAddRequest, MemberListRequest,
-    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,
+    DowngradeRequest, HashRequest, Member as MemberMessage, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
+    MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,
 };
 use tonic::{Code, Status};
 
@@ -19,8 +19,7 @@ const FIXTURE: Fixture = PRODUCTION.single_member("a single voter is the subject
 
 const MEMBER_NOT_FOUND: &str = "etcdserver: member not found";
 const PEER_URL_EXISTS: &str = "etcdserver: Peer URLs already exists";
-const NOT_ENOUGH_STARTED: &str =
-    "etcdserver: re-configuration failed due to not enough started members";
+const NOT_ENOUGH_STARTED: &str = "etcdserver: re-configuration failed due to not enough started members";
 
 async fn list(client: &Client, linearizable: bool) -> Vec<MemberMessage> {
     let request = MemberListRequest { linearizable };
@@ -47,21 +46,12 @@ async fn remove(client: &Client, id: u64) -> Result<Vec<MemberMessage>, Status> 
     run_and_settle(client, remove_without_settling(client, id)).await
 }
 
-async fn add_without_settling(
-    client: &Client,
-    urls: &[&str],
-    is_learner: bool,
-) -> Result<MemberMessage, Status> {
+async fn add_without_settling(client: &Client, urls: &[&str], is_learner: bool) -> Result<MemberMessage, Status> {
     let request = MemberAddRequest {
         peer_urls: urls.iter().map(ToString::to_string).collect(),
         is_learner,
     };
-    let response = client
-        .cluster
-        .clone()
-        .member_add(request)
-        .await?
-        .into_inner();
+    let response = client.cluster.clone().member_add(request).await?.into_inner();
     let added = response.member.expect("a member");
     assert!(response.members.contains(&added));
     Ok(added)
@@ -140,11 +130,7 @@ async fn membership_api_matches_etcd_with_one_voter() {
         let refused = add(&client, &taken, true).await;
         assert_error(refused, Code::FailedPrecondition, PEER_URL_EXISTS);
 
-        assert_error(
-            remove(&client, own.id).await,
-            Code::Unknown,
-            NOT_ENOUGH_STARTED,
-        );
+        assert_error(remove(&client, own.id).await, Code::Unknown, NOT_ENOUGH_STARTED);
         // No member has these ids, and the last two are invalid.
         for id in [77, 0, u64::MAX] {
             let changes = [
@@ -162,20 +148,10 @@ async fn membership_api_matches_etcd_with_one_voter() {
             "etcdserver: can only promote a learner member",
         );
 
-        let learner = add(&client, &[" http://127.0.0.1:1 "], true)
-            .await
-            .expect("added");
+        let learner = add(&client, &[" http://127.0.0.1:1 "], true).await.expect("added");
         assert_eq!(learner.peer_urls, ["http://127.0.0.1:1"], "{product:?}");
-        assert_eq!(
-            (learner.is_learner, learner.name.as_str()),
-            (true, ""),
-            "{product:?}"
-        );
-        let mut ids: Vec<u64> = list(&client, true)
-            .await
-            .iter()
-            .map(|member| member.id)
-            .collect();
+        assert_eq!((learner.is_learner, learner.name.as_str()), (true, ""), "{product:?}");
+        let mut ids: Vec<u64> = list(&client, true).await.iter().map(|member| member.id).collect();
         assert!(ids.is_sorted(), "{product:?}");
         ids.retain(|id| *id != own.id);
         assert_eq!(ids, [learner.id], "{product:?}");
@@ -195,10 +171,7 @@ async fn membership_api_matches_etcd_with_one_voter() {
         let updated = update(&client, learner.id, "http://127.0.0.1:3")
             .await
             .expect("updated");
-        let found = updated
-            .iter()
-            .find(|member| member.id == learner.id)
-            .expect("there");
+        let found = updated.iter().find(|member| member.id == learner.id).expect("there");
         assert_eq!(found.peer_urls, ["http://127.0.0.1:3"], "{product:?}");
         client.put("still", "works").await.expect("a put");
 
@@ -210,11 +183,7 @@ async fn membership_api_matches_etcd_with_one_voter() {
         let left = remove(&client, learner.id).await.expect("removed");
         let left: Vec<u64> = left.iter().map(|member| member.id).collect();
         assert_eq!(left, [own.id], "{product:?}");
-        assert_error(
-            remove(&client, learner.id).await,
-            Code::NotFound,
-            MEMBER_NOT_FOUND,
-        );
+        assert_error(remove(&client, learner.id).await, Code::NotFound, MEMBER_NOT_FOUND);
         client.put("still", "works").await.expect("a put");
     }
 }
@@ -226,17 +195,12 @@ async fn leadership_stays_with_the_only_voter() {
         let member = FIXTURE.start(product).await;
         let client = member.client();
         let own = list(&client, true).await[0].id;
-        let learner = add(&client, &["http://127.0.0.1:1"], true)
-            .await
-            .expect("added");
+        let learner = add(&client, &["http://127.0.0.1:1"], true).await.expect("added");
         let move_leader = async |target_id| {
             let request = MoveLeaderRequest { target_id };
             client.maintenance.clone().move_leader(request).await
         };
-        let response = move_leader(own)
-            .await
-            .expect("it is the leader already")
-            .into_inner();
+        let response = move_leader(own).await.expect("it is the leader already").into_inner();
         assert_eq!(response.header, None, "{product:?}");
         for target in [0, 77, learner.id] {
             let text = "etcdserver: bad leader transferee";
@@ -253,12 +217,7 @@ async fn downgrade_rejects_bad_targets_and_stays_enabled_across_restart_until_ca
     let downgrade = async |action: i32, version: &str| {
         let version = version.to_owned();
         let request = DowngradeRequest { action, version };
-        let response = client
-            .maintenance
-            .clone()
-            .downgrade(request)
-            .await?
-            .into_inner();
+        let response = client.maintenance.clone().downgrade(request).await?.into_inner();
         assert_eq!(response.header.expect("a header").revision, 1);
         Ok::<_, Status>(response.version)
     };
@@ -270,55 +229,22 @@ async fn downgrade_rejects_bad_targets_and_stays_enabled_across_restart_until_ca
     .map(i32::from);
     let format = "etcdserver: wrong downgrade target version format";
     for version in ["", "3", "x.y", "3.4.0.0"] {
-        assert_error(
-            downgrade(validate, version).await,
-            Code::InvalidArgument,
-            format,
-        );
+        assert_error(downgrade(validate, version).await, Code::InvalidArgument, format);
     }
     let target = "etcdserver: invalid downgrade target version";
     for version in ["3.7.0", "3.8", "3.5.0", "2.4.0"] {
-        assert_error(
-            downgrade(validate, version).await,
-            Code::InvalidArgument,
-            target,
-        );
-        assert_error(
-            downgrade(enable, version).await,
-            Code::InvalidArgument,
-            target,
-        );
+        assert_error(downgrade(validate, version).await, Code::InvalidArgument, target);
+        assert_error(downgrade(enable, version).await, Code::InvalidArgument, target);
     }
-    assert_error(
-        downgrade(7, "3.6.0").await,
-        Code::Unknown,
-        "etcdserver: unknown method",
-    );
-    assert_eq!(
-        downgrade(validate, "3.6.9").await.expect("a downgrade"),
-        "3.7"
-    );
-    assert_eq!(
-        downgrade(cancel, "").await.expect("no downgrade to cancel"),
-        "3.7"
-    );
+    assert_error(downgrade(7, "3.6.0").await, Code::Unknown, "etcdserver: unknown method");
+    assert_eq!(downgrade(validate, "3.6.9").await.expect("a downgrade"), "3.7");
+    assert_eq!(downgrade(cancel, "").await.expect("no downgrade to cancel"), "3.7");
     assert_eq!(downgrade(enable, "3.6").await.expect("begun"), "3.7");
     let in_progress = "etcdserver: cluster has a downgrade job in progress";
-    assert_error(
-        downgrade(enable, "3.5").await,
-        Code::FailedPrecondition,
-        in_progress,
-    );
-    assert_error(
-        downgrade(validate, "3.5").await,
-        Code::FailedPrecondition,
-        in_progress,
-    );
+    assert_error(downgrade(enable, "3.5").await, Code::FailedPrecondition, in_progress);
+    assert_error(downgrade(validate, "3.5").await, Code::FailedPrecondition, in_progress);
     let info = client.status().await.downgrade_info.expect("the info");
-    assert_eq!(
-        (info.enabled, info.target_version.as_str()),
-        (true, "3.6.0")
-    );
+    assert_eq!((info.enabled, info.target_version.as_str()), (true, "3.6.0"));
 
     let dir = member.stop();
     let member = FIXTURE.start_on(Product::Holdfast, dir, &[]).await;
@@ -328,12 +254,7 @@ async fn downgrade_rejects_bad_targets_and_stays_enabled_across_restart_until_ca
         action: cancel,
         version: String::new(),
     };
-    client
-        .maintenance
-        .clone()
-        .downgrade(request)
-        .await
-        .expect("cancelled");
+    client.maintenance.clone().downgrade(request).await.expect("cancelled");
     let info = client.status().await.downgrade_info.expect("the info");
     assert_eq!((info.enabled, info.target_version.as_str()), (false, ""));
 }

@@ -47,9 +47,7 @@ impl Fixture {
             data: &data,
             ..ClusterOptions::default()
         };
-        let mut cluster = PRODUCTION
-            .cluster_in(&[Product::Holdfast; 3], &TIMEOUTS, options)
-            .await;
+        let mut cluster = PRODUCTION.cluster_in(&[Product::Holdfast; 3], &TIMEOUTS, options).await;
         if disks.len() == cluster.members.len() {
             // After a transfer, a leader would keep leading for a minute, whatever its disk does.
             let elected = cluster.leader_index().await;
@@ -209,10 +207,7 @@ async fn leader_that_refuses_requests_still_renews_leases() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let renewed = renew(&client, &[LEASE]).await;
-    fixture
-        .disks
-        .iter()
-        .for_each(|it| it.slow_down(Duration::ZERO));
+    fixture.disks.iter().for_each(|it| it.slow_down(Duration::ZERO));
     assert_eq!(renewed.expect("a renewal"), [600]);
 }
 
@@ -223,10 +218,7 @@ async fn member_whose_database_stalls_reports_it_and_refuses_once_it_cannot_appl
     let Some(mut fixture) = Fixture::start(1, 1).await else {
         return;
     };
-    let (victim, log) = (
-        &mut fixture.cluster.members[VICTIM],
-        logs.path().join("wal"),
-    );
+    let (victim, log) = (&mut fixture.cluster.members[VICTIM], logs.path().join("wal"));
     assert!(victim.terminate_async().await.success());
     let old_log = victim.dir().data().join("member/wal");
     let moved = Command::new("mv").args([&old_log, &log]).status();
@@ -238,9 +230,7 @@ async fn member_whose_database_stalls_reports_it_and_refuses_once_it_cannot_appl
     let (victim, clients) = (fixture.victim(), fixture.cluster.clients());
     fixture.disks[VICTIM].slow_down(STALL);
     clients[VICTIM].put("key", "").await.expect("a put");
-    victim
-        .wait_for_log_line("a commit of its database", 0)
-        .await;
+    victim.wait_for_log_line("a commit of its database", 0).await;
     wait_for_metric(victim, "holdfast_disk_slow 1").await;
     clients[VICTIM].put("key", "").await.expect("a put");
 
@@ -277,10 +267,7 @@ async fn member_serves_while_its_log_output_stalls() {
     let client = member.client();
     // A line has about 400 bytes, and the pipe takes 64 KiB.
     for number in 0..400 {
-        client
-            .put(format!("key-{number}"), "")
-            .await
-            .expect("a put");
+        client.put(format!("key-{number}"), "").await.expect("a put");
     }
     let mut lines = pipe.lines().map(|line| line.expect("a line"));
     assert!(lines.any(|line| line.contains("key-399")));

@@ -109,11 +109,7 @@ async fn file_shrinks_automatically_after_compaction() {
     watching.created().await;
     compact(&client).await;
     let status = wait_until_small(&client, 15).await;
-    assert!(
-        status.db_size < large / 3,
-        "{large} became {}",
-        status.db_size
-    );
+    assert!(status.db_size < large / 3, "{large} became {}", status.db_size);
     wait_until_truncated(&member, large as u64).await;
     assert!(metric(&member, "holdfast_space_return_moved_pages_total") > 0.0);
     assert!(metric(&member, "holdfast_space_return_cut_bytes_total") >= (large / 2) as f64);
@@ -124,9 +120,7 @@ async fn file_shrinks_automatically_after_compaction() {
     // The result is an intact file that etcd can open, with the same content.
     member.lower_for_etcd_3_5().await;
     let dir = member.stop();
-    let etcd = FIXTURE
-        .start_on(Product::Etcd(EtcdVersion::V3_5), dir, &[])
-        .await;
+    let etcd = FIXTURE.start_on(Product::Etcd(EtcdVersion::V3_5), dir, &[]).await;
     assert_eq!(etcd.client().hash_kv(0).await.hash, hash.hash);
     assert_values(&etcd.client(), 5).await;
 }
@@ -186,12 +180,7 @@ async fn nospace_alarm_triggers_page_packing_even_at_low_fragmentation() {
         member_id: 1,
         alarm: AlarmType::Nospace.into(),
     };
-    client
-        .maintenance
-        .clone()
-        .alarm(request)
-        .await
-        .expect("a raised alarm");
+    client.maintenance.clone().alarm(request).await.expect("a raised alarm");
     wait_until_below(&client, in_use * 19 / 20).await;
     assert_eq!(
         client.all_keys().await.kvs.len() as u32,
@@ -240,15 +229,8 @@ async fn defragment_returns_after_the_file_has_shrunk() {
     );
     client.defragment().await.expect("defragmented");
     let status = client.status().await;
-    assert!(
-        status.db_size <= status.db_size_in_use * 11 / 10,
-        "{status:?}"
-    );
-    assert!(
-        status.db_size < large / 2,
-        "{large} became {}",
-        status.db_size
-    );
+    assert!(status.db_size <= status.db_size_in_use * 11 / 10, "{status:?}");
+    assert!(status.db_size < large / 2, "{large} became {}", status.db_size);
     assert_values(&client, 3).await;
 }
 
@@ -270,27 +252,18 @@ async fn nospace_alarm_auto_disarms_only_if_enabled() {
         compact(&client).await;
         wait_until_small(&client, 60).await;
         let alarms = async || {
-            let response = client
-                .maintenance
-                .clone()
-                .alarm(AlarmRequest::default())
-                .await;
+            let response = client.maintenance.clone().alarm(AlarmRequest::default()).await;
             response.expect("alarms").into_inner().alarms
         };
         let started = tokio::time::Instant::now();
         while wanted && !alarms().await.is_empty() {
-            assert!(
-                started.elapsed().as_secs() < 30,
-                "the alarm was not cleared"
-            );
+            assert!(started.elapsed().as_secs() < 30, "the alarm was not cleared");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         if wanted {
             client.put("again", "1").await.expect("a put");
             assert!(metric(&member, "holdfast_nospace_alarms_cleared_total") >= 1.0);
-            member
-                .wait_for_log_line("the alarm NOSPACE was cleared", 0)
-                .await;
+            member.wait_for_log_line("the alarm NOSPACE was cleared", 0).await;
         } else {
             tokio::time::sleep(Duration::from_secs(3)).await;
             assert_eq!(alarms().await.len(), 1, "the alarm must stay");

@@ -94,10 +94,7 @@ async fn locked_data_dir_is_rejected_and_owner_unaffected() {
     let message = second.log();
     assert!(!status.success(), "{message}");
     assert_contains(&message, data);
-    assert!(
-        message.contains("lock") || message.contains("in use"),
-        "{message}"
-    );
+    assert!(message.contains("lock") || message.contains("in use"), "{message}");
     owner
         .client()
         .put("b", "2")
@@ -145,12 +142,8 @@ async fn one_corrupt_meta_page_is_tolerated_but_not_two() {
 async fn truncated_database_is_rejected() {
     let dir = populated_dir().await;
     let database = dir.database();
-    let file = File::options()
-        .write(true)
-        .open(&database)
-        .expect("a database");
-    file.set_len(PAGE as u64 * 2 + 100)
-        .expect("a file can be cut");
+    let file = File::options().write(true).open(&database).expect("a database");
+    file.set_len(PAGE as u64 * 2 + 100).expect("a file can be cut");
     assert_start_fails_cleanly(dir, &database);
 }
 
@@ -206,11 +199,7 @@ async fn truncated_database_is_rebuilt_only_from_a_complete_log() {
         let flags = ["--snapshot-count", snapshot_count];
         let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
         for key in 0..20 {
-            member
-                .client()
-                .put(key.to_string(), "v")
-                .await
-                .expect("a put");
+            member.client().put(key.to_string(), "v").await.expect("a put");
         }
         let dir = member.stop();
         File::create(dir.database()).expect("truncated");
@@ -254,9 +243,7 @@ async fn wal_is_created_inside_an_existing_dir() {
     let (before, flags) = (number(), ["--wal-dir", path_str(&log)]);
     let member = FIXTURE.start_on(Product::Holdfast, dir, &flags).await;
     member.client().put("a", "1").await.expect("a put");
-    let again = FIXTURE
-        .start_on(Product::Holdfast, member.stop(), &flags)
-        .await;
+    let again = FIXTURE.start_on(Product::Holdfast, member.stop(), &flags).await;
     assert_eq!(again.client().value_of("a").await, Some("1".into()));
     assert_eq!(number(), before);
 
@@ -279,26 +266,17 @@ async fn sighup_does_not_stop_the_member() {
     while !member.log().contains("received SIGHUP") {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    member
-        .client()
-        .put("a", "1")
-        .await
-        .expect("it still serves requests");
+    member.client().put("a", "1").await.expect("it still serves requests");
     member.stop();
 }
 
 #[tokio::test]
 async fn empty_wal_segment_error_suggests_restore() {
     let dir = populated_dir().await;
-    let empty = dir
-        .data()
-        .join("member/wal/0000000000000001-0000000000000fff.wal");
+    let empty = dir.data().join("member/wal/0000000000000001-0000000000000fff.wal");
     File::create(&empty).expect("a file");
     let mut member = FIXTURE.spawn(Product::Holdfast, dir, &[]);
-    assert_eq!(
-        member.wait_for_exit(FAILED_START_SECONDS_MAX).code(),
-        Some(3)
-    );
+    assert_eq!(member.wait_for_exit(FAILED_START_SECONDS_MAX).code(), Some(3));
     let message = member.log();
     assert_contains(&message, "restore this member from a backup");
 }
@@ -360,12 +338,8 @@ async fn populated_dir_with(flags: &[&str]) -> MemberDir {
 }
 
 fn overwrite(path: &Path, offset: usize, bytes: &[u8]) {
-    let file = File::options()
-        .write(true)
-        .open(path)
-        .expect("a file to damage");
-    file.write_all_at(bytes, offset as u64)
-        .expect("a file can be written");
+    let file = File::options().write(true).open(path).expect("a file to damage");
+    file.write_all_at(bytes, offset as u64).expect("a file can be written");
 }
 
 #[test]
@@ -374,14 +348,8 @@ fn startup_error_lists_unknown_and_misplaced_config_file_settings() {
                      peer-transport-security: {peer-cert-file: a, peer-key-file: b}";
     // The first configuration fails while the settings are validated, the second later in startup.
     for (lines, expected) in [
-        (
-            misplaced,
-            "peer-cert-file (not valid in its section), peer-key-file",
-        ),
-        (
-            "data-dir: /dev/null/data\nstorage: /srv",
-            "ignored: storage",
-        ),
+        (misplaced, "peer-cert-file (not valid in its section), peer-key-file"),
+        ("data-dir: /dev/null/data\nstorage: /srv", "ignored: storage"),
     ] {
         let dir = MemberDir::new();
         let file = dir.sibling_path("etcd.yml");
@@ -405,9 +373,7 @@ async fn changed_peer_url_is_logged_with_or_without_quorum() {
     let dir = MemberDir::new();
     let cluster = format!("one={},two=http://127.0.0.1:2", dir.peer_url());
     let one_of_two = FIXTURE.spawn(Product::Holdfast, dir, &["--initial-cluster", &cluster]);
-    one_of_two
-        .wait_for_log_line("serving peer traffic", 0)
-        .await;
+    one_of_two.wait_for_log_line("serving peer traffic", 0).await;
 
     for member in [alone, one_of_two] {
         let old = member.dir().peer_url();
@@ -421,8 +387,6 @@ async fn changed_peer_url_is_logged_with_or_without_quorum() {
 async fn slow_apply_warning_shows_the_decoded_membership_change() {
     let flags = ["--warning-apply-duration=1ns"];
     let member = FIXTURE.start_with(Product::Holdfast, &flags).await;
-    member
-        .wait_for_log_line("conf_change:<type:AddNode member:", 0)
-        .await;
+    member.wait_for_log_line("conf_change:<type:AddNode member:", 0).await;
     assert!(!member.log().contains("unreadable"), "{}", member.log());
 }

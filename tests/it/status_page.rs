@@ -24,10 +24,7 @@ fn browse(member: &Member, arguments: &[&str]) {
         .output()
         .expect("node can be run");
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(
-        output.status.success() && printed.ends_with("ok\n"),
-        "{printed}"
-    );
+    assert!(output.status.success() && printed.ends_with("ok\n"), "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,10 +51,7 @@ async fn page_shows_cluster_sizes_and_key_history() {
     ]);
     let client = cluster.members[0].client();
     for number in 0..120 {
-        client
-            .put("often", number.to_string())
-            .await
-            .expect("a put");
+        client.put("often", number.to_string()).await.expect("a put");
     }
     browse(&cluster.members[0], &[]);
     ctl(&[

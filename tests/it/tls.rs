@@ -38,15 +38,10 @@ impl Certificates {
     /// Runs openssl in the directory; `arguments` are separated by spaces.
     pub(crate) fn openssl(&self, arguments: &str) {
         let mut command = Command::new("openssl");
-        command
-            .args(arguments.split(' '))
-            .current_dir(self.0.sibling_path("."));
+        command.args(arguments.split(' ')).current_dir(self.0.sibling_path("."));
         let output = command.output().expect("openssl can be run");
         let output_text = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            output.status.success(),
-            "openssl {arguments:?}: {output_text}"
-        );
+        assert!(output.status.success(), "openssl {arguments:?}: {output_text}");
     }
 
     pub(crate) fn create_ca(&self, name: &str) {
@@ -75,10 +70,7 @@ impl Certificates {
 
     /// The arguments with which curl trusts a CA and presents a client certificate.
     pub(crate) fn curl_tls_args(&self, authority: &str, client: Option<&str>) -> Vec<String> {
-        let mut arguments = vec![
-            "--cacert".to_owned(),
-            self.path(&format!("{authority}.crt")),
-        ];
+        let mut arguments = vec!["--cacert".to_owned(), self.path(&format!("{authority}.crt"))];
         if let Some(client) = client {
             arguments.extend(["--cert".to_owned(), self.path(&format!("{client}.crt"))]);
             arguments.extend(["--key".to_owned(), self.path(&format!("{client}.key"))]);
@@ -101,12 +93,7 @@ impl TlsMember {
     /// Starts the member with additional environment variables.
     fn start_in(product: Product, flags: &[&str], environment: &[(&str, &str)]) -> TlsMember {
         let url = format!("https://127.0.0.1:{}", free_port());
-        let mut all = vec![
-            "--listen-client-urls",
-            &url,
-            "--advertise-client-urls",
-            &url,
-        ];
+        let mut all = vec!["--listen-client-urls", &url, "--advertise-client-urls", &url];
         all.extend(flags);
         let member = FIXTURE.spawn_in(product, MemberDir::new(), &all, environment);
         TlsMember { member, url }
@@ -120,21 +107,14 @@ impl TlsMember {
     }
 
     /// Repeats a request until there is a response.
-    pub(crate) async fn request_with_retry(
-        &self,
-        arguments: &[String],
-        path: &str,
-    ) -> CurlResponse {
+    pub(crate) async fn request_with_retry(&self, arguments: &[String], path: &str) -> CurlResponse {
         let started = tokio::time::Instant::now();
         loop {
             if let Some(response) = self.request(arguments, path) {
                 return response;
             }
             let log = self.member.log();
-            assert!(
-                started.elapsed() < Duration::from_secs(30),
-                "no response; {log}"
-            );
+            assert!(started.elapsed() < Duration::from_secs(30), "no response; {log}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -161,26 +141,14 @@ async fn https_serves_http_endpoints_gateway_and_grpc() {
         assert!(server.request(&[], "/version").is_none(), "{product:?}");
         let plain = server.url.replace("https://", "http://") + "/version";
         let response = try_curl(&[&plain]);
-        assert!(
-            response.is_none_or(|response| response.status == 400),
-            "{product:?}"
-        );
+        assert!(response.is_none_or(|response| response.status == 400), "{product:?}");
         let etcdctl = Command::new(etcd_program(EtcdVersion::V3_5, "etcdctl"))
-            .args([
-                "--endpoints",
-                &server.url,
-                "--cacert",
-                &certificates.path("ca.crt"),
-            ])
+            .args(["--endpoints", &server.url, "--cacert", &certificates.path("ca.crt")])
             .args(["put", "a", "b"])
             .env("ETCDCTL_API", "3")
             .output();
         let etcdctl = etcdctl.expect("etcdctl runs");
-        assert_eq!(
-            String::from_utf8_lossy(&etcdctl.stdout),
-            "OK\n",
-            "{product:?}"
-        );
+        assert_eq!(String::from_utf8_lossy(&etcdctl.stdout), "OK\n", "{product:?}");
     }
 }
 
@@ -234,14 +202,10 @@ async fn client_certificate_cn_is_the_user() {
         assert_eq!(etcdctl(&["put", "a", "b"]), "OK\n", "{product:?}");
         let mut through_gateway = root.clone();
         through_gateway.extend(["--data".to_owned(), "{}".to_owned()]);
-        let response = server
-            .request(&through_gateway, "/v3/kv/range")
-            .expect("a response");
+        let response = server.request(&through_gateway, "/v3/kv/range").expect("a response");
         assert_eq!(response.status, 400, "{product:?}");
         assert!(
-            response
-                .text()
-                .starts_with("CommonName of client sending a request"),
+            response.text().starts_with("CommonName of client sending a request"),
             "{product:?}"
         );
         let mut nameless = certificates.curl_tls_args("ca", Some("nameless"));
@@ -289,11 +253,7 @@ async fn trusted_ca_file_alone_requires_client_certificates() {
         let server = TlsMember::start(product, &flags);
         let root = certificates.curl_tls_args("ca", Some("root"));
         server.request_with_retry(&root, "/version").await;
-        for (client, is_accepted) in [
-            (None, false),
-            (Some("stranger"), false),
-            (Some("root"), true),
-        ] {
+        for (client, is_accepted) in [(None, false), (Some("stranger"), false), (Some("root"), true)] {
             let arguments = certificates.curl_tls_args("ca", client);
             let responds = server.request(&arguments, "/version").is_some();
             assert_eq!(responds, is_accepted, "{product:?}: {client:?}");
@@ -318,10 +278,7 @@ async fn trusted_ca_file_alone_requires_client_certificates() {
         etcdctl(&["user", "grant-role", "root", "root"]);
         etcdctl(&["auth", "enable"]);
         let output_text = etcdctl(&["put", "a", "b"]);
-        assert!(
-            output_text.contains("user name is empty"),
-            "{product:?}: {output_text}"
-        );
+        assert!(output_text.contains("user name is empty"), "{product:?}: {output_text}");
         let output_text = etcdctl(&["--user", "root:secret", "put", "a", "b"]);
         assert_eq!(output_text, "OK\n", "{product:?}");
     }
@@ -344,10 +301,7 @@ async fn client_auth_falls_back_to_system_cas() {
         &path("server.key"),
         "--client-cert-auth",
     ];
-    let system = [
-        ("SSL_CERT_FILE", &*path("ca.crt")),
-        ("SSL_CERT_DIR", "/nowhere"),
-    ];
+    let system = [("SSL_CERT_FILE", &*path("ca.crt")), ("SSL_CERT_DIR", "/nowhere")];
     for product in both_products() {
         let server = TlsMember::start_in(product, &flags, &system);
         let client = certificates.curl_tls_args("ca", Some("client"));
@@ -415,13 +369,7 @@ async fn certificates_and_cas_are_reloaded_on_change() {
     );
     copy("renewed.crt", "used.crt");
     let trusting_next = certificates.curl_tls_args("next", Some("later"));
-    assert_eq!(
-        server
-            .request(&trusting_next, "/version")
-            .expect("renewed")
-            .status,
-        200
-    );
+    assert_eq!(server.request(&trusting_next, "/version").expect("renewed").status, 200);
     std::fs::write(path("used.crt"), "nonsense").expect("written");
     assert_eq!(
         server
@@ -441,10 +389,7 @@ async fn auto_tls_generates_a_certificate() {
         let server = TlsMember::start(product, &["--auto-tls"]);
         let insecure = ["--insecure".to_owned()];
         assert_eq!(
-            server
-                .request_with_retry(&insecure, "/version")
-                .await
-                .status,
+            server.request_with_retry(&insecure, "/version").await.status,
             200,
             "{product:?}"
         );
@@ -533,10 +478,7 @@ async fn metrics_listener_hides_key_prefixes_if_client_certs_are_required() {
             &format!("--metrics-key-prefixes={opts_in}"),
         ];
         let server = TlsMember::start(Product::Holdfast, &flags);
-        assert_eq!(
-            server.request_with_retry(&put, "/v3/kv/put").await.status,
-            200
-        );
+        assert_eq!(server.request_with_retry(&put, "/v3/kv/put").await.status, 200);
         holdfast_tests::cluster::retry(async || {
             let metrics = server.request_with_retry(&client, "/metrics").await;
             let is_counted = metrics.text().contains("/secret/");

@@ -12,9 +12,8 @@ use holdfast_tests::watch_session::{WatchSession, watch};
 use nix::sys::signal::Signal;
 use prerequisites::require;
 use proto::etcdserverpb::{
-    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
-    AuthUserGrantRoleRequest, AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
-    RangeRequest,
+    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGrantRoleRequest,
+    AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest,
 };
 use tempfile::NamedTempFile;
 use tokio_stream::wrappers::ReceiverStream;
@@ -80,18 +79,10 @@ async fn new_token_works_on_a_lagging_member() {
     require!(EtcdVersion::V3_7);
     let (_secret, [simple, jwt]) = token_flags(600);
     let etcd = Product::Etcd(EtcdVersion::V3_7);
-    for (flag, issuer) in [
-        (&simple, Product::Holdfast),
-        (&simple, etcd),
-        (&jwt, Product::Holdfast),
-    ] {
+    for (flag, issuer) in [(&simple, Product::Holdfast), (&simple, etcd), (&jwt, Product::Holdfast)] {
         let products = [issuer, Product::Holdfast, Product::Holdfast];
         let cluster = FIXTURE.cluster(&products, &[flag, "--bcrypt-cost=4"]).await;
-        let lagging = &cluster.members[if cluster.leader_index().await == 1 {
-            2
-        } else {
-            1
-        }];
+        let lagging = &cluster.members[if cluster.leader_index().await == 1 { 2 } else { 1 }];
         let (first, second) = (cluster.members[0].client(), lagging.client());
         second.status().await;
         for round in 0..4 {
@@ -116,10 +107,7 @@ async fn new_token_works_on_a_lagging_member() {
                 },
             );
             let errors = [put.err(), get.err(), grant.err()];
-            assert!(
-                errors.iter().all(Option::is_none),
-                "{flag}, {issuer:?}: {errors:?}"
-            );
+            assert!(errors.iter().all(Option::is_none), "{flag}, {issuer:?}: {errors:?}");
             assert_eq!(watching.next().await.cancel_reason, "");
         }
         // A token with a forged index is rejected after one round trip, not after a timeout.
@@ -162,10 +150,7 @@ async fn outlive_token(flag: &str) {
     add_role(&client, &login(&client).await, "other".into()).await;
     watching.create(watch("b", "", 0));
     assert_eq!(watching.next().await.cancel_reason, "", "{flag}");
-    assert_eq!(
-        renew().await.expect("a renewal").map(|it| it.ttl),
-        Some(600)
-    );
+    assert_eq!(renew().await.expect("a renewal").map(|it| it.ttl), Some(600));
 
     let change = AuthUserChangePasswordRequest {
         name: "root".into(),
@@ -173,20 +158,10 @@ async fn outlive_token(flag: &str) {
         ..Default::default()
     };
     let change = with_token(change, &login(&client).await);
-    client
-        .auth
-        .user_change_password(change)
-        .await
-        .expect("a new password");
+    client.auth.user_change_password(change).await.expect("a new password");
     watching.create(watch("c", "", 0));
-    assert!(
-        watching.next().await.cancel_reason.contains(INVALID_TOKEN),
-        "{flag}"
-    );
-    assert_eq!(
-        renew().await.expect_err("refused").code(),
-        Code::Unauthenticated
-    );
+    assert!(watching.next().await.cancel_reason.contains(INVALID_TOKEN), "{flag}");
+    assert_eq!(renew().await.expect_err("refused").code(), Code::Unauthenticated);
 }
 
 /// [AU-19]

@@ -94,17 +94,9 @@ async fn undo_restores_any_revision() {
             let undo = ["undo", "k/", "--prefix", "--to-revision", &revision];
             let before = content(&client).await;
             let output = run_tool(&member, &undo).success();
-            assert_eq!(
-                content(&client).await,
-                before,
-                "a plan changes nothing: {output}"
-            );
+            assert_eq!(content(&client).await, before, "a plan changes nothing: {output}");
             let output = run_tool(&member, &[&undo[..], &["--yes"]].concat()).success();
-            assert_eq!(
-                content(&client).await,
-                then,
-                "{product:?} at {revision}: {output}"
-            );
+            assert_eq!(content(&client).await, then, "{product:?} at {revision}: {output}");
         }
         assert!(!last.is_empty());
     }
@@ -137,7 +129,8 @@ async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
     assert_eq!(without_times(&run_tool(&member, &undo).success()), expected);
     let plan = json(&run_tool(&member, &[&undo[..], &["-w", "json"]].concat()));
     assert_eq!(plan["executed"], false);
-    let restore = json!({"key": "L2RlbGV0ZWQ=", "action": "restore", "value": "Z29uZQ==", "lease": 0, "state": "pending"});
+    let restore =
+        json!({"key": "L2RlbGV0ZWQ=", "action": "restore", "value": "Z29uZQ==", "lease": 0, "state": "pending"});
     assert_eq!(plan["keys"][2], restore);
     let diff = ["diff", "/", "--since-revision=3", "-w", "json"];
     let change = &json(&run_tool(&member, &diff))["changes"][1];
@@ -147,11 +140,7 @@ async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
     for (arguments, code, expected) in [
         ("/a --to-revision=0", 2, "the first revision is 1"),
         ("/a --to-revision=99", 1, "future revision"),
-        (
-            "/a --to-revision=3 --plan-revision=99",
-            1,
-            "future revision",
-        ),
+        ("/a --to-revision=3 --plan-revision=99", 1, "future revision"),
         ("/a --to-revision=3 --plan-revision=2", 2, "is before"),
         ("/ --to-revision=3 --yes", 2, "add --prefix"),
     ] {
@@ -160,12 +149,7 @@ async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
         assert_contains(&error, expected);
     }
     // As in etcdctl, --endpoints can be repeated.
-    run_suggested_command(&format!(
-        "{} --endpoints {}",
-        expected.trim(),
-        member.endpoint()
-    ))
-    .success();
+    run_suggested_command(&format!("{} --endpoints {}", expected.trim(), member.endpoint())).success();
     assert_eq!(keys(&client).await, ["/changed", "/deleted", "/it's"]);
     let diff = run_tool(&member, &["diff", "/d", "--since-revision=3"]).success();
     assert!(diff.starts_with("0 keys differ"), "{diff}");
@@ -196,12 +180,7 @@ async fn undo_skips_writes_made_after_the_preview_and_is_idempotent() {
         ] {
             assert!(result.stdout.contains(line), "{result:?}");
         }
-        let values = [
-            ("/a", "good"),
-            ("/b", "later"),
-            ("/d", "later"),
-            ("/e", "later"),
-        ];
+        let values = [("/a", "good"), ("/b", "later"), ("/d", "later"), ("/e", "later")];
         let values = values.map(|(key, value)| (key.into(), value.into()));
         assert_eq!(content(&client).await, values.into());
     }
@@ -247,15 +226,7 @@ async fn undo_respects_request_limits_and_skips_a_concurrently_written_key() {
         delete_all(&client).await;
         put(&client, "/k20-busy", "").await;
         let (endpoint, to) = (member.endpoint(), format!("--to-revision={revision}"));
-        let mut undo = command([
-            "undo",
-            "/",
-            "--prefix",
-            "--yes",
-            &to,
-            "--endpoints",
-            &endpoint,
-        ]);
+        let mut undo = command(["undo", "/", "--prefix", "--yes", &to, "--endpoints", &endpoint]);
         let undo = tokio::task::spawn_blocking(move || undo.output());
         while !undo.is_finished() {
             put(&client, "/k20-busy", "").await;
@@ -283,10 +254,7 @@ async fn undo_that_would_exceed_the_quota_is_refused() {
     let undo = ["undo", "/", "--prefix", "--to-revision=19", "--yes"];
     let result = run_tool(&member, &undo);
     assert_eq!(result.code, 1, "{result:?}");
-    assert!(
-        result.stderr.contains("of its quota of 2.9 MiB"),
-        "{result:?}"
-    );
+    assert!(result.stderr.contains("of its quota of 2.9 MiB"), "{result:?}");
     assert!(keys(&client).await.is_empty());
     run_tool(
         &member,
@@ -315,15 +283,9 @@ async fn undo_restores_compacted_keys_from_a_snapshot() {
     let hidden = ["--snapshot-time=86400", "--repeat-command=provision x"];
     let plan = run_tool(&member, &[&undo[..], &hidden].concat()).success();
     assert!(plan.starts_with("Back to 1970-01-02T00:00:00Z ("), "{plan}");
-    assert!(
-        plan.ends_with("\nprovision x --plan-revision 5 --yes\n"),
-        "{plan}"
-    );
+    assert!(plan.ends_with("\nprovision x --plan-revision 5 --yes\n"), "{plan}");
     run_suggested_command(&run_tool(&member, &undo).success()).success();
-    assert_eq!(
-        content(&client).await,
-        [("/a/1".into(), "good".into())].into()
-    );
+    assert_eq!(content(&client).await, [("/a/1".into(), "good".into())].into());
 
     let mut bytes = std::fs::read(file).expect("the snapshot");
     bytes[10_000] ^= 1;
@@ -354,19 +316,9 @@ async fn interactive_undo_survives_leader_change_during_prompt() {
         ctl(line);
     }
     let all = endpoints.join(",");
-    let undo = [
-        "undo",
-        "/",
-        "--prefix",
-        "--to-revision=3",
-        "--endpoints",
-        &all,
-    ];
+    let undo = ["undo", "/", "--prefix", "--to-revision=3", "--endpoints", &all];
     let plan = run([&undo[..], &["--user=root:sesame"]].concat()).success();
-    assert!(
-        plan.ends_with(" --user root --plan-revision 4 --yes\n"),
-        "{plan}"
-    );
+    assert!(plan.ends_with(" --user root --plan-revision 4 --yes\n"), "{plan}");
 
     let pty = nix::pty::openpty(None, None).expect("a terminal");
     let stream = || pty.slave.try_clone().expect("a descriptor");
@@ -407,10 +359,7 @@ async fn history_honours_limit_flags_and_works_through_grpc_proxy() {
     put(&client, "/b", "").await;
     let history = |flag| without_times(&run_tool(&member, &["history", "/a/1", flag]).success());
     let newest = "revision 6  TIME  deleted\nrevision 4  TIME  version 3  z\n";
-    assert_eq!(
-        history("--limit=2"),
-        format!("{newest}2 older changes not shown\n")
-    );
+    assert_eq!(history("--limit=2"), format!("{newest}2 older changes not shown\n"));
     assert_eq!(
         history("--since-revision=3"),
         format!("{newest}2 changes after revision 3\n")

@@ -60,12 +60,7 @@ async fn move_leader_to(cluster: &Cluster, index: usize) {
         }
         let leader = cluster.leader().await.client();
         let request = MoveLeaderRequest { target_id };
-        leader
-            .maintenance
-            .clone()
-            .move_leader(request)
-            .await
-            .map(drop)
+        leader.maintenance.clone().move_leader(request).await.map(drop)
     })
     .await;
 }
@@ -102,9 +97,7 @@ async fn rolling_upgrade_from_etcd_3_4() {
     let mut names: Vec<&str> = listed.iter().map(|member| member.name.as_str()).collect();
     names.sort_unstable();
     assert_eq!(names, ["n1", "n2", "n3"]);
-    let refused = add_user(&ours, "u")
-        .await
-        .expect_err("3.4 would ignore the password");
+    let refused = add_user(&ours, "u").await.expect_err("3.4 would ignore the password");
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
 
     for index in [0, 1] {
@@ -160,9 +153,7 @@ async fn restart_as(mut member: Member, product: Product) -> Member {
     let flags = member.flags_with(&[]);
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     member.terminate();
-    PRODUCTION
-        .start_on(product, member.into_dir(), &flags)
-        .await
+    PRODUCTION.start_on(product, member.into_dir(), &flags).await
 }
 
 /// Runs `holdfast level` against this member.
@@ -210,9 +201,7 @@ async fn downgrade_lowers_cluster_version_and_completes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_in_mixed_cluster_downgrades_and_upgrades() {
     require!(EtcdVersion::V3_6, EtcdVersion::V3_7);
-    let mut cluster = PRODUCTION
-        .cluster(&[ETCD_3_7, HOLDFAST, HOLDFAST], &[])
-        .await;
+    let mut cluster = PRODUCTION.cluster(&[ETCD_3_7, HOLDFAST, HOLDFAST], &[]).await;
     for leader in [0, 1] {
         for member in &cluster.members {
             wait_for_version(member, "3.7.0").await;
@@ -280,10 +269,7 @@ async fn lowered_cluster_version_persists_and_allows_older_etcd() {
     wait_for_version(member, "3.7.0").await;
     let output = level(member, &["3.5", "-w", "json"]).success();
     let output: serde_json::Value = serde_json::from_str(&output).expect("JSON");
-    assert_eq!(
-        (&output["level"], &output["newest"]),
-        (&"3.5".into(), &"3.7".into())
-    );
+    assert_eq!((&output["level"], &output["newest"]), (&"3.5".into(), &"3.7".into()));
     assert_eq!(output["members"][0]["holdfast"], true);
     tokio::time::sleep(VERSION_CHECK_WAIT).await;
     assert_eq!(cluster_version(member), "3.5.0");
@@ -327,11 +313,7 @@ async fn member_that_never_started_can_be_replaced() {
             format!("--initial-cluster-state={state}"),
             "--strict-reconfig-check=false".to_owned(),
         ];
-        PRODUCTION.spawn(
-            HOLDFAST,
-            MemberDir::new(),
-            &flags.each_ref().map(String::as_str),
-        )
+        PRODUCTION.spawn(HOLDFAST, MemberDir::new(), &flags.each_ref().map(String::as_str))
     };
     let mut running = [0, 1].map(|own| spawn(own, [0, 1, 2], "new"));
     running[0].wait_until_ready().await;
@@ -342,17 +324,8 @@ async fn member_that_never_started_can_be_replaced() {
         peer_urls: vec![urls[3].clone()],
         is_learner: true,
     };
-    let members = cluster
-        .member_add(add)
-        .await
-        .expect("added")
-        .into_inner()
-        .members;
-    let id = members
-        .iter()
-        .find(|it| it.name == "n2")
-        .expect("listed")
-        .id;
+    let members = cluster.member_add(add).await.expect("added").into_inner().members;
+    let id = members.iter().find(|it| it.name == "n2").expect("listed").id;
     retry_delete(async || cluster.member_remove(MemberRemoveRequest { id }).await).await;
     for member in &running {
         retry(async || {
@@ -363,7 +336,5 @@ async fn member_that_never_started_can_be_replaced() {
         .await;
     }
     let learner = spawn(3, [0, 1, 3], "existing");
-    learner
-        .wait_for_log_line("ready to serve client requests", 0)
-        .await;
+    learner.wait_for_log_line("ready to serve client requests", 0).await;
 }

@@ -16,8 +16,7 @@ use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::{RequestOp, WatchCreateRequest, WatchResponse};
 use proto::mvccpb::event::EventType;
 
-const FOR_MANY_WRITES: Fixture =
-    PRODUCTION.single_member("the writes only fill the queues of one member's watchers");
+const FOR_MANY_WRITES: Fixture = PRODUCTION.single_member("the writes only fill the queues of one member's watchers");
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// How long a test waits to be sure that no unexpected response arrives.
@@ -30,11 +29,7 @@ async fn put(client: &Client, key: &str, value: &str) -> i64 {
 
 async fn delete(client: &Client, key: &str, range_end: &str) -> i64 {
     let response = client.delete(key.to_owned(), range_end.to_owned()).await;
-    response
-        .expect("a delete")
-        .header
-        .expect("a header")
-        .revision
+    response.expect("a delete").header.expect("a header").revision
 }
 
 async fn compact(client: &Client, revision: i64) {
@@ -58,12 +53,7 @@ fn events(response: &WatchResponse) -> Vec<String> {
         let key = text(&kv.key);
         let what = match event.r#type() {
             EventType::Put => {
-                format!(
-                    "PUT {key}={}@{} v{}",
-                    text(&kv.value),
-                    kv.mod_revision,
-                    kv.version
-                )
+                format!("PUT {key}={}@{} v{}", text(&kv.value), kv.mod_revision, kv.version)
             }
             EventType::Delete => {
                 assert_eq!((kv.create_revision, kv.version, kv.value.len()), (0, 0, 0));
@@ -71,11 +61,7 @@ fn events(response: &WatchResponse) -> Vec<String> {
             }
         };
         match &event.prev_kv {
-            Some(previous) => format!(
-                "{what} <{}@{}",
-                text(&previous.value),
-                previous.mod_revision
-            ),
+            Some(previous) => format!("{what} <{}@{}", text(&previous.value), previous.mod_revision),
             None => what,
         }
     };
@@ -90,15 +76,8 @@ async fn watch_ids_are_unique_within_a_stream() {
         let client = member.client();
         let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
         let created = stream.next().await;
-        assert!(
-            created.created && !created.canceled,
-            "{product:?}: {created:?}"
-        );
-        assert_eq!(
-            (created.watch_id, revision(&created)),
-            (0, 1),
-            "{product:?}"
-        );
+        assert!(created.created && !created.canceled, "{product:?}: {created:?}");
+        assert_eq!((created.watch_id, revision(&created)), (0, 1), "{product:?}");
         let with_id = |watch_id| WatchCreateRequest {
             watch_id,
             ..watch("a", "", 0)
@@ -114,11 +93,7 @@ async fn watch_ids_are_unique_within_a_stream() {
         put(&client, "b", "1").await;
         stream.cancel(7);
         let canceled = stream.next().await;
-        assert_eq!(
-            (canceled.watch_id, canceled.canceled),
-            (7, true),
-            "{product:?}"
-        );
+        assert_eq!((canceled.watch_id, canceled.canceled), (7, true), "{product:?}");
         assert_eq!(revision(&canceled), 2, "{product:?}");
         assert_eq!(canceled.cancel_reason, "", "{product:?}");
         put(&client, "a", "1").await;
@@ -155,11 +130,7 @@ async fn invalid_watcher_is_rejected_and_stream_continues() {
         for _ in 0..3 {
             let refused = stream.created().await;
             assert!(refused.canceled, "{product:?}: {refused:?}");
-            assert_eq!(
-                (refused.watch_id, revision(&refused)),
-                (-1, 1),
-                "{product:?}"
-            );
+            assert_eq!((refused.watch_id, revision(&refused)), (-1, 1), "{product:?}");
             reasons.push(refused.cancel_reason);
         }
         let empty = "mvcc: watcher range is empty";
@@ -167,20 +138,12 @@ async fn invalid_watcher_is_rejected_and_stream_continues() {
         assert_eq!(reasons, [taken, empty, empty], "{product:?}");
         stream.create(watch("a", "", -1));
         let refused = stream.created().await;
-        assert_eq!(
-            (refused.watch_id, refused.compact_revision),
-            (-1, 0),
-            "{product:?}"
-        );
+        assert_eq!((refused.watch_id, refused.compact_revision), (-1, 0), "{product:?}");
         assert_eq!(refused.cancel_reason, COMPACTED, "{product:?}");
         stream.create(watch("b", "\0", 0));
         assert!(!stream.created().await.canceled, "{product:?}");
         put(&client, "c", "1").await;
-        assert_eq!(
-            events(&stream.next().await),
-            ["PUT c=1@2 v1"],
-            "{product:?}"
-        );
+        assert_eq!(events(&stream.next().await), ["PUT c=1@2 v1"], "{product:?}");
     }
 }
 
@@ -203,11 +166,7 @@ async fn watcher_with_id_zero_can_be_cancelled() {
         assert_eq!(received, (0, true, false), "{product:?}");
         put(&client, "a", "1").await;
         let received = stream.next().await;
-        assert_eq!(
-            (received.watch_id, received.canceled),
-            (1, false),
-            "{product:?}"
-        );
+        assert_eq!((received.watch_id, received.canceled), (1, false), "{product:?}");
         assert_eq!(events(&received), ["PUT a=1@2 v1"], "{product:?}");
         stream.create(watch("a", "", 0));
         assert_eq!(stream.created().await.watch_id, 2, "{product:?}");
@@ -235,11 +194,7 @@ async fn negative_start_revision_is_rejected() {
         }
         put(&client, "a", "2").await;
         let received = stream.next().await;
-        assert_eq!(
-            (received.watch_id, received.canceled),
-            (0, false),
-            "{product:?}"
-        );
+        assert_eq!((received.watch_id, received.canceled), (0, false), "{product:?}");
         assert_eq!(events(&received), ["PUT a=2@3 v2"], "{product:?}");
         assert!(stream.is_silent(SILENCE).await, "{product:?}");
     }
@@ -265,11 +220,7 @@ async fn watchers_honour_start_revision() {
         stream.create(watch("", "\0", 5));
         stream.created().await;
         let history = stream.next().await;
-        assert_eq!(
-            events(&history),
-            ["PUT c=1@5 v1", "DELETE a@6"],
-            "{product:?}"
-        );
+        assert_eq!(events(&history), ["PUT c=1@5 v1", "DELETE a@6"], "{product:?}");
         // A future revision: earlier events are not sent.
         stream.create(watch("z", "", 8));
         let created = stream.created().await;
@@ -312,22 +263,14 @@ async fn events_honour_filters_and_prev_kv() {
         });
         stream.created().await;
         put(&client, "a", "1").await;
-        txn(
-            &client,
-            vec![op_put("a", "2"), op_put("b", "1"), op_put("x", "1")],
-        )
-        .await;
+        txn(&client, vec![op_put("a", "2"), op_put("b", "1"), op_put("x", "1")]).await;
         txn(&client, vec![op_delete("a", ""), op_put("b", "2")]).await;
         delete(&client, "x", "").await;
         let mut received: [Vec<String>; 3] = Default::default();
         for _ in 0..7 {
             let response = stream.next().await;
             let of = usize::try_from(response.watch_id).expect("0, 1 or 2");
-            received[of].push(format!(
-                "{}: {}",
-                revision(&response),
-                events(&response).join(", ")
-            ));
+            received[of].push(format!("{}: {}", revision(&response), events(&response).join(", ")));
         }
         assert_eq!(received[0], ["4: DELETE a@4 <2@3"], "{product:?}");
         let puts = [
@@ -377,10 +320,7 @@ async fn compacted_start_revision_cancels_watcher() {
         let mut stream = WatchSession::open(&client, watch("a", "", 4)).await;
         assert!(!stream.created().await.canceled, "{product:?}");
         let canceled = stream.next().await;
-        assert!(
-            canceled.canceled && canceled.watch_id == 0,
-            "{product:?}: {canceled:?}"
-        );
+        assert!(canceled.canceled && canceled.watch_id == 0, "{product:?}: {canceled:?}");
         assert_eq!(canceled.compact_revision, 5, "{product:?}");
         assert_eq!(
             (revision(&canceled), canceled.cancel_reason.as_str()),
@@ -401,18 +341,11 @@ async fn compacted_start_revision_cancels_watcher() {
         assert!(stream.is_silent(SILENCE).await, "{product:?}");
         stream.cancel(0);
         let confirmation = stream.next().await;
-        assert!(
-            confirmation.canceled && confirmation.watch_id == 0,
-            "{product:?}"
-        );
+        assert!(confirmation.canceled && confirmation.watch_id == 0, "{product:?}");
         assert_eq!(revision(&confirmation), 7, "{product:?}");
         stream.request_progress();
         let progress = stream.next().await;
-        assert_eq!(
-            (progress.watch_id, revision(&progress)),
-            (-1, 7),
-            "{product:?}"
-        );
+        assert_eq!((progress.watch_id, revision(&progress)), (-1, 7), "{product:?}");
     }
 }
 
@@ -483,11 +416,7 @@ async fn large_responses_are_fragmented_on_request() {
                 parts.push((response.events.len(), response.fragment));
             }
             if fragment {
-                assert_eq!(
-                    parts,
-                    [(6, true), (6, true), (6, true), (2, false)],
-                    "{product:?}"
-                );
+                assert_eq!(parts, [(6, true), (6, true), (6, true), (2, false)], "{product:?}");
             } else {
                 assert_eq!(parts, [(20, false)], "{product:?}");
             }
@@ -519,11 +448,7 @@ async fn idle_watchers_get_periodic_progress_notifications() {
         stream.created().await;
         for _ in 0..2 {
             let progress = stream.next().await;
-            assert_eq!(
-                (progress.watch_id, revision(&progress)),
-                (0, 2),
-                "{product:?}"
-            );
+            assert_eq!((progress.watch_id, revision(&progress)), (0, 2), "{product:?}");
             assert!(progress.events.is_empty(), "{product:?}");
         }
     }
@@ -578,8 +503,7 @@ async fn slow_client_gets_every_event_exactly_once() {
     let mut of_all = Vec::new();
     let mut of_one: Vec<Vec<i64>> = vec![Vec::new(); 20];
     while of_all.len() < expected.len()
-        || of_one[1..].iter().map(Vec::len).sum::<usize>()
-            < 2 * expected.len() - expected.len() / 10
+        || of_one[1..].iter().map(Vec::len).sum::<usize>() < 2 * expected.len() - expected.len() / 10
     {
         let response = slow.next().await;
         for event in &response.events {
@@ -595,15 +519,9 @@ async fn slow_client_gets_every_event_exactly_once() {
     }
     assert_eq!(of_all, expected);
     for (id, received) in of_one.iter().enumerate() {
-        assert!(
-            received.is_sorted_by(|a, b| a < b),
-            "watcher {id}: {received:?}"
-        );
+        assert!(received.is_sorted_by(|a, b| a < b), "watcher {id}: {received:?}");
         let twin = if id < 10 { id + 10 } else { id - 10 };
-        assert!(
-            id % 10 == 0 || *received == of_one[twin],
-            "two watchers of one key"
-        );
+        assert!(id % 10 == 0 || *received == of_one[twin], "two watchers of one key");
     }
 }
 
@@ -785,10 +703,7 @@ async fn wait_until_no_watchers(member: &Member) {
     ];
     for attempt in 0.. {
         let page = http::request("GET", &member.endpoint(), "/metrics").body;
-        if names
-            .iter()
-            .all(|name| page.lines().any(|line| line == *name))
-        {
+        if names.iter().all(|name| page.lines().any(|line| line == *name)) {
             return;
         }
         assert!(attempt < 100, "{page}");
@@ -827,8 +742,7 @@ async fn watcher_churn_leaks_nothing() {
     for number in 0..STREAMS {
         let rng = Rng::new(rng.next_u64());
         streams.spawn(churn_watchers(member.client(), rng));
-        while streams.len() >= CONCURRENT_STREAMS || (number + 1 == STREAMS && !streams.is_empty())
-        {
+        while streams.len() >= CONCURRENT_STREAMS || (number + 1 == STREAMS && !streams.is_empty()) {
             let ended = streams.join_next().await.expect("some are left");
             ended.unwrap_or_else(|panic| panic!("TEST_SEED={seed}: {panic}"));
             for (name, value) in watch_gauges(&member) {

@@ -102,10 +102,7 @@ async fn stalled_unsynced_watchers_respect_memory_limit_and_do_not_block_others(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_unsynced_watcher_releases_memory_budget_to_a_waiting_watcher() {
     let check = async |encoding| {
-        let flags = [
-            "--answer-memory-bytes=1048576",
-            "--max-request-bytes=6000000",
-        ];
+        let flags = ["--answer-memory-bytes=1048576", "--max-request-bytes=6000000"];
         // The value is too large to be compressed.
         let member = member_with_history(&flags, 1, 5_000_000).await;
         let _stalled = stalled_replay(&member, encoding).await;
@@ -113,9 +110,7 @@ async fn stalled_unsynced_watcher_releases_memory_budget_to_a_waiting_watcher() 
         stream.created().await;
         let response = stream.next_within(Duration::from_secs(90)).await;
         assert!(revisions(&response.expect("the events")).eq([2]));
-        member
-            .wait_for_log_line("too slowly while others wait", 0)
-            .await;
+        member.wait_for_log_line("too slowly while others wait", 0).await;
     };
     tokio::join!(check("identity"), check("gzip"));
 }

@@ -16,8 +16,7 @@ use prost_reflect::{DescriptorPool, MessageDescriptor};
 use proto::etcdserverpb::compare::TargetUnion;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestHeader,
-    RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestHeader, RequestOp, TxnRequest,
 };
 use serde_json::Value;
 use state_machine::Command;
@@ -50,11 +49,7 @@ impl Generator {
     fn next(&mut self) -> Sample {
         let (method, field, canonical) = match self.rng.below(10) {
             0 | 1 => ("etcdserverpb.KV/Put", 4, self.put().encode_to_vec()),
-            2 => (
-                "etcdserverpb.KV/DeleteRange",
-                5,
-                self.delete().encode_to_vec(),
-            ),
+            2 => ("etcdserverpb.KV/DeleteRange", 5, self.delete().encode_to_vec()),
             3 => ("etcdserverpb.KV/Range", 3, self.range().encode_to_vec()),
             4 => {
                 let id = self.rng.between(1, 50);
@@ -143,9 +138,7 @@ impl Generator {
                 2 if depth > 0 => Operation::RequestTxn(self.txn(depth - 1)),
                 _ => Operation::RequestPut(self.put()),
             };
-            RequestOp {
-                request: Some(request),
-            }
+            RequestOp { request: Some(request) }
         };
         (0..count).map(operation).collect()
     }
@@ -162,11 +155,7 @@ fn entry(field: u32, request: &[u8], is_header_last: bool) -> Bytes {
         ..Default::default()
     };
     message::encode(100, &id, &mut header);
-    let parts = if is_header_last {
-        [body, header]
-    } else {
-        [header, body]
-    };
+    let parts = if is_header_last { [body, header] } else { [header, body] };
     parts.concat().into()
 }
 
@@ -188,8 +177,7 @@ fn log_entry_decodes_to_same_request_for_every_encoding() {
 /// The response without the ids of member and cluster, or the error.
 async fn send(member: &Member, method: &str, request: &Bytes) -> Result<Value, (i32, String)> {
     let response = call(&member.client(), method, request.clone(), "").await;
-    let mut response =
-        response.map_err(|status| (status.code() as i32, status.message().into()))?;
+    let mut response = response.map_err(|status| (status.code() as i32, status.message().into()))?;
     response["header"] = response["header"]["revision"].clone();
     Ok(response)
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::member::{
-    AfterCommit, AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, CompactionAction,
-    PendingChange, PendingCommit, ReplacedState, snapshot_db_name,
+    AfterCommit, AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, CompactionAction, PendingChange, PendingCommit,
+    ReplacedState, snapshot_db_name,
 };
 use bytes::Bytes;
 use consensus::{Entry, EntryKind, Index, SnapshotReceived};
@@ -151,9 +151,7 @@ impl Member {
     pub(crate) fn can_apply(&self) -> bool {
         let is_blocked = match self.applier.inbox.front() {
             None => true,
-            Some(Effect::Apply(entries)) => {
-                entries[0].kind != EntryKind::Normal && self.is_raft_busy()
-            }
+            Some(Effect::Apply(entries)) => entries[0].kind != EntryKind::Normal && self.is_raft_busy(),
             Some(_) => false,
         };
         !is_blocked && !self.is_apply_paused && self.applier.installing.is_none()
@@ -218,11 +216,7 @@ impl Member {
         Ok(())
     }
 
-    fn apply_entry(
-        &mut self,
-        entry: &Entry,
-        world: &mut World,
-    ) -> Result<Option<AppliedEntry>, Failure> {
+    fn apply_entry(&mut self, entry: &Entry, world: &mut World) -> Result<Option<AppliedEntry>, Failure> {
         let is_new = entry.index.0 > self.applier.apply_loop.applied().index;
         let applied = match self.applier.apply_loop.apply(entry)? {
             ApplyOutcome::Applied(applied) => applied,
@@ -230,9 +224,7 @@ impl Member {
         };
         if is_new && entry.index.0.is_multiple_of(DIGEST_EVERY) {
             let digest = self.applier.digest()?;
-            world
-                .checks
-                .compare(self.instance.id, entry.index.0, digest)?;
+            world.checks.compare(self.instance.id, entry.index.0, digest)?;
         }
         Ok(applied)
     }
@@ -241,8 +233,7 @@ impl Member {
         let configuration = self.raft.apply_configuration(pending.change.as_ref())?;
         let apply_loop = &mut self.applier.apply_loop;
         let (applied, effective) = apply_loop.finish_member_change(pending, configuration);
-        self.is_removed |=
-            matches!(effective, Some(MemberChange::Remove(id)) if id.0 == self.instance.id);
+        self.is_removed |= matches!(effective, Some(MemberChange::Remove(id)) if id.0 == self.instance.id);
         Ok(applied)
     }
 
@@ -251,9 +242,7 @@ impl Member {
         let applier = &mut self.applier;
         if let Some((_, step)) = applier.reading.take_if(|(at, _)| *at <= world.now) {
             let found = step.read(self.scenario.compaction_step)?;
-            applier
-                .apply_loop
-                .finish_compaction_step(found, world.time());
+            applier.apply_loop.finish_compaction_step(found, world.time());
         }
         if let CompactionAction::Scan(step) = applier.apply_loop.compact(world.time())? {
             applier.reading = Some((world.now + COMPACTION_PAUSE, step));
@@ -322,8 +311,7 @@ impl Member {
     }
 
     fn job_done(&mut self, world: &mut World) -> Result<(), Failure> {
-        if matches!(self.applier.job, Some((DiskJob::Deferred(_, index), _)) if index > self.durable)
-        {
+        if matches!(self.applier.job, Some((DiskJob::Deferred(_, index), _)) if index > self.durable) {
             world.after_disk_io(self.instance, CrashPoint::JobBegun, Member::job_done);
             return Ok(());
         }
@@ -350,14 +338,9 @@ impl Member {
     }
 
     /// Replaces the state with that of a snapshot from the leader.
-    fn install(
-        &mut self,
-        received: &SnapshotReceived,
-        committed: Committed,
-    ) -> Result<(), Failure> {
+    fn install(&mut self, received: &SnapshotReceived, committed: Committed) -> Result<(), Failure> {
         let applier = &mut self.applier;
-        let ReplacedState { revision, .. } =
-            applier.apply_loop.install_snapshot(received, committed)?;
+        let ReplacedState { revision, .. } = applier.apply_loop.install_snapshot(received, committed)?;
         applier.leases = LeaseClocks::new(applier.apply_loop.machine().leases());
         (applier.installing, applier.reading) = (None, None);
         applier.publish();

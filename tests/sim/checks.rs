@@ -22,12 +22,7 @@ pub(crate) struct Checks {
 
 impl Checks {
     /// Checks a member after each of its steps. Returns the term whose leader it has just become.
-    pub(crate) fn check_member(
-        &mut self,
-        member: &Member,
-        model: &Model,
-        now: Micros,
-    ) -> Result<Option<u64>, String> {
+    pub(crate) fn check_member(&mut self, member: &Member, model: &Model, now: Micros) -> Result<Option<u64>, String> {
         let id = member.instance.id;
         let status = member.raft.status();
         let (term, commit) = (status.term.0, status.commit.0);
@@ -56,14 +51,9 @@ impl Checks {
             ));
         }
         let current = [term, commit, revision as u64];
-        let seen = self
-            .seen
-            .entry((id, member.instance.generation))
-            .or_default();
+        let seen = self.seen.entry((id, member.instance.generation)).or_default();
         if current.iter().zip(&*seen).any(|(now, before)| now < before) {
-            return Err(format!(
-                "member {id} went back from {seen:?} to {current:?}"
-            ));
+            return Err(format!("member {id} went back from {seen:?} to {current:?}"));
         }
         *seen = current;
         let mixed = id << 56 ^ term << 40 ^ commit << 20 ^ index ^ now;

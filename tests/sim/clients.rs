@@ -14,8 +14,8 @@ use prost::Message;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as OperationRequest;
 use proto::etcdserverpb::{
-    self as wire, CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest, RequestHeader, RequestOp, TxnRequest,
+    self as wire, CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    PutRequest, RequestHeader, RequestOp, TxnRequest,
 };
 use state_machine::AppliedEntry;
 
@@ -120,9 +120,7 @@ impl Clients {
         let client = &mut self.all[index];
         let call = match rng.below(10) {
             _ if index < self.scenario.readers => Call::Read,
-            _ if !client.leases.is_empty() && rng.one_in(4) => {
-                Call::Renew(rng.pick(&client.leases))
-            }
+            _ if !client.leases.is_empty() && rng.one_in(4) => Call::Renew(rng.pick(&client.leases)),
             _ if odds > 0 && rng.one_in(odds) => Call::Write(encode(id, |request| {
                 let revision = (min_revision - rng.below(8) as i64).max(1);
                 request.compaction = Some(CompactionRequest {
@@ -148,11 +146,7 @@ impl Clients {
     }
 
     /// Handles the response to a write.
-    pub(crate) fn on_write_response(
-        &mut self,
-        applied: &AppliedEntry,
-        model: &Model,
-    ) -> Result<(), String> {
+    pub(crate) fn on_write_response(&mut self, applied: &AppliedEntry, model: &Model) -> Result<(), String> {
         let id = applied.id.0;
         let effect = model
             .effect(id)
@@ -184,12 +178,7 @@ impl Clients {
     }
 
     /// Handles the response to a keepalive: the TTL, or 0 if the lease does not exist.
-    pub(crate) fn on_renewal_response(
-        &mut self,
-        id: u64,
-        lease: i64,
-        ttl: i64,
-    ) -> Result<(), String> {
+    pub(crate) fn on_renewal_response(&mut self, id: u64, lease: i64, ttl: i64) -> Result<(), String> {
         let Some(client) = self.release(id) else {
             return Ok(());
         };
@@ -361,12 +350,7 @@ impl Member {
         Ok(())
     }
 
-    pub(crate) fn serve_read(
-        &self,
-        read: u64,
-        is_linearizable: bool,
-        world: &mut World,
-    ) -> Result<(), Failure> {
+    pub(crate) fn serve_read(&self, read: u64, is_linearizable: bool, world: &mut World) -> Result<(), Failure> {
         let (clients, view) = (&mut world.clients, &self.applier.view);
         clients.on_read_response(read, is_linearizable, view, &world.model)
     }

@@ -4,12 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use consensus::{
-    ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, Index, NodeId, Options, Term,
-};
+use consensus::{ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, Index, NodeId, Options, Term};
 use member::{
-    ApplyLoop, ApplyStartState, CreatedDataDir, DataDirPaths, IncomingSnapshot, Journal,
-    RetentionOptions, StartupNotice, clean_snapshot_dir, create, reopen, start_consensus,
+    ApplyLoop, ApplyStartState, CreatedDataDir, DataDirPaths, IncomingSnapshot, Journal, RetentionOptions,
+    StartupNotice, clean_snapshot_dir, create, reopen, start_consensus,
 };
 use state_machine::{Member as MemberRecord, MemberId};
 use storage::disk::Disk;
@@ -31,11 +29,7 @@ pub(crate) fn paths() -> DataDirPaths {
 }
 
 /// The data of a configuration change that adds or promotes a member.
-pub(crate) fn conf_change(
-    kind: ConfigurationChangeKind,
-    id: u64,
-    promotes: bool,
-) -> ConfigurationChange {
+pub(crate) fn conf_change(kind: ConfigurationChangeKind, id: u64, promotes: bool) -> ConfigurationChange {
     let member = MemberRecord {
         id: MemberId(id),
         peer_urls: vec![format!("http://{id}")],
@@ -144,10 +138,7 @@ fn reopen_existing(
     options: wal::Options,
 ) -> Result<CreatedDataDir, Failure> {
     let reopened = reopen(disk, paths, SETTINGS, "3.7.0", |notice| {
-        assert!(
-            matches!(notice, StartupNotice::AdoptedSnapshotDb(_)),
-            "{notice:?}"
-        );
+        assert!(matches!(notice, StartupNotice::AdoptedSnapshotDb(_)), "{notice:?}");
     })?;
     let initial = reopened.initial();
     if reopened.log.recovered().hard_state.commit.0 < initial.snapshot.index.0 {

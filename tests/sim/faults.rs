@@ -198,9 +198,7 @@ impl World {
         let ids = self.host_ids();
         let to = NodeId(self.rng.pick(&ids));
         match self.leader().map(|leader| leader.instance) {
-            Some(instance) => {
-                self.send_input(instance, move |member| member.raft.transfer_leader(to))
-            }
+            Some(instance) => self.send_input(instance, move |member| member.raft.transfer_leader(to)),
             None => Ok(()),
         }
     }
@@ -213,8 +211,7 @@ impl World {
 
     /// The leader with the highest term.
     pub(crate) fn leader(&self) -> Option<&Member> {
-        self.leaders()
-            .max_by_key(|member| member.raft.status().term)
+        self.leaders().max_by_key(|member| member.raft.status().term)
     }
 
     fn maybe_leader(&mut self) -> Option<u64> {
@@ -246,11 +243,7 @@ impl World {
         self.propose_change(instance, change)
     }
 
-    fn propose_change(
-        &mut self,
-        at: MemberInstance,
-        change: ConfigurationChange,
-    ) -> Result<(), Failure> {
+    fn propose_change(&mut self, at: MemberInstance, change: ConfigurationChange) -> Result<(), Failure> {
         let change = ProposalContent::Configuration(change);
         self.send_input(at, |member| member.propose(UNTRACKED_ID, change, None))
     }

@@ -33,11 +33,7 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new(id: u64, joins: bool, scenario: &Scenario, rng: &mut Rng) -> Host {
-        let rate = if scenario.clock_drift {
-            90 + rng.below(21)
-        } else {
-            100
-        };
+        let rate = if scenario.clock_drift { 90 + rng.below(21) } else { 100 };
         Host {
             instance: MemberInstance { id, generation: 0 },
             joins,

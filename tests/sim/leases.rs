@@ -35,9 +35,7 @@ impl LeaseChecker {
     /// If the lease still exists.
     pub(crate) fn check_gone(&self, lease: i64) -> Result<(), String> {
         if self.until.contains_key(&lease) && !self.ended.contains_key(&lease) {
-            Err(format!(
-                "lease {lease:x} exists, but a keepalive did not find it"
-            ))
+            Err(format!("lease {lease:x} exists, but a keepalive did not find it"))
         } else {
             Ok(())
         }
@@ -50,10 +48,9 @@ impl LeaseChecker {
     pub(crate) fn end(&mut self, lease: i64, expired: bool, now: Micros) -> Result<(), String> {
         self.ended.insert(lease, now);
         match self.until.get(&lease) {
-            Some(until) if expired && *until > now => Err(format!(
-                "lease {lease:x} expired {} us too early",
-                until - now
-            )),
+            Some(until) if expired && *until > now => {
+                Err(format!("lease {lease:x} expired {} us too early", until - now))
+            }
             _ => Ok(()),
         }
     }

@@ -9,9 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use consensus::{Envelope, EnvelopeError, HardState, Index, Node, Role, Term};
-use member::{
-    Journal, LogBatch, LogWrite, ProposalContent, ProposalFailure, RaftLoop, ReadBatcher,
-};
+use member::{Journal, LogBatch, LogWrite, ProposalContent, ProposalFailure, RaftLoop, ReadBatcher};
 use mvcc::LeaseId;
 use proto::etcdserverpb::LeaseRevokeRequest;
 use state_machine::{LeaseRenewal, MemberId, RequestId};
@@ -91,9 +89,7 @@ impl Member {
         stored_state: HardState,
         applier: Applier,
     ) -> Member {
-        let next_context = Arc::new(AtomicU64::new(
-            instance.id << 48 | instance.generation << 32 | 1,
-        ));
+        let next_context = Arc::new(AtomicU64::new(instance.id << 48 | instance.generation << 32 | 1));
         // Each ReadIndex context is used only once, unless the planted bug reuses contexts.
         let step = u64::from(scenario.bug != Some(Bug::ReadContextUsedTwice));
         let next = next_context.clone();
@@ -229,8 +225,7 @@ impl Member {
     fn work(&mut self, world: &mut World) -> Result<(), Failure> {
         self.read_without_quorum();
         let is_waiting = |id| has_waiter(&self.waiting, id);
-        self.raft
-            .process(world.time(), &is_waiting, &mut self.raft_effects);
+        self.raft.process(world.time(), &is_waiting, &mut self.raft_effects);
         for effect in std::mem::take(&mut self.raft_effects) {
             self.execute(effect, world)?;
         }
@@ -308,12 +303,7 @@ impl Member {
 
     /// Proposes an entry. If `as_leader_in` is set, the entry is proposed only if this member is the leader in that
     /// term.
-    pub(crate) fn propose(
-        &mut self,
-        id: u64,
-        content: ProposalContent,
-        as_leader_in: Option<Term>,
-    ) {
+    pub(crate) fn propose(&mut self, id: u64, content: ProposalContent, as_leader_in: Option<Term>) {
         let proposal = member::Proposal {
             id: RequestId(id),
             content,
@@ -414,8 +404,7 @@ impl Member {
         if !self.is_primary_lessor(world.now) {
             return;
         }
-        let term =
-            Some(self.raft.status().term).filter(|_| !self.has_bug(Bug::DeposedLeaderRevokes));
+        let term = Some(self.raft.status().term).filter(|_| !self.has_bug(Bug::DeposedLeaderRevokes));
         let clocks = &mut self.applier.leases;
         for LeaseId(id) in clocks.expired(world.time(), REVOCATION_RETRY) {
             let data = clients::encode(UNTRACKED_ID, |request| {

@@ -9,8 +9,8 @@ use mvcc::{KeyRange, KeyValue, Revision};
 use prost::Message;
 use proto::mvccpb as wire;
 use state_machine::{
-    Command, CommandResult, Compare, CompareOperand, DeleteRangeResult, Operation, OperationResult,
-    Put, PutLease, PutResult, Request, RequestError, Txn, TxnResult,
+    Command, CommandResult, Compare, CompareOperand, DeleteRangeResult, Operation, OperationResult, Put, PutLease,
+    PutResult, Request, RequestError, Txn, TxnResult,
 };
 
 /// The result of a request, and the revision after it.
@@ -43,11 +43,7 @@ impl Model {
     ///
     /// # Errors
     /// If the entries differ from the entries that another member committed.
-    pub(crate) fn commit(
-        &mut self,
-        id: u64,
-        entries: &[Entry],
-    ) -> Result<Vec<(i64, bool)>, String> {
+    pub(crate) fn commit(&mut self, id: u64, entries: &[Entry]) -> Result<Vec<(i64, bool)>, String> {
         let mut revoked = Vec::new();
         for entry in entries {
             let position = entry.index.0 as usize - 1;
@@ -145,10 +141,7 @@ impl Model {
             Request::DeleteRange(delete) => {
                 let deleted = self.delete(next, |pair| delete.keys.contains(pair.key()));
                 let previous = Vec::new();
-                Ok(CommandResult::DeleteRange(DeleteRangeResult {
-                    deleted,
-                    previous,
-                }))
+                Ok(CommandResult::DeleteRange(DeleteRangeResult { deleted, previous }))
             }
             Request::Txn(txn) => self.txn(txn, next).map(CommandResult::Txn),
             Request::Compact(at) if at.0 <= self.compacted => Err(RequestError::Compacted),
@@ -164,9 +157,7 @@ impl Model {
                     Err(RequestError::LeaseExists)
                 }
             }
-            Request::LeaseRevoke(id) if !self.leases.remove(&id.0) => {
-                Err(RequestError::LeaseNotFound)
-            }
+            Request::LeaseRevoke(id) if !self.leases.remove(&id.0) => Err(RequestError::LeaseNotFound),
             Request::LeaseRevoke(id) => {
                 self.delete(next, |pair| pair.lease == Some(*id));
                 Ok(CommandResult::Done)
@@ -221,11 +212,7 @@ impl Model {
     /// Applies one of the simulation's transactions: compares of revisions, then puts of different keys.
     fn txn(&mut self, txn: &Txn, revision: i64) -> Result<TxnResult, RequestError> {
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
-        let list = if succeeded {
-            &txn.success
-        } else {
-            &txn.failure
-        };
+        let list = if succeeded { &txn.success } else { &txn.failure };
         let mut operations = Vec::new();
         for operation in list {
             let Operation::Put(put) = operation else {
@@ -234,16 +221,11 @@ impl Model {
             let response = self.put(put, revision)?;
             operations.push(OperationResult::Put(response, Revision(revision)));
         }
-        Ok(TxnResult {
-            succeeded,
-            operations,
-        })
+        Ok(TxnResult { succeeded, operations })
     }
 
     fn holds(&self, compare: &Compare) -> bool {
-        let (KeyRange::Single(key), CompareOperand::ModRevision(wanted)) =
-            (&compare.keys, &compare.operand)
-        else {
+        let (KeyRange::Single(key), CompareOperand::ModRevision(wanted)) = (&compare.keys, &compare.operand) else {
             unreachable!("no other compares are sent");
         };
         self.current(key).map_or(0, |now| now.mod_revision.0) == *wanted

@@ -79,11 +79,8 @@ impl Network {
 
     /// The delay of a snapshot, which is sent on its own connection: it arrives once or not at all.
     pub(crate) fn snapshot_delay(&self, from: u64, to: u64, rng: &mut Rng) -> Option<Micros> {
-        let is_lost =
-            self.is_cut(from, to) || self.fault_occurs(2 * self.scenario.lost_permille, rng);
-        (!is_lost).then(|| {
-            (SNAPSHOT_FACTOR * self.delay(from, rng)).clamp(self.snapshot_min, SNAPSHOT_MAX)
-        })
+        let is_lost = self.is_cut(from, to) || self.fault_occurs(2 * self.scenario.lost_permille, rng);
+        (!is_lost).then(|| (SNAPSHOT_FACTOR * self.delay(from, rng)).clamp(self.snapshot_min, SNAPSHOT_MAX))
     }
 
     fn delay(&self, from: u64, rng: &mut Rng) -> Micros {

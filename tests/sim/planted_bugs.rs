@@ -77,8 +77,7 @@ impl Bug {
             Bug::LocalReadDuringPromotion => {
                 scenario.faults = vec![Fault::Growth, Fault::SlowApply];
                 (scenario.members, scenario.clients, scenario.readers) = (1, 6, 2);
-                (scenario.fault_duration, scenario.fault_interval) =
-                    (3 * SECOND, 200 * MILLISECOND);
+                (scenario.fault_duration, scenario.fault_interval) = (3 * SECOND, 200 * MILLISECOND);
                 scenario.switch_odds = 3;
             }
             Bug::WatchNotMoved => (scenario.snapshot_count, scenario.catch_up) = (10, 0),
@@ -103,8 +102,7 @@ impl Bug {
             Bug::DeposedLeaderRevokes => {
                 // Few pauses at once, so that clients can renew leases through the next leader.
                 scenario.faults = vec![Fault::Pause];
-                (scenario.fault_duration, scenario.fault_interval) =
-                    (14 * SECOND, 1_500 * MILLISECOND);
+                (scenario.fault_duration, scenario.fault_interval) = (14 * SECOND, 1_500 * MILLISECOND);
                 (scenario.members, scenario.election_ticks) = (3, 5);
                 (scenario.clients, scenario.client_gap) = (6, 10 * MILLISECOND);
                 (scenario.lease_ttl, scenario.watch_step) = (2, 1000);

@@ -74,10 +74,7 @@ impl World {
             if fault == LastingFault::StalledDisk && second == FAULT_SECONDS / 2 {
                 self.move_leader(&healthy)?;
             }
-            self.check_one_second(
-                &healthy,
-                (fault == LastingFault::StalledDisk).then_some(victim),
-            )?;
+            self.check_one_second(&healthy, (fault == LastingFault::StalledDisk).then_some(victim))?;
         }
 
         self.log(|| format!("the fault of {victim} ends"));
@@ -123,10 +120,7 @@ impl World {
         let Some(leader) = self.leader().map(|leader| leader.instance) else {
             return Ok(());
         };
-        let to = *healthy
-            .iter()
-            .find(|id| **id != leader.id)
-            .expect("a quorum");
+        let to = *healthy.iter().find(|id| **id != leader.id).expect("a quorum");
         self.send_input(leader, move |member| {
             member.raft.transfer_leader(NodeId(to));
         })
@@ -156,20 +150,12 @@ impl World {
     fn wait_until_current(&mut self, ids: &[u64]) -> Result<(), Failure> {
         let next = self.model.last_index() + 1;
         self.wait_until(&format!("entry {next} on {ids:?}"), |world| {
-            let recent = world
-                .model
-                .last_index()
-                .saturating_sub(SECOND / 2 / WRITE_INTERVAL);
-            ids.iter()
-                .all(|id| world.has_applied(*id, next.max(recent)))
+            let recent = world.model.last_index().saturating_sub(SECOND / 2 / WRITE_INTERVAL);
+            ids.iter().all(|id| world.has_applied(*id, next.max(recent)))
         })
     }
 
-    fn wait_until(
-        &mut self,
-        goal: &str,
-        is_reached: impl Fn(&World) -> bool,
-    ) -> Result<(), Failure> {
+    fn wait_until(&mut self, goal: &str, is_reached: impl Fn(&World) -> bool) -> Result<(), Failure> {
         let deadline = self.now + WAIT_MAX;
         while !is_reached(self) {
             if self.now >= deadline {
@@ -191,9 +177,7 @@ impl World {
 
     /// Checks a leader's decision to send a snapshot: the follower lacks entries, and needs only this one.
     pub(crate) fn check_snapshot(&mut self, leader: &Status, to: u64) -> Result<(), String> {
-        let commit = self
-            .member_on(to)
-            .map(|follower| follower.raft.status().commit);
+        let commit = self.member_on(to).map(|follower| follower.raft.status().commit);
         let Some(progress) = &mut self.progress else {
             return Ok(());
         };

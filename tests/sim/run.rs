@@ -133,9 +133,7 @@ impl World {
         let all = self.model.last_index();
         let leader_status = leader.raft.status();
         if leader_status.commit.0 != all || leader_status.last_index.0 != all {
-            return Some(format!(
-                "the leader has {leader_status:?}, {all} entries are committed"
-            ));
+            return Some(format!("the leader has {leader_status:?}, {all} entries are committed"));
         }
         for id in self.member_ids() {
             let Some(member) = self.hosts.get(&id).and_then(|host| host.member.as_ref()) else {
@@ -143,10 +141,7 @@ impl World {
             };
             let status = member.raft.status();
             let is_behind = status.applied.0 != all || member.applier.published_index != all;
-            if is_behind
-                || (&status.voters, &status.learners)
-                    != (&leader_status.voters, &leader_status.learners)
-            {
+            if is_behind || (&status.voters, &status.learners) != (&leader_status.voters, &leader_status.learners) {
                 return Some(format!("{id} lags behind {leader_status:?}: {status:?}"));
             }
         }
@@ -164,10 +159,7 @@ impl World {
             missed.count() > 0
         };
         let late = self.watchers.iter().find(is_late)?;
-        Some(format!(
-            "the watcher of {:?} is at {}",
-            late.keys, late.next
-        ))
+        Some(format!("the watcher of {:?} is at {}", late.keys, late.next))
     }
 
     /// [D2] Cuts the power of all hosts at once, with the loss of all unsynced data; every acknowledged write must

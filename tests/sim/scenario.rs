@@ -183,9 +183,7 @@ impl Scenario {
             ends_with_blackout: rng.one_in(3),
             limits: limits(rng),
             files_kept: 2,
-            lasting_fault: rng
-                .one_in(2)
-                .then(|| rng.pick(LastingFault::value_variants())),
+            lasting_fault: rng.one_in(2).then(|| rng.pick(LastingFault::value_variants())),
         };
         if scenario.members == 1 {
             (scenario.readers, scenario.switch_odds) = (1, 5);

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use ::watchers::{
-    CatchUp, Delivery, Limits, NewWatcher, OutgoingEvents, PendingDeliveries, ProgressMark,
-    WatchFilter, WatchSink, WatcherStream, Watchers,
+    CatchUp, Delivery, Limits, NewWatcher, OutgoingEvents, PendingDeliveries, ProgressMark, WatchFilter, WatchSink,
+    WatcherStream, Watchers,
 };
 use mvcc::{KeyRange, KeyValue, Revision, RevisionEvents, View};
 use prost::Message;
@@ -108,25 +108,18 @@ impl Watches {
     }
 
     /// The next responses for a watcher.
-    pub(crate) fn next_messages(
-        &mut self,
-        id: usize,
-        view: &View,
-    ) -> Result<Vec<WatchMessage>, Failure> {
+    pub(crate) fn next_messages(&mut self, id: usize, view: &View) -> Result<Vec<WatchMessage>, Failure> {
         self.deliver();
         let mut received = Received::default();
         let Some(Watch { stream, reading }) = self.clients.get_mut(&id) else {
             return Ok(received.0);
         };
         let mut next = match self.bug {
-            Some(Bug::ProgressEarly) => {
-                Some(Delivery::Mark(view.revision(), ProgressMark::Requested))
-            }
+            Some(Bug::ProgressEarly) => Some(Delivery::Mark(view.revision(), ProgressMark::Requested)),
             _ => stream.try_next(),
         };
         while let Some(mut delivery) = next {
-            if let (Delivery::Lost(from), Some(Bug::SlowWatcherMisses)) = (&mut delivery, self.bug)
-            {
+            if let (Delivery::Lost(from), Some(Bug::SlowWatcherMisses)) = (&mut delivery, self.bug) {
                 *from = from.next();
             }
             let delivered = stream.deliver(delivery, &mut received);
@@ -165,8 +158,7 @@ impl WatchSink for Received {
             KeyValue::decode(pair.encode_to_vec().into()).expect("a valid pair")
         };
         let changes: Vec<KeyValue> = response.events.iter().map(change).collect();
-        self.0
-            .extend(ids.map(|_| WatchMessage::Events(changes.clone())));
+        self.0.extend(ids.map(|_| WatchMessage::Events(changes.clone())));
     }
 
     fn is_full(&self) -> bool {

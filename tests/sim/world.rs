@@ -112,11 +112,7 @@ impl World {
     }
 
     /// Schedules `action` after `wait`.
-    pub(crate) fn after(
-        &mut self,
-        wait: Micros,
-        action: impl FnOnce(&mut World) -> Result<(), Failure> + 'static,
-    ) {
+    pub(crate) fn after(&mut self, wait: Micros, action: impl FnOnce(&mut World) -> Result<(), Failure> + 'static) {
         self.schedule(wait, None, Box::new(action));
     }
 
@@ -189,8 +185,7 @@ impl World {
 
     pub(crate) fn running(&self) -> Vec<u64> {
         let ids = self.hosts.keys().copied();
-        ids.filter(|id| self.running_instance(*id).is_some())
-            .collect()
+        ids.filter(|id| self.running_instance(*id).is_some()).collect()
     }
 
     /// Runs a step of a member, if it is still running, and checks its state.
@@ -256,15 +251,9 @@ impl World {
     }
 
     /// Gives a member an input after a short delay, as if another thread had sent the input.
-    pub(crate) fn send_input_soon(
-        &mut self,
-        instance: MemberInstance,
-        input: impl FnOnce(&mut Member) + 'static,
-    ) {
+    pub(crate) fn send_input_soon(&mut self, instance: MemberInstance, input: impl FnOnce(&mut Member) + 'static) {
         let wait = self.random_delay(5 * MILLISECOND);
-        self.at_host(wait, instance.id, move |world| {
-            world.send_input(instance, input)
-        });
+        self.at_host(wait, instance.id, move |world| world.send_input(instance, input));
     }
 
     /// Runs `then` after a simulated disk delay.
@@ -356,12 +345,7 @@ impl World {
         }
     }
 
-    pub(crate) fn send_snapshot(
-        &mut self,
-        from: MemberInstance,
-        message: Envelope,
-        database: Committed,
-    ) {
+    pub(crate) fn send_snapshot(&mut self, from: MemberInstance, message: Envelope, database: Committed) {
         let to = message.to().0;
         let index = message.snapshot_index();
         self.log(|| format!("{} sends {to} a snapshot at {index:?}", from.id));

@@ -7,9 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use proto::etcdserverpb::request_op::Request as Operation;
-use proto::etcdserverpb::{
-    CompactionRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-};
+use proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 use proto::mvccpb::KeyValue;
 use tokio::task::JoinHandle;
 
@@ -49,12 +47,7 @@ impl Writers {
         let write = |writer| {
             let name = format!("{round}/{writer}");
             let client = member.client();
-            tokio::spawn(write_until_failure(
-                client,
-                name,
-                value_bytes_max,
-                acknowledged.clone(),
-            ))
+            tokio::spawn(write_until_failure(client, name, value_bytes_max, acknowledged.clone()))
         };
         Writers {
             tasks: (0..WRITERS).map(write).collect(),
@@ -112,10 +105,7 @@ impl WriteLedger {
             match write.revision {
                 Some(revision) => {
                     let other = self.acknowledged.insert(revision, write);
-                    assert!(
-                        other.is_none(),
-                        "revision {revision} was given to two writes"
-                    );
+                    assert!(other.is_none(), "revision {revision} was given to two writes");
                 }
                 None => self.unknown.push(write),
             }
@@ -139,8 +129,7 @@ impl WriteLedger {
     /// If the keys differ from the record.
     pub fn check(&self, found: &RangeResponse, when: &str) {
         let revision = found.header.as_ref().expect("a header").revision;
-        let pairs: BTreeMap<&[u8], &KeyValue> =
-            found.kvs.iter().map(|pair| (&pair.key[..], pair)).collect();
+        let pairs: BTreeMap<&[u8], &KeyValue> = found.kvs.iter().map(|pair| (&pair.key[..], pair)).collect();
         let mut explained = HashSet::new();
         for (at, write) in &self.acknowledged {
             for key in &write.keys {
@@ -154,21 +143,12 @@ impl WriteLedger {
         }
         let mut happened = 0;
         for write in &self.unknown {
-            let parts: Vec<_> = write
-                .keys
-                .iter()
-                .filter_map(|key| pairs.get(key.as_bytes()))
-                .collect();
+            let parts: Vec<_> = write.keys.iter().filter_map(|key| pairs.get(key.as_bytes())).collect();
             if parts.is_empty() {
                 continue;
             }
             happened += 1;
-            assert_eq!(
-                parts.len(),
-                write.keys.len(),
-                "{when}: only a part of {:?}",
-                write.keys
-            );
+            assert_eq!(parts.len(), write.keys.len(), "{when}: only a part of {:?}", write.keys);
             for part in parts {
                 assert_eq!(part.value, write.value, "{when}: value of {:?}", part.key);
                 explained.insert(&part.key);
@@ -198,9 +178,7 @@ async fn write_until_failure(
         let keys = 1 + rng.below(3) * rng.below(2);
         let part = format!("{number}.");
         let mut write = Write {
-            keys: (0..keys)
-                .map(|key| format!("{writer}/{number:05}/{key}"))
-                .collect(),
+            keys: (0..keys).map(|key| format!("{writer}/{number:05}/{key}")).collect(),
             value: part.repeat(1 + rng.below(value_bytes_max) as usize / part.len()),
             revision: None,
         };
@@ -222,14 +200,7 @@ async fn put(client: &Client, write: &Write) -> Option<i64> {
         ..Default::default()
     };
     let header = if let [key] = &write.keys[..] {
-        client
-            .kv
-            .clone()
-            .put(put(key))
-            .await
-            .ok()?
-            .into_inner()
-            .header
+        client.kv.clone().put(put(key)).await.ok()?.into_inner().header
     } else {
         let puts = write.keys.iter().map(put);
         let success = puts.map(|put| RequestOp {

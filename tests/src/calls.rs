@@ -11,28 +11,18 @@ use tonic::{Request, Status};
 
 use crate::client::Client;
 
-static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    DescriptorPool::decode(proto::DESCRIPTORS).expect("the descriptors were built with this code")
-});
+static POOL: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("the descriptors were built with this code"));
 
 /// Calls `service/method` with an encoded message and returns the response as JSON.
 ///
 /// # Panics
 /// If there is no such method.
-pub async fn call(
-    client: &Client,
-    path: &str,
-    message: Bytes,
-    token: &str,
-) -> Result<Value, Status> {
+pub async fn call(client: &Client, path: &str, message: Bytes, token: &str) -> Result<Value, Status> {
     let mut grpc = Grpc::new(client.channel.clone());
-    grpc.ready()
-        .await
-        .map_err(|error| Status::unknown(error.to_string()))?;
+    grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
     let full_path = format!("/{path}").parse().expect("a path");
-    let response = grpc
-        .unary(with_token(message, token), full_path, RawCodec)
-        .await?;
+    let response = grpc.unary(with_token(message, token), full_path, RawCodec).await?;
     Ok(to_json(response.into_inner(), &output_of(path)))
 }
 

@@ -12,11 +12,10 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::{
-    self as wire, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    CompactionRequest, CompactionResponse, DefragmentRequest, DeleteRangeResponse, HashKvRequest,
-    HashKvResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
-    MemberListRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest,
-    StatusResponse, TxnRequest, TxnResponse,
+    self as wire, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, CompactionRequest,
+    CompactionResponse, DefragmentRequest, DeleteRangeResponse, HashKvRequest, HashKvResponse, LeaseGrantRequest,
+    LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, MemberListRequest, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 use proto::v3electionpb::election_client::ElectionClient;
 use proto::v3lockpb::lock_client::LockClient;
@@ -67,9 +66,7 @@ impl Client {
     /// # Panics
     /// If `url` is invalid.
     pub fn with_identity(url: &str, timeout: Duration, identity: Identity) -> Client {
-        let tls = url
-            .starts_with("https://")
-            .then(|| pki::client_config(identity));
+        let tls = url.starts_with("https://").then(|| pki::client_config(identity));
         let endpoint = Endpoint::from_shared(url.to_owned()).expect("a URL");
         let channel = endpoint
             .timeout(timeout)
@@ -126,11 +123,7 @@ impl Client {
         Ok(self.kv.clone().range(request).await?.into_inner())
     }
 
-    pub async fn put(
-        &self,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-    ) -> Result<PutResponse, Status> {
+    pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<PutResponse, Status> {
         self.put_with_lease(key, value, 0).await
     }
 
@@ -200,14 +193,8 @@ impl Client {
 
     /// The hash for comparing members, at `revision` (0 is the newest).
     pub async fn hash_kv(&self, revision: i64) -> HashKvResponse {
-        let response = self
-            .maintenance
-            .clone()
-            .hash_kv(HashKvRequest { revision })
-            .await;
-        response
-            .expect("a hash at a readable revision")
-            .into_inner()
+        let response = self.maintenance.clone().hash_kv(HashKvRequest { revision }).await;
+        response.expect("a hash at a readable revision").into_inner()
     }
 
     /// Reads the value of a key, linearizably.

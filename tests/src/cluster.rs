@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
-    self as wire, AlarmRequest, HashKvRequest, MemberAddRequest, MemberPromoteRequest,
-    MemberRemoveRequest, MoveLeaderRequest, StatusRequest,
+    self as wire, AlarmRequest, HashKvRequest, MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest,
+    MoveLeaderRequest, StatusRequest,
 };
 use tonic::{Code, Status};
 
@@ -153,23 +153,12 @@ impl Cluster {
         self.started += 1;
         let is_new = |member: &wire::Member| member.peer_urls[0] == urls.advertise;
         let initial = listed.iter().map(|member| {
-            let of = if is_new(member) {
-                &new_name
-            } else {
-                &member.name
-            };
+            let of = if is_new(member) { &new_name } else { &member.name };
             format!("{of}={}", member.peer_urls[0])
         });
         let initial = initial.collect::<Vec<_>>().join(",");
-        let id = listed
-            .iter()
-            .find(|member| is_new(member))
-            .expect("the new member")
-            .id;
-        (
-            id,
-            member_flags(&new_name, urls, &initial, "existing", &self.flags),
-        )
+        let id = listed.iter().find(|member| is_new(member)).expect("the new member").id;
+        (id, member_flags(&new_name, urls, &initial, "existing", &self.flags))
     }
 
     /// Promotes a learner as soon as it has caught up. The request goes to the leader, because etcd cannot
@@ -179,13 +168,7 @@ impl Cluster {
             let mut leader = self.leader().await.client().cluster;
             match leader.member_promote(MemberPromoteRequest { id }).await {
                 // An earlier attempt succeeded, but its response was lost.
-                Err(status)
-                    if status
-                        .message()
-                        .ends_with("can only promote a learner member") =>
-                {
-                    Ok(())
-                }
+                Err(status) if status.message().ends_with("can only promote a learner member") => Ok(()),
                 promoted => promoted.map(drop),
             }
         })
@@ -255,10 +238,7 @@ impl Cluster {
                 hashes.push((revision, response.compact_revision, response.hash));
             }
             let first = hashes[0];
-            if hashes
-                .iter()
-                .all(|hash| hash.0 == first.0 && hash.1 == first.1)
-            {
+            if hashes.iter().all(|hash| hash.0 == first.0 && hash.1 == first.1) {
                 assert!(
                     hashes.iter().all(|hash| *hash == first),
                     "the members differ: (revision, compacted, hash) {hashes:?}"
@@ -341,13 +321,7 @@ impl ClusterOptions<'_> {
     }
 }
 
-fn member_flags(
-    name: &str,
-    urls: &PeerUrls,
-    initial: &str,
-    state: &str,
-    common: &[String],
-) -> Vec<String> {
+fn member_flags(name: &str, urls: &PeerUrls, initial: &str, state: &str, common: &[String]) -> Vec<String> {
     let own = [
         ("--name", name),
         ("--listen-peer-urls", &urls.listen),

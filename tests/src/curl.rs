@@ -44,13 +44,7 @@ impl CurlResponse {
 pub fn try_curl(arguments: &[&str]) -> Option<CurlResponse> {
     let headers = tempfile::NamedTempFile::new().expect("a temporary file");
     let output = Command::new("curl")
-        .args([
-            "--silent",
-            "--show-error",
-            "--max-time",
-            "30",
-            "--dump-header",
-        ])
+        .args(["--silent", "--show-error", "--max-time", "30", "--dump-header"])
         .arg(headers.path())
         .args(["--write-out", "%{stderr}status %{http_code}"])
         .args(arguments)

@@ -39,27 +39,15 @@ const PATHS: [(&str, &str); 48] = [
     ("etcdserverpb.Cluster/MemberRemove", "cluster/member/remove"),
     ("etcdserverpb.Cluster/MemberUpdate", "cluster/member/update"),
     ("etcdserverpb.Cluster/MemberList", "cluster/member/list"),
-    (
-        "etcdserverpb.Cluster/MemberPromote",
-        "cluster/member/promote",
-    ),
+    ("etcdserverpb.Cluster/MemberPromote", "cluster/member/promote"),
     ("etcdserverpb.Maintenance/Alarm", "maintenance/alarm"),
     ("etcdserverpb.Maintenance/Status", "maintenance/status"),
-    (
-        "etcdserverpb.Maintenance/Defragment",
-        "maintenance/defragment",
-    ),
+    ("etcdserverpb.Maintenance/Defragment", "maintenance/defragment"),
     ("etcdserverpb.Maintenance/Hash", "maintenance/hash"),
     ("etcdserverpb.Maintenance/HashKV", "maintenance/hashkv"),
     ("etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot"),
-    (
-        "etcdserverpb.Maintenance/MoveLeader",
-        "maintenance/transfer-leadership",
-    ),
-    (
-        "etcdserverpb.Maintenance/Downgrade",
-        "maintenance/downgrade",
-    ),
+    ("etcdserverpb.Maintenance/MoveLeader", "maintenance/transfer-leadership"),
+    ("etcdserverpb.Maintenance/Downgrade", "maintenance/downgrade"),
     ("etcdserverpb.Auth/AuthEnable", "auth/enable"),
     ("etcdserverpb.Auth/AuthDisable", "auth/disable"),
     ("etcdserverpb.Auth/AuthStatus", "auth/status"),
@@ -90,9 +78,7 @@ const PATHS: [(&str, &str); 48] = [
 pub fn all_methods() -> BTreeSet<String> {
     let of_service = |service: prost_reflect::ServiceDescriptor| {
         let methods: Vec<_> = service.methods().collect();
-        let name = move |method: MethodDescriptor| {
-            format!("{}/{}", method.parent_service().full_name(), method.name())
-        };
+        let name = move |method: MethodDescriptor| format!("{}/{}", method.parent_service().full_name(), method.name());
         methods.into_iter().map(name)
     };
     POOL.services().flat_map(of_service).collect()
@@ -174,11 +160,8 @@ impl DynamicClient {
         let address = endpoint.trim_start_matches("https://");
         let tls = (address != endpoint).then(|| pki::client_config(Identity::Root));
         let uri = address.parse().expect("host:port");
-        let connection = Connector::new(tls, std::time::Duration::MAX)
-            .call(uri)
-            .await;
-        let handshake =
-            h2::client::handshake(connection.expect("the server listens").into_inner()).await;
+        let connection = Connector::new(tls, std::time::Duration::MAX).call(uri).await;
+        let handshake = h2::client::handshake(connection.expect("the server listens").into_inner()).await;
         let (client, connection) = handshake.expect("the server speaks HTTP/2");
         tokio::spawn(connection);
         DynamicClient {
@@ -249,9 +232,7 @@ impl DynamicClient {
             CallProtocol::Grpc => {
                 let input = call.descriptor().input();
                 let request = DynamicMessage::deserialize(input, call.request);
-                let message = request
-                    .expect("a request that fits the method")
-                    .encode_to_vec();
+                let message = request.expect("a request that fits the method").encode_to_vec();
                 let mut headers = vec![("content-type", "application/grpc"), ("te", "trailers")];
                 headers.extend((!token.is_empty()).then_some(("token", token)));
                 let path = format!("/{}", call.method);
@@ -261,18 +242,12 @@ impl DynamicClient {
                 let path = call.path().expect("the gateway serves the method");
                 let mut headers = vec![("content-type", "application/json")];
                 headers.extend((!token.is_empty()).then_some(("authorization", token)));
-                self.send(&path, &headers, call.request.to_string().into())
-                    .await
+                self.send(&path, &headers, call.request.to_string().into()).await
             }
         }
     }
 
-    async fn send(
-        &self,
-        path: &str,
-        headers: &[(&str, &str)],
-        body: Bytes,
-    ) -> Response<RecvStream> {
+    async fn send(&self, path: &str, headers: &[(&str, &str)], body: Bytes) -> Response<RecvStream> {
         let response = self.try_send(path, headers, body).await;
         response.unwrap_or_else(|error| panic!("{path}: {error}"))
     }
@@ -395,9 +370,7 @@ pub async fn read_more(body: &mut RecvStream, into: &mut BytesMut) -> bool {
 /// If the message is too large.
 pub fn framed(flag: u8, message: &[u8]) -> Bytes {
     let length = u32::try_from(message.len()).expect("small");
-    [&[flag][..], &length.to_be_bytes(), message]
-        .concat()
-        .into()
+    [&[flag][..], &length.to_be_bytes(), message].concat().into()
 }
 
 fn first_message(received: &[u8]) -> Option<&[u8]> {
@@ -421,8 +394,6 @@ fn error_text(headers: &HeaderMap) -> String {
         let value = headers.get(name).and_then(|value| value.to_str().ok());
         value.unwrap_or("").to_owned()
     };
-    let message = text("grpc-message")
-        .replace("%20", " ")
-        .replace("%22", "\"");
+    let message = text("grpc-message").replace("%20", " ").replace("%22", "\"");
     format!("{}: {message}", text("grpc-status"))
 }

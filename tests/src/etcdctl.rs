@@ -33,9 +33,7 @@ fn with_endpoints(version: EtcdVersion, endpoints: &str) -> Command {
             command.env_remove(name);
         }
     }
-    command
-        .env("ETCDCTL_API", "3")
-        .args(["--endpoints", endpoints]);
+    command.env("ETCDCTL_API", "3").args(["--endpoints", endpoints]);
     command
 }
 
@@ -143,11 +141,7 @@ pub fn snapshot_status(database: &Path) -> SnapshotStatus {
         database.as_os_str(),
     ]);
     let json: Value = serde_json::from_str(&text).expect("etcdutl prints JSON");
-    let number = |name: &str| {
-        json[name]
-            .as_i64()
-            .unwrap_or_else(|| panic!("no {name} in {text}"))
-    };
+    let number = |name: &str| json[name].as_i64().unwrap_or_else(|| panic!("no {name} in {text}"));
     SnapshotStatus {
         hash: number("hash") as u64,
         revision: number("revision"),

@@ -179,10 +179,7 @@ pub(crate) fn unmount(mount_point: &Path) {
 pub(crate) fn kernel_supports(feature: &str, setup: Result<(), String>) -> bool {
     setup.err().is_none_or(|error| {
         let cause = error.lines().next().unwrap_or_default();
-        skip(
-            feature,
-            &format!("enable this in the kernel or container; {cause}"),
-        )
+        skip(feature, &format!("enable this in the kernel or container; {cause}"))
     })
 }
 
@@ -192,9 +189,6 @@ fn run(program: &str, arguments: &[&OsStr]) -> Result<(), String> {
     if output.status.success() {
         Ok(())
     } else {
-        Err(format!(
-            "{program}: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        ))
+        Err(format!("{program}: {}", String::from_utf8_lossy(&output.stderr).trim()))
     }
 }

@@ -81,20 +81,14 @@ impl Fixture {
 
     /// Starts a new cluster with one member for each product, and waits until all are ready.
     pub async fn cluster(self, products: &[Product], flags: &[&str]) -> Cluster {
-        self.cluster_in(products, flags, ClusterOptions::default())
-            .await
+        self.cluster_in(products, flags, ClusterOptions::default()).await
     }
 
     /// Like [`Fixture::cluster`], with options.
     ///
     /// # Panics
     /// If the fixture has another size.
-    pub async fn cluster_in(
-        self,
-        products: &[Product],
-        flags: &[&str],
-        options: ClusterOptions<'_>,
-    ) -> Cluster {
+    pub async fn cluster_in(self, products: &[Product], flags: &[&str], options: ClusterOptions<'_>) -> Cluster {
         assert_eq!(products.len(), self.size, "use `with_size`");
         Box::pin(Cluster::start(self.security, products, flags, options)).await
     }
@@ -112,13 +106,7 @@ impl Fixture {
     }
 
     /// Like [`Fixture::spawn`], with environment variables.
-    pub fn spawn_in(
-        self,
-        product: Product,
-        dir: MemberDir,
-        flags: &[&str],
-        environment: &[(&str, &str)],
-    ) -> Member {
+    pub fn spawn_in(self, product: Product, dir: MemberDir, flags: &[&str], environment: &[(&str, &str)]) -> Member {
         let mut member = self.prepare(product, dir, flags);
         member.add_environment(environment);
         member.launch();
@@ -133,10 +121,7 @@ impl Fixture {
     pub fn prepare(self, product: Product, dir: MemberDir, flags: &[&str]) -> Member {
         let is_new = !dir.database().exists();
         let has_peers = flags.iter().any(|it| it.starts_with("--initial-cluster"));
-        assert!(
-            self.size == 1 || !is_new || has_peers,
-            "use `single_member`"
-        );
+        assert!(self.size == 1 || !is_new || has_peers, "use `single_member`");
         let mut member = Member::new(product, dir, self.security, flags);
         if is_new {
             member.enable_auth_when_ready();
@@ -148,12 +133,7 @@ impl Fixture {
 /// Starts a member without any flags, for tests of the environment file that `provision` renders.
 pub fn spawn_from_environment(environment: &[(String, String)]) -> Member {
     let flags: [&str; 0] = [];
-    let mut member = Member::new(
-        Product::Holdfast,
-        MemberDir::new(),
-        Security::Plaintext,
-        &flags,
-    );
+    let mut member = Member::new(Product::Holdfast, MemberDir::new(), Security::Plaintext, &flags);
     member.has_default_flags = false;
     member.add_environment(environment);
     member.launch();

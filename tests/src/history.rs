@@ -166,9 +166,7 @@ impl CallResult {
             | CallResult::Done { revision } => Some(*revision),
             // The headers of these responses contain the member's local revision, which may be stale, so that revision
             // is not used.
-            CallResult::Compacted | CallResult::LeaseAlive { .. } | CallResult::LeaseNotFound => {
-                None
-            }
+            CallResult::Compacted | CallResult::LeaseAlive { .. } | CallResult::LeaseNotFound => None,
         }
     }
 }
@@ -258,10 +256,7 @@ impl<'h> History<'h> {
         };
         for (expected, &group) in (FIRST_REVISION + 1..).zip(&history.revisions) {
             if group[0].revision != expected {
-                return Err(format!(
-                    "revision {expected} is missing before {:?}",
-                    group[0]
-                ));
+                return Err(format!("revision {expected} is missing before {:?}", group[0]));
             }
         }
         for change in changes {
@@ -271,20 +266,13 @@ impl<'h> History<'h> {
     }
 
     fn add(&mut self, change: &'h Change) -> Result<(), String> {
-        let Change {
-            revision,
-            key,
-            pair,
-        } = change;
+        let Change { revision, key, pair } = change;
         let changes = self.keys.entry(key).or_default();
         let before = changes.last_key_value().and_then(|(_, pair)| *pair);
         let (created, version) = before.map_or((*revision, 1), |it| (it.created, it.version + 1));
         let fits = match pair {
             None => before.is_some(),
-            Some(pair) => {
-                (&pair.key, pair.created, pair.revision, pair.version)
-                    == (key, created, *revision, version)
-            }
+            Some(pair) => (&pair.key, pair.created, pair.revision, pair.version) == (key, created, *revision, version),
         };
         if !fits || changes.insert(*revision, pair.as_ref()).is_some() {
             return Err(format!("{change:?} cannot follow {before:?}"));
@@ -351,9 +339,7 @@ impl<'h> History<'h> {
             loop {
                 let (expected, seen) = (expected.next(), seen.next());
                 if expected != seen.map(|seen| &seen.change) {
-                    return Err(format!(
-                        "a watcher received {seen:?} instead of {expected:?}"
-                    ));
+                    return Err(format!("a watcher received {seen:?} instead of {expected:?}"));
                 }
                 let Some(WatchEvent {
                     change,
@@ -366,9 +352,7 @@ impl<'h> History<'h> {
                 let real = self.at(&change.key, change.revision - 1);
                 let may_miss = !wants_prev_kv || change.revision <= *compacted;
                 if before.as_ref() != real && !(before.is_none() && may_miss) {
-                    return Err(format!(
-                        "the previous pair of {change:?} was {real:?}, not {before:?}"
-                    ));
+                    return Err(format!("the previous pair of {change:?} was {real:?}, not {before:?}"));
                 }
             }
         }
@@ -384,9 +368,7 @@ pub fn check(calls: &[Call], changes: &[Change]) -> Result<(), String> {
     let history = History::from_changes(changes)?;
     let checker = Checker::new(calls, &history)?;
     for call in calls {
-        checker
-            .check(call)
-            .map_err(|error| format!("{error}: {call:?}"))?;
+        checker.check(call).map_err(|error| format!("{error}: {call:?}"))?;
     }
     checker.check_changes()?;
     checker.check_real_time()
@@ -435,15 +417,12 @@ impl<'h> Checker<'h> {
     }
 
     fn index_call(&mut self, call: &'h Call) -> Result<(), String> {
-        self.writers
-            .extend(call.action.values().map(|value| (value, call)));
+        self.writers.extend(call.action.values().map(|value| (value, call)));
         if call.has_changed()
             && let Some(revision) = call.response.as_ref().and_then(CallResult::revision)
             && let Some(other) = self.writes_by_revision.insert(revision, call)
         {
-            return Err(format!(
-                "two calls created revision {revision}: {call:?}, {other:?}"
-            ));
+            return Err(format!("two calls created revision {revision}: {call:?}, {other:?}"));
         }
         match call.action {
             Action::Revoke { lease } => {
@@ -489,13 +468,9 @@ impl<'h> Checker<'h> {
     fn matches_changes(&self, call: &'h Call, revision: i64) -> bool {
         let happened = self.history.changes(revision).iter().map(|change| {
             let pair = change.pair.as_ref();
-            (
-                &change.key[..],
-                pair.map(|pair| (&pair.value[..], pair.lease)),
-            )
+            (&change.key[..], pair.map(|pair| (&pair.value[..], pair.lease)))
         });
-        !self.history.changes(revision).is_empty()
-            && self.effect(call, revision).into_iter().eq(happened)
+        !self.history.changes(revision).is_empty() && self.effect(call, revision).into_iter().eq(happened)
     }
 
     fn holds(&self, condition: Option<&Condition>, revision: i64) -> bool {
@@ -532,21 +507,13 @@ impl<'h> Checker<'h> {
                     Ok(())
                 }
             }
-            (Action::Read { at, .. }, Some(CallResult::Compacted)) => {
-                match self.possibly_compacted(call.end) {
-                    revision if *at > 0 && *at < revision => Ok(()),
-                    revision => Err(format!("nothing above revision {revision} was compacted")),
-                }
+            (Action::Read { at, .. }, Some(CallResult::Compacted)) => match self.possibly_compacted(call.end) {
+                revision if *at > 0 && *at < revision => Ok(()),
+                revision => Err(format!("nothing above revision {revision} was compacted")),
+            },
+            (_, None | Some(CallResult::Done { .. } | CallResult::LeaseAlive { .. } | CallResult::LeaseNotFound)) => {
+                Ok(())
             }
-            (
-                _,
-                None
-                | Some(
-                    CallResult::Done { .. }
-                    | CallResult::LeaseAlive { .. }
-                    | CallResult::LeaseNotFound,
-                ),
-            ) => Ok(()),
             _ => Err("the response does not fit the request".to_owned()),
         }
     }
@@ -575,13 +542,7 @@ impl<'h> Checker<'h> {
         }
     }
 
-    fn check_read(
-        &self,
-        keys: &Keys,
-        at: i64,
-        revision: i64,
-        pairs: &[Pair],
-    ) -> Result<(), String> {
+    fn check_read(&self, keys: &Keys, at: i64, revision: i64, pairs: &[Pair]) -> Result<(), String> {
         if at > revision {
             return Err("a read returned a future revision".to_owned());
         }
@@ -605,13 +566,10 @@ impl<'h> Checker<'h> {
     }
 
     fn compactions(&self, which: impl Fn(&Call) -> bool) -> i64 {
-        let requested = self
-            .compactions
-            .iter()
-            .filter_map(|call| match call.action {
-                Action::Compact { revision } if which(call) => Some(revision),
-                _ => None,
-            });
+        let requested = self.compactions.iter().filter_map(|call| match call.action {
+            Action::Compact { revision } if which(call) => Some(revision),
+            _ => None,
+        });
         requested.max().unwrap_or(0)
     }
 
@@ -659,10 +617,7 @@ impl<'h> Checker<'h> {
         let Some(&author) = author else {
             return Ok(false);
         };
-        if matches!(
-            author.response,
-            Some(CallResult::Written { done: false, .. })
-        ) {
+        if matches!(author.response, Some(CallResult::Written { done: false, .. })) {
             return Err(format!("rejected but applied: {changes:?}, {author:?}"));
         }
         if self.matches_changes(author, revision) {
@@ -677,11 +632,7 @@ impl<'h> Checker<'h> {
         let before = changes[0].revision - 1;
         let lease = self.history.at(&changes[0].key, before)?.lease;
         let keys = self.history.keys.keys();
-        let mut attached = keys.filter(|key| {
-            self.history
-                .at(key, before)
-                .is_some_and(|it| it.lease == lease)
-        });
+        let mut attached = keys.filter(|key| self.history.at(key, before).is_some_and(|it| it.lease == lease));
         let mut gone: Vec<&str> = changes.iter().map(|change| &change.key[..]).collect();
         gone.sort_unstable();
         let all = gone
@@ -695,12 +646,10 @@ impl<'h> Checker<'h> {
         let Some(lease) = self.leases.get(&lease) else {
             return false;
         };
-        let index = self
-            .first_seen
-            .partition_point(|(proven, _)| *proven < revision);
-        self.first_seen.get(index).is_none_or(|(_, seen)| {
-            lease.until <= *seen || lease.revoked.is_some_and(|revoked| revoked <= *seen)
-        })
+        let index = self.first_seen.partition_point(|(proven, _)| *proven < revision);
+        self.first_seen
+            .get(index)
+            .is_none_or(|(_, seen)| lease.until <= *seen || lease.revoked.is_some_and(|revoked| revoked <= *seen))
     }
 
     /// Checks the deletions that no acknowledged call explains. Each must match a separate call whose response was
@@ -730,11 +679,7 @@ impl<'h> Checker<'h> {
     fn check_real_time(&self) -> Result<(), String> {
         let mut by_begin: Vec<&Call> = self.calls.iter().collect();
         by_begin.sort_by_key(|call| call.begin);
-        let mut by_end: Vec<&Call> = self
-            .calls
-            .iter()
-            .filter(|call| call.end.is_some())
-            .collect();
+        let mut by_end: Vec<&Call> = self.calls.iter().filter(|call| call.end.is_some()).collect();
         by_end.sort_by_key(|call| call.end);
         let mut ended = by_end.into_iter().peekable();
         let mut floor: Option<(i64, &Call)> = None;
@@ -745,8 +690,7 @@ impl<'h> Checker<'h> {
                     floor = Some((revision, earlier));
                 }
             }
-            let (Some((revision, made)), Some((floor, earlier))) = (self.revision(call), floor)
-            else {
+            let (Some((revision, made)), Some((floor, earlier))) = (self.revision(call), floor) else {
                 continue;
             };
             if revision < floor || made && revision == floor {
@@ -790,11 +734,7 @@ impl Action {
     /// An unconditional put.
     pub fn put(key: &str, value: &str) -> Action {
         let (key, value) = (key.to_owned(), value.to_owned());
-        let step = Step::Put {
-            key,
-            value,
-            lease: 0,
-        };
+        let step = Step::Put { key, value, lease: 0 };
         Action::Write {
             only_if: None,
             steps: vec![step],
@@ -929,11 +869,7 @@ mod tests {
         let lost = get(3, 4, 0, 2, vec![]);
         assert_rejected(&[put_a.clone(), lost], &changes[..1], "there was");
         let early = put(1, Some(2), "b", 3);
-        assert_rejected(
-            &[put(3, Some(4), "a", 2), early],
-            &changes,
-            "an earlier call had ended",
-        );
+        assert_rejected(&[put(3, Some(4), "a", 2), early], &changes, "an earlier call had ended");
         let old = get(5, 6, 2, 3, vec![b]);
         assert_rejected(&[put_a, put_b, old], &changes, "at revision 2 there was");
     }
@@ -954,10 +890,7 @@ mod tests {
                 done,
                 deleted: 0,
             };
-            [
-                put_a(),
-                call(3, Some(4), Action::Write { only_if, steps }, response),
-            ]
+            [put_a(), call(3, Some(4), Action::Write { only_if, steps }, response)]
         };
         fn put_a() -> Call {
             put(1, Some(2), "a", 2)
@@ -1011,10 +944,7 @@ mod tests {
 
     #[test]
     fn lease_ends_only_after_ttl_or_revocation() {
-        let grant = Action::Grant {
-            lease: 7,
-            seconds: 5,
-        };
+        let grant = Action::Grant { lease: 7, seconds: 5 };
         let alive = CallResult::LeaseAlive { seconds: 5 };
         let step = Step::Put {
             key: "k".to_owned(),
@@ -1040,12 +970,7 @@ mod tests {
         assert_eq!(check(&calls(5), &changes), Ok(()));
         assert_rejected(&calls(4), &changes, "no client deleted");
         let mut kept = calls(5);
-        kept.push(call(
-            2,
-            Some(3),
-            Action::KeepAlive { lease: 7 },
-            alive.clone(),
-        ));
+        kept.push(call(2, Some(3), Action::KeepAlive { lease: 7 }, alive.clone()));
         assert_rejected(&kept, &changes, "no client deleted");
         let mut revoked = calls(4);
         let done = CallResult::Done { revision: 3 };

@@ -41,13 +41,7 @@ pub fn post(endpoint: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -
     exchange("POST", endpoint, path, &headers, body)
 }
 
-fn exchange(
-    method: &str,
-    endpoint: &str,
-    path: &str,
-    headers: &[(&str, &str)],
-    body: &[u8],
-) -> HttpResponse {
+fn exchange(method: &str, endpoint: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> HttpResponse {
     let address = endpoint.trim_start_matches("https://");
     let stream = TcpStream::connect(address).expect("the server listens");
     stream
@@ -63,27 +57,19 @@ fn exchange(
         send(stream, &request)
     } else {
         let server = stream.peer_addr().expect("a connected socket").ip();
-        let tls = ClientConnection::new(pki::client_config(Identity::Root), server.into())
-            .expect("a valid configuration");
+        let tls =
+            ClientConnection::new(pki::client_config(Identity::Root), server.into()).expect("a valid configuration");
         send(StreamOwned::new(tls, stream), &request)
     };
     let text = String::from_utf8(bytes).expect("pages are UTF-8");
-    let (head, body) = text
-        .split_once("\r\n\r\n")
-        .expect("an HTTP response has headers");
+    let (head, body) = text.split_once("\r\n\r\n").expect("an HTTP response has headers");
     let (first, head) = head.split_once("\r\n").unwrap_or((head, ""));
     let status = first.split(' ').nth(1).and_then(|code| code.parse().ok());
-    let chunked = head
-        .to_ascii_lowercase()
-        .contains("transfer-encoding: chunked");
+    let chunked = head.to_ascii_lowercase().contains("transfer-encoding: chunked");
     HttpResponse {
         status: status.unwrap_or_else(|| panic!("no status in {first:?}")),
         head: head.to_owned(),
-        body: if chunked {
-            decode_chunked(body)
-        } else {
-            body.to_owned()
-        },
+        body: if chunked { decode_chunked(body) } else { body.to_owned() },
     }
 }
 

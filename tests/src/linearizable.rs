@@ -42,13 +42,7 @@ impl Effect {
             Effect::Swap(seen, value, succeeded) => {
                 let done = seen == now;
                 let fits = succeeded.is_none_or(|succeeded| succeeded == done);
-                fits.then(|| {
-                    if done {
-                        Some(value.clone())
-                    } else {
-                        now.clone()
-                    }
-                })
+                fits.then(|| if done { Some(value.clone()) } else { now.clone() })
             }
         }
     }
@@ -70,25 +64,20 @@ fn operation(call: &Call, key: &str, until: Duration) -> Option<Operation> {
     let end = call.end.filter(|end| *end < until);
     let response = call.response.as_ref().filter(|_| end.is_some());
     let effect = match (&call.action, response) {
-        (Action::Read { keys, at: 0 }, Some(CallResult::Pairs { pairs, .. }))
-            if keys.contains(key) =>
-        {
+        (Action::Read { keys, at: 0 }, Some(CallResult::Pairs { pairs, .. })) if keys.contains(key) => {
             let pair = pairs.iter().find(|pair| pair.key == key);
             Effect::Read(pair.map(|pair| pair.value.clone()))
         }
         (Action::Write { only_if, steps }, response) => {
             let written = steps.iter().find_map(|step| match step {
-                Step::Put {
-                    key: other, value, ..
-                } => (other == key).then(|| Some(value.clone())),
+                Step::Put { key: other, value, .. } => (other == key).then(|| Some(value.clone())),
                 Step::Delete(keys) => (*keys == Keys::one(key)).then_some(None),
             })?;
             match (only_if, written) {
                 (None, written) => Effect::Write(written),
                 (Some(condition), written) => {
                     let seen = condition.seen.as_ref().map(|(value, _)| value.clone());
-                    let succeeded = response
-                        .map(|response| matches!(response, CallResult::Written { done: true, .. }));
+                    let succeeded = response.map(|response| matches!(response, CallResult::Written { done: true, .. }));
                     Effect::Swap(seen, written?, succeeded)
                 }
             }
@@ -185,38 +174,19 @@ mod tests {
     }
 
     fn swap(begin: u64, end: u64, from: &str, to: &str, succeeded: Option<bool>) -> Operation {
-        operation(
-            begin,
-            end,
-            Effect::Swap(value(from), to.to_owned(), succeeded),
-        )
+        operation(begin, end, Effect::Swap(value(from), to.to_owned(), succeeded))
     }
 
     #[test]
     fn linearizable_histories_are_accepted() {
         let good: [&[Operation]; 7] = [
             &[],
-            &[
-                write(1, 2, "a"),
-                read(3, 4, "a"),
-                write(5, 6, ""),
-                read(7, 8, ""),
-            ],
+            &[write(1, 2, "a"), read(3, 4, "a"), write(5, 6, ""), read(7, 8, "")],
             // Concurrent writes may take effect in any order, but all readers must see the same one.
-            &[
-                write(1, 9, "a"),
-                write(1, 9, "b"),
-                read(2, 3, "b"),
-                read(4, 5, "a"),
-            ],
+            &[write(1, 9, "a"), write(1, 9, "b"), read(2, 3, "b"), read(4, 5, "a")],
             &[write(1, 4, "a"), read(2, 3, ""), read(2, 3, "a")],
             // The outcome is unknown: the write may take effect late, or never.
-            &[
-                write(1, 2, "a"),
-                write(2, 0, "b"),
-                read(3, 4, "a"),
-                read(5, 6, "b"),
-            ],
+            &[write(1, 2, "a"), write(2, 0, "b"), read(3, 4, "a"), read(5, 6, "b")],
             &[write(1, 2, "a"), write(2, 0, "b"), read(3, 4, "a")],
             &[
                 swap(1, 2, "", "a", Some(true)),
@@ -233,28 +203,15 @@ mod tests {
     #[test]
     fn non_linearizable_histories_are_rejected() {
         let bad: [(&str, &[Operation]); 7] = [
-            (
-                "stale read",
-                &[write(1, 2, "a"), write(3, 4, "b"), read(5, 6, "a")],
-            ),
+            ("stale read", &[write(1, 2, "a"), write(3, 4, "b"), read(5, 6, "a")]),
             ("lost write", &[write(1, 2, "a"), read(3, 4, "")]),
             (
                 "applied twice",
-                &[
-                    write(1, 2, "a"),
-                    write(3, 4, "b"),
-                    read(5, 6, "b"),
-                    read(7, 8, "a"),
-                ],
+                &[write(1, 2, "a"), write(3, 4, "b"), read(5, 6, "b"), read(7, 8, "a")],
             ),
             (
                 "applied twice, without a response",
-                &[
-                    write(1, 0, "a"),
-                    read(2, 3, "a"),
-                    write(4, 5, "b"),
-                    read(6, 7, "a"),
-                ],
+                &[write(1, 0, "a"), read(2, 3, "a"), write(4, 5, "b"), read(6, 7, "a")],
             ),
             (
                 "back and forth",
@@ -268,10 +225,7 @@ mod tests {
             ),
             (
                 "both swapped",
-                &[
-                    swap(1, 9, "", "a", Some(true)),
-                    swap(1, 9, "", "b", Some(true)),
-                ],
+                &[swap(1, 9, "", "a", Some(true)), swap(1, 9, "", "b", Some(true))],
             ),
             ("from the future", &[read(1, 2, "a"), write(3, 4, "a")]),
         ];

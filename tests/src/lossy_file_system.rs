@@ -12,10 +12,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem,
-    FopenFlags, Generation, INodeNo, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite,
-    Request, TimeOrNow, WriteFlags,
+    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use prerequisites::{Need, has};
 use tempfile::TempDir;
@@ -182,10 +181,7 @@ impl FuseHandler {
     fn rename(&self, parent: INodeNo, name: &OsStr, new_name: &OsStr) -> Result<(), Errno> {
         self.check_power()?;
         let number = self.find(parent, name)?;
-        let change = vec![
-            (name.to_owned(), None),
-            (new_name.to_owned(), Some(number.0)),
-        ];
+        let change = vec![(name.to_owned(), None), (new_name.to_owned(), Some(number.0))];
         self.dir(parent, |dir| dir.change(change))
     }
 
@@ -279,30 +275,13 @@ impl Filesystem for FuseHandler {
         answer!(reply, attributes, it => reply.attr(&CACHE_TTL, &it));
     }
 
-    fn create(
-        &self,
-        _: &Request,
-        parent: INodeNo,
-        name: &OsStr,
-        mode: u32,
-        _: u32,
-        _: i32,
-        reply: ReplyCreate,
-    ) {
+    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: i32, reply: ReplyCreate) {
         let made = self.add(parent, name, mode, Kind::File(File::default()));
         answer!(reply, made, it =>
             reply.created(&CACHE_TTL, &it, Generation(0), FileHandle(0), FopenFlags::empty()));
     }
 
-    fn mkdir(
-        &self,
-        _: &Request,
-        parent: INodeNo,
-        name: &OsStr,
-        mode: u32,
-        _: u32,
-        reply: ReplyEntry,
-    ) {
+    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, reply: ReplyEntry) {
         let made = self.add(parent, name, mode, Kind::Dir(Dir::default()));
         answer!(reply, made, it => reply.entry(&CACHE_TTL, &it, Generation(0)));
     }
@@ -399,14 +378,7 @@ impl Filesystem for FuseHandler {
         answer!(reply, grown, () => reply.ok());
     }
 
-    fn readdir(
-        &self,
-        _: &Request,
-        number: INodeNo,
-        _: FileHandle,
-        offset: u64,
-        mut reply: ReplyDirectory,
-    ) {
+    fn readdir(&self, _: &Request, number: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
         // Listing by inode number skips no entry if others are removed in between.
         let listed = self.list(number, offset);
         answer!(reply, listed, entries => {

@@ -75,12 +75,10 @@ impl Page {
             self.anchors.push(anchor(heading.trim_start_matches('#')));
         }
         let spans = line.split('`').skip(1).step_by(2);
-        self.spans
-            .extend(spans.map(|span| (number, span.to_owned())));
+        self.spans.extend(spans.map(|span| (number, span.to_owned())));
         let links = line.split("](").skip(1);
         let links = links.filter_map(|rest| rest.split_once(')'));
-        self.links
-            .extend(links.map(|(link, _)| (number, link.to_owned())));
+        self.links.extend(links.map(|(link, _)| (number, link.to_owned())));
     }
 }
 
@@ -177,8 +175,7 @@ mod tests {
 
     #[test]
     fn markdown_page_is_parsed_into_anchors_code_spans_links_and_commands() {
-        let text =
-            "# A b-c: `d`\nSee [e](f.md#g) and `h i`.\n```sh\nx \\\n  --y  # z\nw '# v'\n```\n";
+        let text = "# A b-c: `d`\nSee [e](f.md#g) and `h i`.\n```sh\nx \\\n  --y  # z\nw '# v'\n```\n";
         let page = Page::parse(Path::new("p.md"), text);
         assert_eq!(page.anchors, ["a-b-c-d"]);
         assert_eq!(page.spans, [(1, "d".to_owned()), (2, "h i".to_owned())]);

@@ -115,12 +115,7 @@ pub struct NetworkHost {
 }
 
 impl Member {
-    pub(crate) fn new(
-        product: Product,
-        dir: MemberDir,
-        security: Security,
-        flags: &[impl ToString],
-    ) -> Member {
+    pub(crate) fn new(product: Product, dir: MemberDir, security: Security, flags: &[impl ToString]) -> Member {
         Member {
             product,
             child: None,
@@ -174,10 +169,7 @@ impl Member {
         };
         for (name, _) in std::env::vars_os() {
             let read = ["ETCD_", "NOTIFY_SOCKET", "JOURNAL_STREAM", "LISTEN_"];
-            if read
-                .iter()
-                .any(|prefix| name.to_string_lossy().starts_with(prefix))
-            {
+            if read.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
                 command.env_remove(name);
             }
         }
@@ -188,9 +180,7 @@ impl Member {
             Product::Etcd(version) => version.translate_flag(flag),
             Product::Holdfast => flag.clone(),
         });
-        command
-            .args(flags)
-            .envs(self.environment.iter().map(|(n, v)| (n, v)));
+        command.args(flags).envs(self.environment.iter().map(|(n, v)| (n, v)));
         command
     }
 
@@ -223,10 +213,7 @@ impl Member {
     /// If the member exits or is not ready in time.
     pub async fn wait_until_ready(&mut self) {
         if let Some(status) = self.wait_until_ready_or_exit().await {
-            panic!(
-                "{:?} exited with {status} before it was ready",
-                self.product
-            );
+            panic!("{:?} exited with {status} before it was ready", self.product);
         }
     }
 
@@ -241,9 +228,7 @@ impl Member {
             if let Some(status) = self.exited() {
                 return Some(status);
             }
-            if client.is_serving().await
-                && (!self.is_auth_pending || Box::pin(client.enable_auth()).await.is_ok())
-            {
+            if client.is_serving().await && (!self.is_auth_pending || Box::pin(client.enable_auth()).await.is_ok()) {
                 self.is_auth_pending = false;
                 return None;
             }
@@ -267,8 +252,7 @@ impl Member {
 
     /// Like [`Member::endpoint`], for the peer port of a [`crate::cluster::Cluster`]'s member.
     pub fn peer_endpoint(&self) -> String {
-        self.endpoint()
-            .replace(&self.address(), &self.dir().peer_endpoint())
+        self.endpoint().replace(&self.address(), &self.dir().peer_endpoint())
     }
 
     /// `host:port` for clients.
@@ -331,9 +315,7 @@ impl Member {
 
     /// The member's data directory.
     pub fn dir(&self) -> &MemberDir {
-        self.dir
-            .as_ref()
-            .expect("a member has its directory until it is taken")
+        self.dir.as_ref().expect("a member has its directory until it is taken")
     }
 
     /// The content of the member's log.
@@ -380,17 +362,12 @@ impl Member {
         let stat = stat.expect("a running process has statistics");
         // The process name in parentheses may contain spaces; user and system time are the 12th and 13th fields after
         // it.
-        let fields: Vec<&str> = stat[stat.rfind(')').expect("name") + 2..]
-            .split(' ')
-            .collect();
+        let fields: Vec<&str> = stat[stat.rfind(')').expect("name") + 2..].split(' ').collect();
         let ticks: u64 = fields[11..13]
             .iter()
             .filter_map(|field| field.parse::<u64>().ok())
             .sum();
-        let per_second = sysconf(SysconfVar::CLK_TCK)
-            .ok()
-            .flatten()
-            .expect("clock ticks") as u64;
+        let per_second = sysconf(SysconfVar::CLK_TCK).ok().flatten().expect("clock ticks") as u64;
         Duration::from_nanos(ticks * (1_000_000_000 / per_second))
     }
 
@@ -478,11 +455,7 @@ impl Member {
                 return status;
             }
             let late = now() >= deadline;
-            assert!(
-                !late,
-                "{:?} did not exit within {seconds_max} s",
-                self.product
-            );
+            assert!(!late, "{:?} did not exit within {seconds_max} s", self.product);
             std::thread::sleep(POLL_INTERVAL);
         }
     }
@@ -572,11 +545,7 @@ impl Drop for Member {
             let log = String::from_utf8_lossy(&log);
             let lines: Vec<&str> = log.lines().collect();
             let shown = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
-            eprintln!(
-                "--- end of the log of {:?}\n{}\n---",
-                self.product,
-                shown.join("\n")
-            );
+            eprintln!("--- end of the log of {:?}\n{}\n---", self.product, shown.join("\n"));
         }
     }
 }

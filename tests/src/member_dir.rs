@@ -112,9 +112,7 @@ impl Default for MemberDir {
 
 fn copy_tree(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory can be made");
-    let permissions = fs::metadata(from)
-        .expect("the directory is there")
-        .permissions();
+    let permissions = fs::metadata(from).expect("the directory is there").permissions();
     fs::set_permissions(to, permissions).expect("a mode can be set");
     for entry in fs::read_dir(from).expect("a directory can be read") {
         let entry = entry.expect("a directory can be read");

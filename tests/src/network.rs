@@ -57,8 +57,7 @@ impl Network {
         let address = format!("{}/24", address(host));
         ip(&["netns", "add", &name])?;
         ip(&[
-            "-n", &switch, "link", "add", &port, "type", "veth", "peer", "name", "e0", "netns",
-            &name,
+            "-n", &switch, "link", "add", &port, "type", "veth", "peer", "name", "e0", "netns", &name,
         ])?;
         ip(&["-n", &switch, "link", "set", &port, "master", "sw"])?;
         ip(&["-n", &switch, "link", "set", &port, "up"])?;
@@ -124,15 +123,7 @@ impl Network {
         for from in 0..self.hosts {
             for to in (0..self.hosts).filter(|to| *to != from) {
                 // This fails for links that were not cut, and for neighbours that the kernel has resolved by itself.
-                let _ = ip(&[
-                    "-n",
-                    &self.namespace(from),
-                    "neigh",
-                    "del",
-                    &address(to),
-                    "dev",
-                    "e0",
-                ]);
+                let _ = ip(&["-n", &self.namespace(from), "neigh", "del", &address(to), "dev", "e0"]);
             }
         }
     }
@@ -144,10 +135,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        for name in (0..self.hosts)
-            .map(|host| self.namespace(host))
-            .chain([self.switch()])
-        {
+        for name in (0..self.hosts).map(|host| self.namespace(host)).chain([self.switch()]) {
             // The namespace may never have been created, so the error is ignored.
             let _ = ip(&["netns", "del", &name]);
         }

@@ -100,11 +100,7 @@ fn put_bytes(number: u64, payload: &[u8], out: &mut Vec<u8>, rng: &mut Rng) {
 /// A varint, sometimes padded to as much as ten bytes.
 fn put_varint(value: u64, out: &mut Vec<u8>, rng: &mut Rng) {
     let needed = prost::encoding::encoded_len_varint(value) as u64;
-    let padding = if rng.one_in(5) {
-        rng.below(11 - needed)
-    } else {
-        0
-    };
+    let padding = if rng.one_in(5) { rng.below(11 - needed) } else { 0 };
     let last = needed + padding - 1;
     for position in 0..=last {
         let more = if position < last { 0x80 } else { 0 };

@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, LazyLock};
 
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair,
-};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -36,8 +34,8 @@ pub fn directory() -> &'static Path {
         let executable = std::env::current_exe().expect("this program has a path");
         let directory = executable.with_file_name(format!("test-pki-{version:x}"));
         if !directory.exists() {
-            let temporary = tempfile::tempdir_in(executable.with_file_name(""))
-                .expect("the build directory is writable");
+            let temporary =
+                tempfile::tempdir_in(executable.with_file_name("")).expect("the build directory is writable");
             generate(temporary.path());
             let renamed = fs::rename(&temporary, &directory);
             // The rename fails if a parallel test was first.
@@ -77,9 +75,7 @@ fn generate(directory: &Path) {
         ("anonymous", None),
     ] {
         let key = new_key();
-        let certificate = params(common_name)
-            .signed_by(&key, &authority)
-            .expect("a certificate");
+        let certificate = params(common_name).signed_by(&key, &authority).expect("a certificate");
         write(&format!("{file}.crt"), certificate.pem());
         write(&format!("{file}.key"), key.serialize_pem());
     }

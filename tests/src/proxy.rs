@@ -67,9 +67,7 @@ impl Proxy {
         let pairs = hosts
             .iter()
             .flat_map(|from| hosts.iter().map(move |to| (from.clone(), to.clone())));
-        let links = pairs
-            .map(|direction| (direction, watch::Sender::default()))
-            .collect();
+        let links = pairs.map(|direction| (direction, watch::Sender::default())).collect();
         Proxy {
             address: network.switch_address(),
             shared: Arc::new(Shared {
@@ -89,11 +87,7 @@ impl Proxy {
         let here = listener.local_addr().expect("a bound socket's address");
         listener.set_nonblocking(true).expect("a plain option");
         let listener = TcpListener::from_std(listener).expect("within a runtime");
-        tokio::spawn(
-            self.shared
-                .clone()
-                .accept(listener, to.to_owned(), endpoint.to_owned()),
-        );
+        tokio::spawn(self.shared.clone().accept(listener, to.to_owned(), endpoint.to_owned()));
         here.to_string()
     }
 
@@ -149,22 +143,14 @@ impl Shared {
         // `accept` fails while there is no free file descriptor, and may succeed later.
         loop {
             if let Ok((stream, from)) = listener.accept().await {
-                let forwarded = self
-                    .clone()
-                    .forward(stream, from, to.clone(), endpoint.clone());
+                let forwarded = self.clone().forward(stream, from, to.clone(), endpoint.clone());
                 tokio::spawn(forwarded);
             }
         }
     }
 
     /// Forwards one connection until it ends.
-    async fn forward(
-        self: Arc<Self>,
-        near: TcpStream,
-        from: SocketAddr,
-        to: String,
-        endpoint: String,
-    ) {
+    async fn forward(self: Arc<Self>, near: TcpStream, from: SocketAddr, to: String, endpoint: String) {
         let from = from.ip().to_string();
         let number = self.connections.fetch_add(1, Ordering::Relaxed);
         let direction = |from: &String, to: &String, side: u64| Direction {
@@ -183,10 +169,7 @@ impl Shared {
         let _ = (near.set_nodelay(true), far.set_nodelay(true));
         let (near_read, near_write) = near.split();
         let (far_read, far_write) = far.split();
-        let forwarded = tokio::try_join!(
-            pump(near_read, far_write, there),
-            pump(far_read, near_write, back)
-        );
+        let forwarded = tokio::try_join!(pump(near_read, far_write, there), pump(far_read, near_write, back));
         if forwarded.is_err() {
             // Resets both sides at once; data in flight is lost.
             let _ = (near.set_zero_linger(), far.set_zero_linger());
@@ -232,11 +215,7 @@ async fn until_open(quality: &mut watch::Receiver<LinkQuality>) {
 }
 
 /// Forwards bytes until the end of the stream or an error, which also ends the other direction.
-async fn pump(
-    mut from: ReadHalf<'_>,
-    mut to: WriteHalf<'_>,
-    mut direction: Direction,
-) -> io::Result<()> {
+async fn pump(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut direction: Direction) -> io::Result<()> {
     let mut quality = direction.quality.clone();
     let (sender, mut in_flight) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
     let receive = async move {
@@ -244,9 +223,7 @@ async fn pump(
             let mut chunk = vec![0; CHUNK_BYTES];
             let read = from.read(&mut chunk).await?;
             chunk.truncate(read);
-            let due = direction
-                .delivery_time(read)
-                .ok_or(io::ErrorKind::ConnectionReset)?;
+            let due = direction.delivery_time(read).ok_or(io::ErrorKind::ConnectionReset)?;
             if read == 0 || sender.send((due, chunk)).await.is_err() {
                 return Ok(());
             }

@@ -99,19 +99,9 @@ impl RawGrpc {
     }
 
     /// Like [`RawGrpc::call`], with metadata.
-    pub fn call_with(
-        &mut self,
-        method: &str,
-        metadata: &[(&str, &str)],
-        message: &impl Message,
-    ) -> u32 {
+    pub fn call_with(&mut self, method: &str, metadata: &[(&str, &str)], message: &impl Message) -> u32 {
         let stream = self.open(method, metadata);
-        self.put_frame(
-            DATA,
-            END_STREAM,
-            stream,
-            &framed(0, &message.encode_to_vec()),
-        );
+        self.put_frame(DATA, END_STREAM, stream, &framed(0, &message.encode_to_vec()));
         stream
     }
 

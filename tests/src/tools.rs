@@ -22,8 +22,7 @@ pub enum EtcdVersion {
 
 impl EtcdVersion {
     /// The releases that can permanently share a cluster with Holdfast.
-    pub const MIXED_CLUSTER_VERSIONS: [EtcdVersion; 3] =
-        [EtcdVersion::V3_5, EtcdVersion::V3_6, EtcdVersion::V3_7];
+    pub const MIXED_CLUSTER_VERSIONS: [EtcdVersion; 3] = [EtcdVersion::V3_5, EtcdVersion::V3_6, EtcdVersion::V3_7];
 
     /// All releases.
     const ALL: [EtcdVersion; 5] = [
@@ -96,11 +95,7 @@ impl Prerequisite for EtcdVersion {
 pub fn etcd_program(version: EtcdVersion, name: &str) -> PathBuf {
     let program = etcd_dir(version.name()).join(name);
     let fetch = format!("run `tests/tools/install-etcd {}` first", version.name());
-    assert!(
-        program.is_file(),
-        "{} is missing: {fetch}",
-        program.display()
-    );
+    assert!(program.is_file(), "{} is missing: {fetch}", program.display());
     program
 }
 
@@ -170,6 +165,5 @@ pub fn checkout() -> PathBuf {
     let here = env::current_dir().expect("there is a current directory");
     let is_top = |dir: &&Path| dir.join("tests/tools/install-etcd").is_file();
     let top = here.ancestors().find(is_top);
-    top.expect("tests run inside the project's checkout")
-        .to_path_buf()
+    top.expect("tests run inside the project's checkout").to_path_buf()
 }

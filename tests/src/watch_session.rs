@@ -4,9 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{
-    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
-};
+use proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
@@ -40,25 +38,15 @@ impl WatchSession {
     ///
     /// # Panics
     /// If the server rejects the stream.
-    pub async fn open_with(
-        client: &Client,
-        token: &str,
-        first: WatchCreateRequest,
-    ) -> WatchSession {
-        WatchSession::try_open(client, token, first)
-            .await
-            .expect("a stream")
+    pub async fn open_with(client: &Client, token: &str, first: WatchCreateRequest) -> WatchSession {
+        WatchSession::try_open(client, token, first).await.expect("a stream")
     }
 
     /// Like [`WatchSession::open_with`], for a server that may be down.
     ///
     /// # Errors
     /// The server's or connection's error.
-    pub async fn try_open(
-        client: &Client,
-        token: &str,
-        first: WatchCreateRequest,
-    ) -> Result<WatchSession, Status> {
+    pub async fn try_open(client: &Client, token: &str, first: WatchCreateRequest) -> Result<WatchSession, Status> {
         let (requests, receiver) = mpsc::unbounded_channel();
         let first = RequestUnion::CreateRequest(first);
         let first = WatchRequest {
@@ -88,9 +76,7 @@ impl WatchSession {
     /// If called after [`WatchSession::half_close`].
     pub fn send(&self, request: Option<RequestUnion>) {
         let requests = self.requests.as_ref().expect("not closed");
-        let request = WatchRequest {
-            request_union: request,
-        };
+        let request = WatchRequest { request_union: request };
         requests.send(request).expect("the stream is open");
     }
 
@@ -101,9 +87,7 @@ impl WatchSession {
 
     /// Cancels a watcher.
     pub fn cancel(&self, watch_id: i64) {
-        self.send(Some(RequestUnion::CancelRequest(WatchCancelRequest {
-            watch_id,
-        })));
+        self.send(Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })));
     }
 
     /// Requests the progress of all watchers.
@@ -166,9 +150,7 @@ impl WatchSession {
         if let Some(buffered) = self.buffered.pop_front() {
             return Some(buffered);
         }
-        let response = tokio::time::timeout(time, self.responses.message())
-            .await
-            .ok()?;
+        let response = tokio::time::timeout(time, self.responses.message()).await.ok()?;
         Some(response.expect("no error").expect("the stream is open"))
     }
 

@@ -9,9 +9,7 @@ use serde::{Deserialize, Serialize};
 use toml::Value;
 
 use crate::member::{PeerMember, TlsFiles};
-use crate::spec::{
-    API_SERVER_CLIENT, HttpUrl, LOG_OUTPUTS, LeafRole, is_unreserved_flag, log_files,
-};
+use crate::spec::{API_SERVER_CLIENT, HttpUrl, LOG_OUTPUTS, LeafRole, is_unreserved_flag, log_files};
 
 #[cfg(test)]
 mod tests;
@@ -114,8 +112,7 @@ impl Settings {
     /// # Errors
     /// When other programs cannot use this etcd's certificates.
     pub(crate) fn tls(&self) -> Result<Option<TlsFiles>, String> {
-        let uses_auto_tls =
-            |prefix: &str| self.is_on(&format!("{prefix}auto-tls")) && self.pair(prefix).is_none();
+        let uses_auto_tls = |prefix: &str| self.is_on(&format!("{prefix}auto-tls")) && self.pair(prefix).is_none();
         if uses_auto_tls("") || uses_auto_tls("peer-") {
             return Err("it generates its own certificates (auto-tls), which no other program can use; configure certificate files first".to_owned());
         }
@@ -221,8 +218,7 @@ impl Settings {
         self.add_limits(&mut table)?;
         self.add_log(&mut table);
         self.add_flags(&mut table);
-        let mut config =
-            "# Created by provision adopt from the settings of the running etcd.\n".to_owned();
+        let mut config = "# Created by provision adopt from the settings of the running etcd.\n".to_owned();
         config.push_str("schema = 1\n");
         config.push_str(&table.text);
         Ok(config)
@@ -291,9 +287,11 @@ impl Settings {
 
     /// Passes settings that have no key in provision.toml to the server unchanged.
     fn add_flags(&self, table: &mut TomlBuilder) {
-        let flags = self.effective.settings.iter().filter(|(name, _)| {
-            is_unreserved_flag(name) && !AUTO_TLS_FLAGS.contains(&name.as_str())
-        });
+        let flags = self
+            .effective
+            .settings
+            .iter()
+            .filter(|(name, _)| is_unreserved_flag(name) && !AUTO_TLS_FLAGS.contains(&name.as_str()));
         let flags: Vec<String> = flags
             .filter(|(name, _)| !name.starts_with(DISCOVERY_PREFIX))
             .filter(|(name, _)| *name != LOG_OUTPUTS || self.log_files().is_empty())
@@ -342,10 +340,7 @@ impl Settings {
         if let Some(count) = number("snapshot-count")? {
             table.add("storage", "snapshot_count", count);
         }
-        for (key, name) in [
-            ("heartbeat", "heartbeat-interval"),
-            ("election", "election-timeout"),
-        ] {
+        for (key, name) in [("heartbeat", "heartbeat-interval"), ("election", "election-timeout")] {
             if let Some(time) = number(name)? {
                 table.add("timing", key, text(&format!("{time}ms")));
             }
@@ -368,11 +363,7 @@ fn add_members(members: &[PeerMember], table: &mut TomlBuilder) {
     table.add("cluster", "mode", text("static"));
     let lines = members.iter().map(|member| {
         let peer = member.peer_urls.first().map_or("", String::as_str);
-        format!(
-            "    {{ name = {}, peer = {} }},\n",
-            text(&member.name),
-            text(peer)
-        )
+        format!("    {{ name = {}, peer = {} }},\n", text(&member.name), text(peer))
     });
     let lines: String = lines.collect();
     table.add("cluster", "members", format!("[\n{lines}]"));

@@ -22,10 +22,7 @@ fn process(case: &Path) -> EtcdProcess {
     };
     EtcdProcess {
         arguments: lines(case, "arguments"),
-        environment: lines(case, "environment")
-            .into_iter()
-            .map(variable)
-            .collect(),
+        environment: lines(case, "environment").into_iter().map(variable).collect(),
         folder: "/".into(),
     }
 }
@@ -160,17 +157,9 @@ fn client_certificate_requirements_are_preserved() {
     let authorities = "--trusted-ca-file=/pki/ca.crt";
     assert_eq!(client_auth(&[authorities], &[]), (true, false));
     for off in ["--client-cert-auth=false", "--client-cert-auth=F"] {
-        assert_eq!(
-            client_auth(&[authorities, off], &[]),
-            (true, false),
-            "{off}"
-        );
+        assert_eq!(client_auth(&[authorities, off], &[]), (true, false), "{off}");
     }
-    for on in [
-        "--client-cert-auth",
-        "--client-cert-auth=T",
-        "-client-cert-auth=1",
-    ] {
+    for on in ["--client-cert-auth", "--client-cert-auth=T", "-client-cert-auth=1"] {
         assert_eq!(client_auth(&[authorities, on], &[]), (true, true), "{on}");
     }
     // Jinja templates write booleans with a capital letter.
@@ -213,11 +202,7 @@ fn etcd_config_file_overrides_flags_and_environment() {
 
 #[test]
 fn data_dir_path_is_normalized() {
-    for (written, path) in [
-        ("/srv/a/", "/srv/a"),
-        ("srv//a", "/srv/a"),
-        ("./srv/b/../a", "/srv/a"),
-    ] {
+    for (written, path) in [("/srv/a/", "/srv/a"), ("srv//a", "/srv/a"), ("./srv/b/../a", "/srv/a")] {
         let spec = spec_of(&["--data-dir", written], &[]);
         assert_eq!(spec.data_dir.as_str(), path, "{written}");
     }
@@ -233,11 +218,7 @@ fn log_file_is_not_carried_over() {
 #[test]
 fn unmapped_settings_become_server_flags() {
     let spec = spec_of(
-        &[
-            "--client-crl-file=/srv/crl.pem",
-            "--log-level=warn",
-            "--logger=zap",
-        ],
+        &["--client-crl-file=/srv/crl.pem", "--log-level=warn", "--logger=zap"],
         &[("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "5s")],
     );
     let flags: Vec<(&str, &str)> = spec

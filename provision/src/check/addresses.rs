@@ -25,13 +25,10 @@ pub(crate) enum NameOwner {
 /// Resolves the host names that members connect to: the peers' names, and the names that this host advertises.
 pub(crate) fn resolve_names(spec: &Spec, peers: &[HttpUrl]) -> Vec<ResolvedName> {
     let advertised = [&spec.listen.advertise_client, &spec.listen.advertise_peer];
-    let own = advertised
-        .into_iter()
-        .flatten()
-        .filter_map(|url| match url {
-            AdvertisedUrl::HostName { .. } => host_name(),
-            AdvertisedUrl::Fixed(url) => url.host_name().map(str::to_owned),
-        });
+    let own = advertised.into_iter().flatten().filter_map(|url| match url {
+        AdvertisedUrl::HostName { .. } => host_name(),
+        AdvertisedUrl::Fixed(url) => url.host_name().map(str::to_owned),
+    });
     let others = peers.iter().filter_map(|url| url.host_name());
     let own = own.map(|name| (NameOwner::ThisHost, name));
     let others = others.map(|name| (NameOwner::Peer, name.to_owned()));
@@ -96,21 +93,12 @@ advertise_peer = [\"http://localhost:2380\", \"http://127.0.0.1:2382\"]
 ";
         let spec = crate::spec::parse(config, None).expect("configuration");
         let peer = |text: &str| text.parse::<HttpUrl>().expect("address");
-        let peers = [
-            peer("http://n2.invalid:2380"),
-            peer("http://192.0.2.1:2380"),
-        ];
+        let peers = [peer("http://n2.invalid:2380"), peer("http://192.0.2.1:2380")];
         let found: Vec<(NameOwner, String)> = resolve_names(&spec, &peers)
             .into_iter()
             .map(|name| (name.owner, name.name))
             .collect();
-        let expected = [
-            (NameOwner::ThisHost, "localhost"),
-            (NameOwner::Peer, "n2.invalid"),
-        ];
-        assert_eq!(
-            found,
-            expected.map(|(owner, name)| (owner, name.to_owned()))
-        );
+        let expected = [(NameOwner::ThisHost, "localhost"), (NameOwner::Peer, "n2.invalid")];
+        assert_eq!(found, expected.map(|(owner, name)| (owner, name.to_owned())));
     }
 }

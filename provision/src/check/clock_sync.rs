@@ -14,8 +14,7 @@ pub(crate) enum ClockSync {
 
 /// Queries the kernel through systemd, then the time services themselves.
 pub(crate) fn clock_sync() -> ClockSync {
-    let query =
-        ChildCommand::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]);
+    let query = ChildCommand::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]);
     match query
         .run_checked()
         .map(|result| result.stdout.trim().to_owned())
@@ -44,9 +43,7 @@ fn chrony_tracking() -> Option<String> {
 /// Parses the clock offset from a line of chronyc's output such as `System time     : 0.000012 seconds slow of NTP
 /// time`.
 fn offset_from_chrony(output: &str) -> Option<f64> {
-    let line = output
-        .lines()
-        .find_map(|line| line.strip_prefix("System time"))?;
+    let line = output.lines().find_map(|line| line.strip_prefix("System time"))?;
     let mut words = line.trim_start().strip_prefix(':')?.split_whitespace();
     let seconds: f64 = words.next()?.parse().ok()?;
     match words.nth(1)? {
@@ -57,10 +54,7 @@ fn offset_from_chrony(output: &str) -> Option<f64> {
 }
 
 fn from_chrony(output: &str) -> ClockSync {
-    match output
-        .lines()
-        .find_map(|line| line.strip_prefix("Leap status"))
-    {
+    match output.lines().find_map(|line| line.strip_prefix("Leap status")) {
         Some(status) if status.contains("Not synchronised") => ClockSync::NotSynchronised,
         Some(_) => ClockSync::Synchronised,
         None => ClockSync::Unknown,
@@ -83,15 +77,9 @@ mod tests {
 
     #[test]
     fn chrony_leap_status_gives_sync_state() {
-        assert_eq!(
-            from_chrony("Leap status     : Normal\n"),
-            ClockSync::Synchronised
-        );
+        assert_eq!(from_chrony("Leap status     : Normal\n"), ClockSync::Synchronised);
         let text = "Stratum : 0\nLeap status     : Not synchronised\n";
         assert_eq!(from_chrony(text), ClockSync::NotSynchronised);
-        assert_eq!(
-            from_chrony("506 Cannot talk to daemon\n"),
-            ClockSync::Unknown
-        );
+        assert_eq!(from_chrony("506 Cannot talk to daemon\n"), ClockSync::Unknown);
     }
 }

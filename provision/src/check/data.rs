@@ -49,10 +49,7 @@ pub(crate) fn data_state(data_dir: &Path, wal_dir: Option<&Path>) -> DataState {
             DataState::Incomplete("the log")
         };
     }
-    names
-        .into_iter()
-        .next()
-        .map_or(DataState::Empty, DataState::Foreign)
+    names.into_iter().next().map_or(DataState::Empty, DataState::Foreign)
 }
 
 /// Whether one of the first two pages has the magic number of a database. One of them may be damaged after a torn
@@ -92,10 +89,7 @@ mod tests {
         std::fs::create_dir(path.join("lost+found")).expect("directory");
         assert_eq!(state(), DataState::Empty);
         std::fs::create_dir_all(path.join("member/snap")).expect("directory");
-        assert_eq!(
-            state(),
-            DataState::Incomplete("the database member/snap/db")
-        );
+        assert_eq!(state(), DataState::Incomplete("the database member/snap/db"));
         std::fs::write(path.join("member/snap/db"), "").expect("file");
         assert_eq!(state(), DataState::Incomplete("the log"));
         std::fs::create_dir(path.join("member/wal")).expect("directory");

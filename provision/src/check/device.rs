@@ -116,12 +116,7 @@ pub(crate) fn existing_ancestor(path: &Path) -> PathBuf {
 ///
 /// # Errors
 /// When the file system cannot be queried.
-pub(crate) fn inspect_storage(
-    path: &Path,
-    proc: &Path,
-    sys: &Path,
-    dev: &Path,
-) -> std::io::Result<PathStorage> {
+pub(crate) fn inspect_storage(path: &Path, proc: &Path, sys: &Path, dev: &Path) -> std::io::Result<PathStorage> {
     let dir = existing_ancestor(path).canonicalize()?;
     let kind = nix::sys::statfs::statfs(&dir)?.filesystem_type();
     let device = std::fs::metadata(&dir)?.dev();
@@ -186,9 +181,7 @@ fn parse_mount(line: &str) -> Option<Mount> {
 
 /// Decodes the octal escapes, such as `\040`, with which mountinfo writes blanks and backslashes.
 fn unescape(text: &str) -> String {
-    text.replace("\\040", " ")
-        .replace("\\011", "\t")
-        .replace("\\134", "\\")
+    text.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\")
 }
 
 fn device_number(source: &str, sys: &Path) -> Option<(u64, u64)> {
@@ -312,10 +305,7 @@ fn backing_device(disk: &Path) -> Option<(u64, u64)> {
 fn leaf(disk: &Path, layer: Option<&'static str>, stack: &DeviceStack) -> LeafDevice {
     let name = disk.file_name().unwrap_or_default().display().to_string();
     let (kind, mut evidence) = match layer {
-        Some(MULTIPATH) => (
-            LeafKind::Remote,
-            "multipath, as in a storage network".to_owned(),
-        ),
+        Some(MULTIPATH) => (LeafKind::Remote, "multipath, as in a storage network".to_owned()),
         _ => classify(disk, &name),
     };
     if !stack.layers.is_empty() {
@@ -392,14 +382,8 @@ fn classify(disk: &Path, name: &str) -> (LeafKind, String) {
         );
     }
     match read("queue/rotational").as_deref() {
-        Some("0") => (
-            LeafKind::LocalSsd,
-            format!("not rotational, model {model:?}"),
-        ),
-        Some("1") => (
-            LeafKind::LocalRotational,
-            format!("rotational, model {model:?}"),
-        ),
+        Some("0") => (LeafKind::LocalSsd, format!("not rotational, model {model:?}")),
+        Some("1") => (LeafKind::LocalRotational, format!("rotational, model {model:?}")),
         _ => (LeafKind::Unknown, "sysfs does not describe it".to_owned()),
     }
 }
@@ -531,10 +515,7 @@ mod tests {
     fn active_scheduler_is_parsed_from_brackets() {
         let read = |text| {
             let root = sysfs("pci0/ata1", "sda", &[("queue/scheduler", text)]);
-            leaves(root.path(), (8, 1))[0]
-                .scheduler
-                .clone()
-                .expect("scheduler")
+            leaves(root.path(), (8, 1))[0].scheduler.clone().expect("scheduler")
         };
         let found = read("none mq-deadline [bfq]");
         assert_eq!(found.active, "bfq");
@@ -553,10 +534,7 @@ mod tests {
         std::os::unix::fs::symlink(disk, mapper.join("slaves/sda1")).expect("link");
         std::os::unix::fs::symlink(remote, mapper.join("slaves/nbd0")).expect("link");
         std::os::unix::fs::symlink(&mapper, root.path().join("dev/block/253:0")).expect("link");
-        let mut kinds: Vec<LeafKind> = leaves(root.path(), (253, 0))
-            .iter()
-            .map(|leaf| leaf.kind)
-            .collect();
+        let mut kinds: Vec<LeafKind> = leaves(root.path(), (253, 0)).iter().map(|leaf| leaf.kind).collect();
         kinds.sort();
         assert_eq!(kinds, [LeafKind::LocalSsd, LeafKind::Remote]);
 
@@ -564,18 +542,12 @@ mod tests {
         std::fs::write(mapper.join("dm/uuid"), "CRYPT-LUKS2-00-x\n").expect("uuid");
         let found = leaves(root.path(), (253, 0));
         assert!(
-            found
-                .iter()
-                .all(|leaf| leaf.evidence.ends_with(", below dm-crypt")),
+            found.iter().all(|leaf| leaf.evidence.ends_with(", below dm-crypt")),
             "{found:?}"
         );
         std::fs::write(mapper.join("dm/uuid"), "mpath-3600\n").expect("uuid");
         let found = leaves(root.path(), (253, 0));
-        assert_eq!(
-            (found.len(), found[0].kind),
-            (1, LeafKind::Remote),
-            "{found:?}"
-        );
+        assert_eq!((found.len(), found[0].kind), (1, LeafKind::Remote), "{found:?}");
     }
 
     #[test]

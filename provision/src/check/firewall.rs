@@ -48,9 +48,7 @@ impl FirewallManager {
 pub(crate) fn firewall(spec: &Spec) -> Firewall {
     let ports = ports(spec);
     let query = |words: &[&str]| {
-        let result = ChildCommand::new(words[0].to_owned())
-            .args(&words[1..])
-            .run_checked();
+        let result = ChildCommand::new(words[0].to_owned()).args(&words[1..]).run_checked();
         result.ok().map(|finished| finished.stdout)
     };
     if query(&["firewall-cmd", "--state"]).is_some() {
@@ -71,11 +69,7 @@ pub(crate) fn firewall(spec: &Spec) -> Firewall {
     Firewall::Absent
 }
 
-fn evaluate_rules(
-    manager: FirewallManager,
-    ports: &BTreeSet<u16>,
-    opens: Option<impl Fn(u16) -> bool>,
-) -> Firewall {
+fn evaluate_rules(manager: FirewallManager, ports: &BTreeSet<u16>, opens: Option<impl Fn(u16) -> bool>) -> Firewall {
     match opens {
         None => Firewall::Unreadable(manager),
         Some(opens) => {
@@ -132,15 +126,12 @@ fn covers(ports: &str, port: u16) -> bool {
     let (ports, protocol) = ports.split_once('/').unwrap_or((ports, "tcp"));
     let number = |text: &str| text.parse::<u16>().ok();
     protocol == "tcp"
-        && ports
-            .split(',')
-            .any(|one| match one.split_once([':', '-']) {
-                Some((from, to)) => {
-                    number(from).is_some_and(|from| from <= port)
-                        && number(to).is_some_and(|to| port <= to)
-                }
-                None => number(one) == Some(port),
-            })
+        && ports.split(',').any(|one| match one.split_once([':', '-']) {
+            Some((from, to)) => {
+                number(from).is_some_and(|from| from <= port) && number(to).is_some_and(|to| port <= to)
+            }
+            None => number(one) == Some(port),
+        })
 }
 
 #[cfg(test)]
@@ -177,11 +168,7 @@ mod tests {
             4001                       DENY IN     Anywhere                  \n";
         let open = [2379, 2380, 3000, 3010].map(|port| ufw_opens(status, port));
         assert_eq!(open, [true; 4]);
-        assert!(
-            ![2999, 4001, 5000]
-                .iter()
-                .any(|port| ufw_opens(status, *port))
-        );
+        assert!(![2999, 4001, 5000].iter().any(|port| ufw_opens(status, *port)));
         assert!(ufw_opens(&status.replace("deny (in", "allow (in"), 5000));
     }
 }

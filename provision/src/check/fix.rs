@@ -15,9 +15,7 @@ use super::clock_sync::ClockSync;
 use super::evaluate::{LOW_LATENCY_SCHEDULERS, SLOW_GOVERNORS};
 use super::finding::{Finding, Verdict};
 use super::measure::Measurements;
-use crate::host::{
-    ChildCommand, HostError, Ownership, file_error, remove_if_present, replace_file,
-};
+use crate::host::{ChildCommand, HostError, Ownership, file_error, remove_if_present, replace_file};
 use crate::paths;
 use crate::spec::{CheckId, Spec};
 
@@ -45,10 +43,7 @@ impl fmt::Display for Fix {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Fix::Setting { file, from, to, .. } => {
-                write!(
-                    formatter,
-                    "{file}: {to} instead of {from}, now and at every boot"
-                )
+                write!(formatter, "{file}: {to} instead of {from}, now and at every boot")
             }
             Fix::TimeService => formatter.write_str("timedatectl set-ntp true"),
         }
@@ -69,9 +64,7 @@ impl Fix {
 pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) -> Vec<Fix> {
     let is_bad = |id| {
         let bad = |finding: &Finding| matches!(finding.verdict, Verdict::Warn | Verdict::Fail);
-        findings
-            .iter()
-            .any(|finding| finding.id == id && bad(finding))
+        findings.iter().any(|finding| finding.id == id && bad(finding))
     };
     let setting = |id: CheckId, file: &str, from: &str, to: &str| Fix::Setting {
         check: id.name().to_owned(),
@@ -93,10 +86,7 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
             let Some(scheduler) = &leaf.scheduler else {
                 continue;
             };
-            let is_offered = scheduler
-                .available
-                .iter()
-                .any(|value| value == DEADLINE_SCHEDULER);
+            let is_offered = scheduler.available.iter().any(|value| value == DEADLINE_SCHEDULER);
             if is_offered && !LOW_LATENCY_SCHEDULERS.contains(&scheduler.active.as_str()) {
                 let file = format!("/sys/block/{}/queue/scheduler", leaf.name);
                 fixes.push(setting(
@@ -117,9 +107,7 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
     if is_bad(CheckId::CpuGovernor) {
         let slow = machine.governors.iter();
         let slow = slow.filter(|(_, value)| SLOW_GOVERNORS.contains(&value.as_str()));
-        fixes.extend(
-            slow.map(|(file, value)| setting(CheckId::CpuGovernor, file, value, "performance")),
-        );
+        fixes.extend(slow.map(|(file, value)| setting(CheckId::CpuGovernor, file, value, "performance")));
     }
     if is_bad(CheckId::LimitNofile)
         && let Some(kernel) = machine.nofile_max
@@ -174,11 +162,7 @@ pub(crate) fn apply_fixes(root: &Path, fixes: &[Fix]) -> Result<(), HostError> {
     }
     let record = serde_json::to_vec_pretty(&all).expect("strings always serialize");
     write(root, paths::FIXES_STATE, &record)?;
-    write(
-        root,
-        paths::FIXES_TMPFILES,
-        tmpfiles_config(&all).as_bytes(),
-    )?;
+    write(root, paths::FIXES_TMPFILES, tmpfiles_config(&all).as_bytes())?;
     for fix in fixes {
         match fix {
             Fix::Setting { file, to, .. } => write_setting(root, file, to)?,
@@ -312,9 +296,7 @@ mod tests {
         let always = |m: &mut Measurements| m.machine.huge_pages = Some("always".to_owned());
         assert_eq!(
             proposed_fixes("", always),
-            [
-                "/sys/kernel/mm/transparent_hugepage/enabled: madvise instead of always, now and at every boot"
-            ]
+            ["/sys/kernel/mm/transparent_hugepage/enabled: madvise instead of always, now and at every boot"]
         );
         let skip = "[preflight]\nskip = [{ name = \"mem.thp\", reason = \"measured\" }]\n";
         assert_eq!(proposed_fixes(skip, always), [""; 0]);
@@ -331,8 +313,7 @@ mod tests {
                     measured.wal_storage = healthy;
                 }
             });
-            let expected =
-                "/sys/block/sda/queue/scheduler: mq-deadline instead of bfq, now and at every boot";
+            let expected = "/sys/block/sda/queue/scheduler: mq-deadline instead of bfq, now and at every boot";
             assert_eq!(fixes, [expected]);
         }
     }
@@ -373,10 +354,7 @@ mod tests {
                 });
             }
         };
-        assert_eq!(
-            proposed_fixes("", clock(true, false)),
-            ["timedatectl set-ntp true"]
-        );
+        assert_eq!(proposed_fixes("", clock(true, false)), ["timedatectl set-ntp true"]);
         // No fix is proposed if the time service is enabled but not synchronised yet, or if there is no service to
         // enable.
         assert_eq!(proposed_fixes("", clock(true, true)), [""; 0]);

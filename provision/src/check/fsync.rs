@@ -109,9 +109,7 @@ fn to_offset(bytes: usize) -> u64 {
 
 fn summary(mut times: Vec<Duration>) -> FsyncRound {
     times.sort();
-    let at = |percent: usize| {
-        times.get((times.len() * percent / 100).min(times.len().saturating_sub(1)))
-    };
+    let at = |percent: usize| times.get((times.len() * percent / 100).min(times.len().saturating_sub(1)));
     let at = |percent| at(percent).copied().unwrap_or_default();
     FsyncRound {
         writes: times.len(),
@@ -162,11 +160,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary directory");
         let rounds = probe(&dir.path().join("not/there/yet")).expect("probe");
         assert_eq!(rounds.len(), ROUNDS);
-        assert!(
-            rounds
-                .iter()
-                .all(|round| round.writes > 0 && round.p99 <= round.max)
-        );
+        assert!(rounds.iter().all(|round| round.writes > 0 && round.p99 <= round.max));
         let commits = probe_commits(dir.path()).expect("probe");
         assert_eq!(commits.len(), ROUNDS);
         assert!(commits.iter().all(|round| round.writes > 0));

@@ -59,13 +59,7 @@ fn scrape(url: &HttpUrl) -> Option<String> {
     (response.status == 200).then_some(response.body)
 }
 
-fn load_from_samples(
-    first: &str,
-    second: &str,
-    seconds: f64,
-    now: f64,
-    clients: usize,
-) -> MemberLoad {
+fn load_from_samples(first: &str, second: &str, seconds: f64, now: f64, clients: usize) -> MemberLoad {
     let requests = |page| sum(page, "grpc_server_handled_total");
     let current_rate = (requests(second) - requests(first)) / seconds.max(f64::MIN_POSITIVE);
     let started = sum(second, "process_start_time_seconds");

@@ -52,8 +52,7 @@ pub(crate) fn machine(proc: &Path, sys: &Path) -> Machine {
     Machine {
         memory: read(proc.join("meminfo")).and_then(|text| memory_total(&text)),
         swaps: read(proc.join("swaps")).map(|text| swaps(&text)),
-        huge_pages: read(sys.join("kernel/mm/transparent_hugepage/enabled"))
-            .and_then(|text| bracketed_value(&text)),
+        huge_pages: read(sys.join("kernel/mm/transparent_hugepage/enabled")).and_then(|text| bracketed_value(&text)),
         cpus: std::thread::available_parallelism().ok().map(usize::from),
         nofile_max: read(proc.join("sys/fs/nr_open")).and_then(|text| text.trim().parse().ok()),
         kernel: read(proc.join("sys/kernel/osrelease")).and_then(|text| kernel(&text)),
@@ -88,10 +87,7 @@ fn memory_limit(text: &str) -> Option<ByteSize> {
 fn virtualization() -> Option<Virtualization> {
     let detect = |kind: &str| {
         // systemd-detect-virt exits with code 1 when it prints "none", so that code is not a failure.
-        let result = ChildCommand::new("systemd-detect-virt")
-            .arg(kind)
-            .run()
-            .ok()?;
+        let result = ChildCommand::new("systemd-detect-virt").arg(kind).run().ok()?;
         Some(result.stdout.trim().to_owned())
     };
     let container = detect("--container")?;
@@ -122,9 +118,7 @@ fn parse_time_service(output: &str) -> Option<TimeService> {
 }
 
 fn memory_total(meminfo: &str) -> Option<ByteSize> {
-    let line = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(ByteSize::from_bytes(kibibytes.saturating_mul(1024)))
 }
@@ -153,10 +147,7 @@ fn systemd() -> Option<u32> {
     if !Path::new("/run/systemd/system").is_dir() {
         return None;
     }
-    let result = ChildCommand::new("systemctl")
-        .arg("--version")
-        .run_checked()
-        .ok()?;
+    let result = ChildCommand::new("systemctl").arg("--version").run_checked().ok()?;
     systemd_version(&result.stdout)
 }
 
@@ -178,15 +169,9 @@ mod tests {
     fn parses_kernel_and_systemd_output() {
         let memory = memory_total("MemTotal:       16384 kB\nMemFree: 1 kB\n");
         assert_eq!(memory, Some(ByteSize::from_mib(16)));
-        assert_eq!(
-            bracketed_value("always [madvise] never\n").as_deref(),
-            Some("madvise")
-        );
+        assert_eq!(bracketed_value("always [madvise] never\n").as_deref(), Some("madvise"));
         assert_eq!(kernel("6.1.0-28-cloud-amd64\n"), Some((6, 1)));
-        assert_eq!(
-            systemd_version("systemd 252 (252.38-1~deb12u1)\n+PAM\n"),
-            Some(252)
-        );
+        assert_eq!(systemd_version("systemd 252 (252.38-1~deb12u1)\n+PAM\n"), Some(252));
         assert_eq!(memory_limit("max\n"), None);
         assert_eq!(memory_limit("9223372036854771712\n"), None);
         assert_eq!(memory_limit("1048576\n"), Some(ByteSize::from_mib(1)));

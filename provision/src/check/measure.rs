@@ -61,10 +61,7 @@ pub(crate) struct Measurements {
 impl Measurements {
     /// Whether the kernel, and so its settings, belong to another host.
     pub(crate) fn is_container(&self) -> bool {
-        matches!(
-            self.machine.virtualization,
-            Some(Virtualization::Container(_))
-        )
+        matches!(self.machine.virtualization, Some(Virtualization::Container(_)))
     }
 }
 
@@ -89,11 +86,7 @@ pub(crate) struct DiskSpace {
 
 /// Measures this host for `spec`. The disk probes take up to ten seconds and leave no file. `progress` is called before
 /// each slow step.
-pub(crate) fn measure(
-    spec: &Spec,
-    others: &OtherMembers,
-    mut progress: impl FnMut(&str),
-) -> Measurements {
+pub(crate) fn measure(spec: &Spec, others: &OtherMembers, mut progress: impl FnMut(&str)) -> Measurements {
     let proc = Path::new("/proc");
     let log = spec.wal_path().as_path();
     progress("measuring synced writes to the log's disk");
@@ -144,10 +137,7 @@ pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
         load: None,
         ports: None,
         firewall: Firewall::Absent,
-        data: data_state(
-            spec.data_dir.as_path(),
-            spec.wal_dir.as_ref().map(|dir| dir.as_path()),
-        ),
+        data: data_state(spec.data_dir.as_path(), spec.wal_dir.as_ref().map(|dir| dir.as_path())),
         peers: Vec::new(),
         names: Vec::new(),
         own_addresses: BTreeSet::new(),
@@ -171,9 +161,7 @@ pub(crate) fn taken_port(spec: &Spec) -> Option<String> {
 /// The load of the server on this host. If another process holds the server's port, that process is not queried.
 fn own_server_load(spec: &Spec, ports: Option<&[Port]>, proc: &Path) -> Option<MemberLoad> {
     let plain = spec.listen.metrics.iter().map(HttpUrl::for_local_connect);
-    let endpoint = plain
-        .chain([spec.local_client()])
-        .find(|url| !url.is_https())?;
+    let endpoint = plain.chain([spec.local_client()]).find(|url| !url.is_https())?;
     let is_ours = |port: &Port| port.number == endpoint.port() && port.usage == PortUse::Ours;
     ports?.iter().any(is_ours).then_some(())?;
     load(&endpoint, spec.local_client().port(), proc)

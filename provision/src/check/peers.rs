@@ -126,10 +126,7 @@ impl ClockBounds {
 /// Measures the network to all `members` in parallel.
 pub(crate) fn peers(members: &[MemberAddress]) -> Vec<PeerLink> {
     std::thread::scope(|scope| {
-        let threads: Vec<_> = members
-            .iter()
-            .map(|member| scope.spawn(move || peer(member)))
-            .collect();
+        let threads: Vec<_> = members.iter().map(|member| scope.spawn(move || peer(member))).collect();
         let results = threads.into_iter().map(std::thread::ScopedJoinHandle::join);
         results
             .map(|link| link.expect("measuring a peer does not panic"))
@@ -142,11 +139,7 @@ fn peer(member: &MemberAddress) -> PeerLink {
     // Measure the address that members would use. While nothing listens there, take the first one.
     let resolved = crate::net::connect(url, HANDSHAKE_TIMEOUT)
         .and_then(|socket| socket.peer_addr().map(Some))
-        .or_else(|_| {
-            url.authority()
-                .to_socket_addrs()
-                .map(|mut found| found.next())
-        });
+        .or_else(|_| url.authority().to_socket_addrs().map(|mut found| found.next()));
     let address = match resolved {
         Ok(Some(address)) => address,
         Ok(None) => return unreachable_link(url, "the name has no address".to_owned()),
@@ -242,9 +235,7 @@ fn path_mtu(address: SocketAddr) -> PathMtu {
         socket.connect(address)?;
         socket.set_read_timeout(Some(DATAGRAM_TIMEOUT))?;
         let link = known_mtu(&socket)?;
-        let full = link
-            .saturating_sub(DATAGRAM_HEADERS)
-            .min(DATAGRAM_BYTES_MAX);
+        let full = link.saturating_sub(DATAGRAM_HEADERS).min(DATAGRAM_BYTES_MAX);
         Ok(match send(&socket, full)? {
             DatagramOutcome::Arrived => PathMtu::Full(link),
             DatagramOutcome::TooLarge => lower(link, known_mtu(&socket)?),
@@ -279,11 +270,8 @@ fn known_mtu(socket: &UdpSocket) -> std::io::Result<usize> {
 
 /// Sends a datagram of `bytes` bytes. Linux sets "don't fragment" on datagrams up to the known path MTU.
 fn send(socket: &UdpSocket, bytes: usize) -> std::io::Result<DatagramOutcome> {
-    let too_large =
-        |error: &std::io::Error| error.raw_os_error() == Some(nix::errno::Errno::EMSGSIZE as i32);
-    let result = socket
-        .send(&vec![0; bytes])
-        .and_then(|_| socket.recv(&mut [0; 16]));
+    let too_large = |error: &std::io::Error| error.raw_os_error() == Some(nix::errno::Errno::EMSGSIZE as i32);
+    let result = socket.send(&vec![0; bytes]).and_then(|_| socket.recv(&mut [0; 16]));
     match result {
         // Any response means that the datagram arrived.
         Ok(_) => Ok(DatagramOutcome::Arrived),
@@ -309,11 +297,7 @@ fn sample_clock(peer: &MemberAddress) -> Option<ClockSample> {
     let after = clock::unix_time();
     let date = httpdate::parse_http_date(&date).ok()?;
     let seconds = date.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs();
-    Some(ClockSample {
-        before,
-        seconds,
-        after,
-    })
+    Some(ClockSample { before, seconds, after })
 }
 
 /// Repeats the query until the bounds are narrow.
@@ -358,10 +342,7 @@ mod tests {
         let (_socket, port) = crate::net::refusing_port();
         let link = peers(&[address(port)]).remove(0);
         let handshakes = &link.handshakes;
-        assert!(
-            handshakes.is_reachable() && !handshakes.is_listening,
-            "{link:?}"
-        );
+        assert!(handshakes.is_reachable() && !handshakes.is_listening, "{link:?}");
         assert_eq!((handshakes.sent, handshakes.lost), (SAMPLES, 0));
         assert!(handshakes.p99() < HANDSHAKE_TIMEOUT);
         assert!(handshakes.average() <= handshakes.p99());
@@ -423,10 +404,7 @@ mod tests {
         // are at most about 60 ms apart.
         let mut samples = vec![sample(11_000, 11, 11_010), sample(10_940, 10, 10_950)];
         let bounds = clock_bounds(|| samples.pop()).expect("bounds");
-        assert!(
-            bounds.width() < 0.071 && bounds.min_offset() == 0.0,
-            "{bounds:?}"
-        );
+        assert!(bounds.width() < 0.071 && bounds.min_offset() == 0.0, "{bounds:?}");
         assert!(bounds.midpoint().abs() < 0.05);
         // The member's clock shows 12 when ours shows 10.5, so it is at least 1.5 seconds ahead.
         let ahead = super::bounds(&sample(10_490, 12, 10_500));

@@ -42,10 +42,7 @@ pub(crate) fn ports(numbers: &BTreeSet<u16>, proc: &Path) -> Option<Vec<Port>> {
         } else {
             holders.into_iter().next().unwrap_or(PortUse::Free)
         };
-        Port {
-            number: *number,
-            usage,
-        }
+        Port { number: *number, usage }
     };
     Some(numbers.iter().map(port).collect())
 }
@@ -53,11 +50,7 @@ pub(crate) fn ports(numbers: &BTreeSet<u16>, proc: &Path) -> Option<Vec<Port>> {
 /// The number of established connections to the local port `number`.
 pub(crate) fn established(proc: &Path, number: u16) -> usize {
     let table = |name| std::fs::read_to_string(proc.join(name)).unwrap_or_default();
-    let count = |table: &str| {
-        sockets(table, ESTABLISHED)
-            .filter(|(port, _)| *port == number)
-            .count()
-    };
+    let count = |table: &str| sockets(table, ESTABLISHED).filter(|(port, _)| *port == number).count();
     count(&table("net/tcp")) + count(&table("net/tcp6"))
 }
 
@@ -69,10 +62,7 @@ fn sockets<'a>(table: &'a str, state: &'a str) -> impl Iterator<Item = (u16, u64
             return None;
         }
         let (_, port) = fields.get(1)?.rsplit_once(':')?;
-        Some((
-            u16::from_str_radix(port, 16).ok()?,
-            fields.get(9)?.parse().ok()?,
-        ))
+        Some((u16::from_str_radix(port, 16).ok()?, fields.get(9)?.parse().ok()?))
     })
 }
 
@@ -87,11 +77,7 @@ fn holder(proc: &Path, inode: u64) -> PortUse {
             .to_owned()
     };
     let name = read("comm");
-    let unit = read("cgroup")
-        .rsplit('/')
-        .next()
-        .unwrap_or_default()
-        .to_owned();
+    let unit = read("cgroup").rsplit('/').next().unwrap_or_default().to_owned();
     if unit == crate::paths::SERVER_UNIT {
         return PortUse::Ours;
     }
@@ -111,9 +97,7 @@ fn pid_of(proc: &Path, inode: u64) -> Option<String> {
         pid.parse::<u32>().ok()?;
         let open = std::fs::read_dir(entry.path().join("fd")).ok()?;
         let mut links = open.filter_map(|fd| std::fs::read_link(fd.ok()?.path()).ok());
-        links
-            .any(|link| link.as_os_str() == wanted.as_str())
-            .then_some(pid)
+        links.any(|link| link.as_os_str() == wanted.as_str()).then_some(pid)
     })
 }
 

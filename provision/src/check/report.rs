@@ -29,11 +29,7 @@ pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
             Verdict::Unknown => ("unknown", "35"),
         };
         let word = output.paint(colour, &format!("{word:<7}"));
-        output.line(&format!(
-            "{word}  {:<15}  {}",
-            finding.id.name(),
-            finding.value
-        ));
+        output.line(&format!("{word}  {:<15}  {}", finding.id.name(), finding.value));
         if finding.verdict != Verdict::Ok {
             output.line(&format!("{:26}wanted: {}", "", finding.threshold));
             if !finding.advice.is_empty() {
@@ -41,12 +37,7 @@ pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
             }
         }
     }
-    let count = |verdict| {
-        findings
-            .iter()
-            .filter(|finding| finding.verdict == verdict)
-            .count()
-    };
+    let count = |verdict| findings.iter().filter(|finding| finding.verdict == verdict).count();
     output.line(&format!(
         "{} checks with profile {profile}: {} ok, {} warn, {} fail, {} skipped, {} not determined",
         findings.len(),

@@ -40,10 +40,7 @@ pub(crate) fn srv_targets(domain: &str) -> Result<Vec<SrvTarget>, String> {
                         return None;
                     };
                     let host = srv.target.to_utf8().trim_end_matches('.').to_owned();
-                    Some(SrvTarget {
-                        host,
-                        port: srv.port,
-                    })
+                    Some(SrvTarget { host, port: srv.port })
                 })),
                 Err(error) if error.is_no_records_found() => {}
                 Err(error) => failed = Err(error.to_string()),

@@ -21,10 +21,7 @@ pub(super) fn security_updates() -> Result<SecurityUpdates, String> {
     let lists_date = apt::security_lists_date()
         .ok_or("apt has no list of security updates; provision update-os --plan downloads it")?;
     // apt's messages have several lines, which do not fit into the report.
-    let packages = apt::pending(APT_TIMEOUT)
-        .map_err(|_| "apt failed or was too slow; see: provision update-os --plan")?;
-    Ok(SecurityUpdates {
-        packages,
-        lists_date,
-    })
+    let packages =
+        apt::pending(APT_TIMEOUT).map_err(|_| "apt failed or was too slow; see: provision update-os --plan")?;
+    Ok(SecurityUpdates { packages, lists_date })
 }

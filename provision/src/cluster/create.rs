@@ -96,10 +96,9 @@ pub(crate) enum BootstrapRefusal {
 /// Listed members that the cluster does not have, neither by name nor by peer URL.
 pub(crate) fn unknown_members(listed: &[ListedMember], members: &[PeerMember]) -> Vec<String> {
     let is_known = |listed: &&ListedMember| {
-        members.iter().any(|member| {
-            member.name == listed.name.as_str()
-                || member.peer_urls.contains(&listed.peer.to_string())
-        })
+        members
+            .iter()
+            .any(|member| member.name == listed.name.as_str() || member.peer_urls.contains(&listed.peer.to_string()))
     };
     let unknown = listed.iter().filter(|listed| !is_known(listed));
     unknown.map(|listed| listed.name.to_string()).collect()
@@ -133,10 +132,7 @@ pub(crate) fn decide_bootstrap(
                 }
                 ready += 1;
             }
-            ProbeResult::Member {
-                cluster_id,
-                members,
-            } => {
+            ProbeResult::Member { cluster_id, members } => {
                 check_never_started(bootstrap, member, *cluster_id, members)?;
                 ready += 1;
             }
@@ -182,13 +178,7 @@ fn check_never_started(
             cluster,
             reported_by,
         }),
-        Some(own)
-            if is_same_cluster
-                && (own.name == own_name || !bootstrap.names_known)
-                && !own.is_learner =>
-        {
-            Ok(())
-        }
+        Some(own) if is_same_cluster && (own.name == own_name || !bootstrap.names_known) && !own.is_learner => Ok(()),
         Some(_) => Err(BootstrapRefusal::AlreadyAdded {
             name,
             cluster,

@@ -12,19 +12,13 @@ use crate::spec::{AdvertisedUrl, ListedMember, MemberName, Spec};
 /// # Errors
 /// When no name server responds, or the records do not list this host.
 pub(crate) fn listed_by_dns(spec: &Spec, domain: &str) -> Result<Vec<ListedMember>, ClusterError> {
-    let targets = srv_targets(domain).map_err(|why| {
-        ClusterError::Unavailable(format!("the DNS lookup for {domain} failed: {why}"))
-    })?;
+    let targets = srv_targets(domain)
+        .map_err(|why| ClusterError::Unavailable(format!("the DNS lookup for {domain} failed: {why}")))?;
     let fixed = |url: &AdvertisedUrl| match url {
         AdvertisedUrl::Fixed(url) => Some(url.to_string()),
         AdvertisedUrl::HostName { .. } => None,
     };
-    let own: Vec<String> = spec
-        .listen
-        .advertise_peer
-        .iter()
-        .filter_map(fixed)
-        .collect();
+    let own: Vec<String> = spec.listen.advertise_peer.iter().filter_map(fixed).collect();
     members(&targets, spec.listen.peer[0].scheme(), spec.fixed_name().unwrap_or_default(), &own).map_err(|known| {
         ClusterError::Usage(format!(
             "DNS lists these members of {domain}: {known}; but not this host, whose peer URL is {}. Add a record for it, or correct listen.advertise_peer",
@@ -36,12 +30,7 @@ pub(crate) fn listed_by_dns(spec: &Spec, domain: &str) -> Result<Vec<ListedMembe
 /// Derives the members from the SRV records. If `own` is not among the records, fails with an error that lists them. A
 /// member is named after the first label of its host name if that label is unique and valid. The member's real name
 /// becomes known once it serves.
-fn members(
-    targets: &[SrvTarget],
-    scheme: &str,
-    own_name: &str,
-    own: &[String],
-) -> Result<Vec<ListedMember>, String> {
+fn members(targets: &[SrvTarget], scheme: &str, own_name: &str, own: &[String]) -> Result<Vec<ListedMember>, String> {
     let mut taken = BTreeSet::from([own_name.to_owned()]);
     let mut members = Vec::new();
     let mut is_listed = false;
@@ -65,9 +54,7 @@ fn members(
     if is_listed {
         return Ok(members);
     }
-    let known = targets
-        .iter()
-        .map(|target| format!("{}:{}", target.host, target.port));
+    let known = targets.iter().map(|target| format!("{}:{}", target.host, target.port));
     Err(known.collect::<Vec<_>>().join(", "))
 }
 

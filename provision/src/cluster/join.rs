@@ -91,10 +91,7 @@ pub(crate) trait JoinEnvironment {
 ///
 /// # Errors
 /// When a step fails or is not safe. The next run resumes from there.
-pub(crate) fn join_cluster(
-    environment: &mut dyn JoinEnvironment,
-    mode: JoinMode,
-) -> Result<usize, ClusterError> {
+pub(crate) fn join_cluster(environment: &mut dyn JoinEnvironment, mode: JoinMode) -> Result<usize, ClusterError> {
     for taken in 0..STEPS_MAX {
         match next_step(&environment.observe()?, mode)? {
             JoinStep::Done => return Ok(taken),
@@ -202,9 +199,7 @@ fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, ClusterError
 /// advertise such a URL, which only its own host can reach.
 fn refuse_unreachable(state: &JoinState) -> Result<(), ClusterError> {
     let is_local = |url: &String| url.parse().is_ok_and(|url: HttpUrl| url.is_loopback());
-    let only_local = |member: &&PeerMember| {
-        !member.peer_urls.is_empty() && member.peer_urls.iter().all(is_local)
-    };
+    let only_local = |member: &&PeerMember| !member.peer_urls.is_empty() && member.peer_urls.iter().all(is_local);
     match state.members.iter().find(only_local) {
         Some(member) if !is_local(&state.peer) => Err(ClusterError::Unsafe(format!(
             "{} advertises the peer URL {}, which only its own host can reach. On that host, set listen.peer and listen.advertise_peer to an address that this host can reach, and run provision apply; then run this again",

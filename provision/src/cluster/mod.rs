@@ -9,14 +9,12 @@ mod ready;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use create::{
-    BootstrapDecision, BootstrapRefusal, BootstrapSpec, decide_bootstrap, unknown_members,
-};
+pub(crate) use create::{BootstrapDecision, BootstrapRefusal, BootstrapSpec, decide_bootstrap, unknown_members};
 pub(crate) use dns::listed_by_dns;
 pub(crate) use identity::{cluster_id_from_flags, initial_cluster_id};
 pub(crate) use join::{
-    DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_departure, check_removal,
-    join_cluster, plan_steps,
+    DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_departure, check_removal, join_cluster,
+    plan_steps,
 };
 pub(crate) use ready::ReadyListener;
 
@@ -68,8 +66,9 @@ impl ClusterError {
     /// The exit code for this error.
     pub(crate) fn exit(&self) -> Exit {
         match self {
-            ClusterError::Refused(BootstrapRefusal::ConfigMismatch { .. })
-            | ClusterError::Usage(_) => Exit::BadConfiguration,
+            ClusterError::Refused(BootstrapRefusal::ConfigMismatch { .. }) | ClusterError::Usage(_) => {
+                Exit::BadConfiguration
+            }
             ClusterError::Refused(_) | ClusterError::Unsafe(_) => Exit::RefusedForSafety,
             ClusterError::Unavailable(_)
             | ClusterError::NoQuorum(_)

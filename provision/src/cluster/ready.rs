@@ -72,11 +72,7 @@ impl Drop for ReadyListener {
     }
 }
 
-fn serve_connection(
-    socket: TcpStream,
-    tls: Option<&Arc<ServerConfig>>,
-    body: &str,
-) -> std::io::Result<()> {
+fn serve_connection(socket: TcpStream, tls: Option<&Arc<ServerConfig>>, body: &str) -> std::io::Result<()> {
     let socket = DeadlineSocket::new(socket, REQUEST_TIMEOUT)?;
     let Some(config) = tls else {
         return respond(socket, body);
@@ -141,10 +137,7 @@ mod tests {
         let taken = bind().expect_err("taken");
         assert!(taken.to_string().contains(&url.to_string()), "{taken}");
         drop(listener);
-        assert!(matches!(
-            probe_peer(&address, timeout),
-            ProbeResult::Unreachable(_)
-        ));
+        assert!(matches!(probe_peer(&address, timeout), ProbeResult::Unreachable(_)));
         drop(bind().expect("free again"));
     }
 
@@ -173,10 +166,7 @@ mod tests {
             },
             MemberAddress {
                 url: address.url.clone(),
-                tls: Some(TlsFiles {
-                    pair: None,
-                    ..files
-                }),
+                tls: Some(TlsFiles { pair: None, ..files }),
             },
         ] {
             let result = probe_peer(&unauthenticated, timeout);

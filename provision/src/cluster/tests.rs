@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::{
-    BootstrapDecision, BootstrapRefusal, BootstrapSpec, ClusterError, DataDirContent,
-    JoinEnvironment, JoinMode, JoinState, JoinStep, check_departure, decide_bootstrap,
-    initial_cluster_id, join_cluster, plan_steps, unknown_members,
+    BootstrapDecision, BootstrapRefusal, BootstrapSpec, ClusterError, DataDirContent, JoinEnvironment, JoinMode,
+    JoinState, JoinStep, check_departure, decide_bootstrap, initial_cluster_id, join_cluster, plan_steps,
+    unknown_members,
 };
 use crate::execute::{execute, record_cluster};
 use crate::exit_code::Exit;
@@ -38,11 +38,7 @@ fn member(id: u64, name: &str, has_started: bool) -> PeerMember {
         id,
         name: name.to_owned(),
         peer_urls: vec![peer(name)],
-        client_urls: if has_started {
-            vec![client]
-        } else {
-            Vec::new()
-        },
+        client_urls: if has_started { vec![client] } else { Vec::new() },
         is_learner: false,
     }
 }
@@ -60,10 +56,7 @@ fn added_learner(id: u64, name: &str) -> PeerMember {
 /// The decision of host a for these responses of b and c.
 fn decide(b: ProbeResult, c: ProbeResult) -> Result<BootstrapDecision, BootstrapRefusal> {
     let spec = spec::parse(&config("a"), None).expect("valid configuration");
-    let Cluster::Static {
-        members, expect, ..
-    } = &spec.cluster
-    else {
+    let Cluster::Static { members, expect, .. } = &spec.cluster else {
         panic!("static")
     };
     let bootstrap = BootstrapSpec {
@@ -114,8 +107,7 @@ fn bootstrap_waits_for_a_quorum_of_empty_hosts() {
         let expected = Ok(BootstrapDecision::Create { ready: hosts });
         assert_eq!(decide(b.clone(), c), expected, "{b:?}");
     }
-    let Ok(BootstrapDecision::Wait { ready, missing }) = decide(no_response(), no_response())
-    else {
+    let Ok(BootstrapDecision::Wait { ready, missing }) = decide(no_response(), no_response()) else {
         panic!("one of three is no quorum")
     };
     assert_eq!((ready, missing.len()), (1, 2));
@@ -150,9 +142,7 @@ fn healthy_member_leaves_only_if_quorum_remains() {
         let members: Vec<PeerMember> = (1..=voters).map(|id| member(id, "n", true)).collect();
         let healthy = healthy.iter().copied().collect();
         let result = check_departure(&members, &healthy, &members[0]);
-        let code = result
-            .as_ref()
-            .map_or_else(ClusterError::exit, |()| Exit::Done);
+        let code = result.as_ref().map_or_else(ClusterError::exit, |()| Exit::Done);
         assert_eq!(code, exit, "{result:?}");
     }
     check(3, &[1, 2, 3], Exit::Done);
@@ -181,10 +171,7 @@ fn running_cluster_is_never_bootstrapped_again() {
             matches!(refusal, BootstrapRefusal::LostData { member: 7, .. }),
             "{refusal}"
         );
-        assert!(
-            refusal.to_string().contains("provision replace a"),
-            "{refusal}"
-        );
+        assert!(refusal.to_string().contains("provision replace a"), "{refusal}");
         assert_eq!(ClusterError::from(refusal).exit().code(), 8);
     }
     let assert_refusal = |b: ProbeResult, is_expected: fn(&BootstrapRefusal) -> bool| {
@@ -200,10 +187,7 @@ fn running_cluster_is_never_bootstrapped_again() {
     });
 
     // Another cluster may also list a member of this name.
-    let other_cluster = |members| ProbeResult::Member {
-        cluster_id: 5,
-        members,
-    };
+    let other_cluster = |members| ProbeResult::Member { cluster_id: 5, members };
     let members = vec![member(1, "a", false), member(2, "b", true)];
     assert_refusal(other_cluster(members), |refusal| {
         matches!(refusal, BootstrapRefusal::AlreadyAdded { cluster: 5, .. })
@@ -215,17 +199,11 @@ fn running_cluster_is_never_bootstrapped_again() {
 
 #[test]
 fn mismatched_configurations_refuse_to_bootstrap() {
-    for (name, founds) in [
-        ("b", "2a".to_owned()),
-        ("c", format!("{:x}", own_cluster())),
-    ] {
+    for (name, founds) in [("b", "2a".to_owned()), ("c", format!("{:x}", own_cluster()))] {
         let name = name.to_owned();
         let reported = BootstrapReady { name, founds };
         let refusal = decide(ProbeResult::Ready(reported), ready("c")).expect_err("they differ");
-        assert!(
-            matches!(refusal, BootstrapRefusal::ConfigMismatch { .. }),
-            "{refusal}"
-        );
+        assert!(matches!(refusal, BootstrapRefusal::ConfigMismatch { .. }), "{refusal}");
         assert_eq!(ClusterError::from(refusal).exit(), Exit::BadConfiguration);
     }
 }
@@ -339,9 +317,7 @@ impl FakeEnvironment {
 
     fn own(&mut self) -> Option<&mut PeerMember> {
         let peer = peer(self.name);
-        self.members
-            .iter_mut()
-            .find(|member| member.peer_urls.contains(&peer))
+        self.members.iter_mut().find(|member| member.peer_urls.contains(&peer))
     }
 
     /// Everything that a later run can observe.
@@ -367,9 +343,7 @@ impl JoinEnvironment for FakeEnvironment {
     fn observe(&mut self) -> Result<JoinState, ClusterError> {
         let is_up = self.host.active.contains(SERVER_UNIT) && self.data == DataDirContent::Member;
         let serving = if is_up {
-            self.own()
-                .filter(|own| !own.client_urls.is_empty())
-                .map(|own| own.id)
+            self.own().filter(|own| !own.client_urls.is_empty()).map(|own| own.id)
         } else {
             None
         };
@@ -445,11 +419,7 @@ fn two_members() -> Vec<PeerMember> {
 }
 
 fn three_members() -> Vec<PeerMember> {
-    vec![
-        member(1, "a", true),
-        member(2, "b", true),
-        member(3, "c", true),
-    ]
+    vec![member(1, "a", true), member(2, "b", true), member(3, "c", true)]
 }
 
 /// Runs all steps without interruption, then again with an interruption after each change, and expects the same final
@@ -463,10 +433,7 @@ fn check_resumable(start: &FakeEnvironment, mode: JoinMode, archives: usize) {
     assert_eq!(planned, complete.taken, "the executed steps match the plan");
     assert_eq!(complete.archived, archives);
     let own = complete.own().expect("a member").clone();
-    assert!(
-        !own.is_learner && own.name == "c" && own.id >= 100,
-        "{own:?}"
-    );
+    assert!(!own.is_learner && own.name == "c" && own.id >= 100, "{own:?}");
     assert_eq!(complete.members.len(), 3);
     let environment = complete.environment();
     assert!(
@@ -475,10 +442,7 @@ fn check_resumable(start: &FakeEnvironment, mode: JoinMode, archives: usize) {
     );
     let changes = complete.host.calls.clone();
     assert_eq!(join_cluster(&mut complete, mode).expect("a second run"), 0);
-    assert_eq!(
-        complete.host.calls, changes,
-        "the second run changes nothing"
-    );
+    assert_eq!(complete.host.calls, changes, "the second run changes nothing");
 
     let mut cuts = 0;
     loop {
@@ -488,8 +452,7 @@ fn check_resumable(start: &FakeEnvironment, mode: JoinMode, archives: usize) {
             break;
         }
         fake.changes_left = None;
-        join_cluster(&mut fake, mode)
-            .unwrap_or_else(|error| panic!("after {cuts} changes: {error}"));
+        join_cluster(&mut fake, mode).unwrap_or_else(|error| panic!("after {cuts} changes: {error}"));
         assert_eq!(
             fake.observable_state(),
             complete.observable_state(),
@@ -505,8 +468,7 @@ fn check_resumable(start: &FakeEnvironment, mode: JoinMode, archives: usize) {
             continue;
         }
         fake.host.boot();
-        join_cluster(&mut fake, mode)
-            .unwrap_or_else(|error| panic!("after {cut} changes of the host: {error}"));
+        join_cluster(&mut fake, mode).unwrap_or_else(|error| panic!("after {cut} changes of the host: {error}"));
         assert_eq!(
             fake.observable_state(),
             complete.observable_state(),
@@ -548,11 +510,7 @@ fn replace_resumes_after_any_interruption() {
 fn run_bootstrap(fake: &mut FakeEnvironment) -> Result<(), ClusterError> {
     if fake.data == DataDirContent::Empty {
         let before = fake.record().map(|record| record.stage);
-        assert_ne!(
-            before,
-            Some(Stage::Member),
-            "it would start again as an empty member"
-        );
+        assert_ne!(before, Some(Stage::Member), "it would start again as an empty member");
         fake.record_stage(Stage::Founding, 3)?;
     }
     fake.bring_up()?;
@@ -567,11 +525,7 @@ fn bootstrap_resumes_after_any_power_cut() {
     run_bootstrap(&mut complete).expect("an uninterrupted run");
     let environment = complete.environment();
     assert!(!environment.contains("c=http"), "{environment}");
-    let restarts = complete
-        .host
-        .calls
-        .iter()
-        .filter(|call| call.starts_with("restart"));
+    let restarts = complete.host.calls.iter().filter(|call| call.starts_with("restart"));
     assert_eq!(restarts.count(), 0, "{:?}", complete.host.calls);
     let changes = complete.host.calls.len();
     for cut in 0..changes {
@@ -582,8 +536,7 @@ fn bootstrap_resumes_after_any_power_cut() {
             fake.data = DataDirContent::Member;
         }
         fake.host.boot();
-        run_bootstrap(&mut fake)
-            .unwrap_or_else(|error| panic!("after {cut} of {changes}: {error}"));
+        run_bootstrap(&mut fake).unwrap_or_else(|error| panic!("after {cut} of {changes}: {error}"));
         assert_eq!(fake.environment(), complete.environment(), "after {cut}");
         assert_eq!(fake.record(), complete.record(), "after {cut}");
         assert_eq!(fake.host.active, complete.host.active, "after {cut}");

@@ -8,9 +8,7 @@ use toml::de::{DeTable, DeValue, Deserializer};
 use toml::{Spanned, Table, Value};
 
 use super::settings::Settings;
-use crate::spec::{
-    self, ConfigError, ConfigIssue, ConfigSource, Host, HttpUrl, MemberName, RawSpec, Spec,
-};
+use crate::spec::{self, ConfigError, ConfigIssue, ConfigSource, Host, HttpUrl, MemberName, RawSpec, Spec};
 
 /// The keys that are derived from `[[hosts]]`.
 pub(super) const DERIVED_KEYS: [&str; 6] = [
@@ -173,9 +171,8 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         return Err(issues);
     }
 
-    let complete = |(host, own): (&RawHost, &Settings)| {
-        with_defaults(&host.address.get_ref().0, &shared.clone().merged(own))
-    };
+    let complete =
+        |(host, own): (&RawHost, &Settings)| with_defaults(&host.address.get_ref().0, &shared.clone().merged(own));
     let all: Vec<Settings> = raw.hosts.iter().zip(&own).map(complete).collect();
     let members: Vec<Value> = raw.hosts.iter().zip(&all).map(member).collect();
     let mut hosts = Vec::new();
@@ -200,9 +197,7 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         });
     }
     let first = &hosts[0].spec;
-    let differs = |host: &&HostEntry| {
-        (&host.spec.token, host.spec.tls.mode) != (&first.token, first.tls.mode)
-    };
+    let differs = |host: &&HostEntry| (&host.spec.token, host.spec.tls.mode) != (&first.token, first.tls.mode);
     if let Some(host) = hosts.iter().find(differs) {
         return Err(vec![issue(format!(
             "{} and {} differ in cluster.token or tls.mode, which must be the same on all hosts",
@@ -221,11 +216,7 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
 
 /// Checks the keys of `provision.toml` where they stand in the text, so that an error has its line number.
 fn check_setting_types(text: &str) -> Result<(), toml::de::Error> {
-    fn check(
-        mut table: DeTable<'_>,
-        span: Range<usize>,
-        own: &[&str],
-    ) -> Result<(), toml::de::Error> {
+    fn check(mut table: DeTable<'_>, span: Range<usize>, own: &[&str]) -> Result<(), toml::de::Error> {
         for key in own {
             table.remove(*key);
         }
@@ -249,10 +240,7 @@ fn without(table: &Table, keys: &[&str]) -> Settings {
 }
 
 fn issue(message: String) -> ConfigIssue {
-    ConfigIssue {
-        line: None,
-        message,
-    }
+    ConfigIssue { line: None, message }
 }
 
 fn duplicates(text: &str, hosts: &[RawHost]) -> Vec<ConfigIssue> {
@@ -260,8 +248,7 @@ fn duplicates(text: &str, hosts: &[RawHost]) -> Vec<ConfigIssue> {
     for (position, host) in hosts.iter().enumerate() {
         for other in &hosts[..position] {
             let (name, address) = (host.name.get_ref(), &host.address.get_ref().0);
-            let same =
-                |what: &str| format!("{name} and {} have the same {what}", other.name.get_ref());
+            let same = |what: &str| format!("{name} and {} have the same {what}", other.name.get_ref());
             let (span, what) = if name == other.name.get_ref() {
                 let line = spec::line_of(text, other.name.span().start);
                 (
@@ -272,10 +259,7 @@ fn duplicates(text: &str, hosts: &[RawHost]) -> Vec<ConfigIssue> {
                 (host.address.span(), same(&format!("address, {address}")))
             } else if host.destination() == other.destination() {
                 let span = host.ssh.as_ref().map_or(host.address.span(), Spanned::span);
-                (
-                    span,
-                    same(&format!("ssh destination, {}", host.destination())),
-                )
+                (span, same(&format!("ssh destination, {}", host.destination())))
             } else {
                 continue;
             };
@@ -360,10 +344,7 @@ mod tests {
             assert_eq!(host.spec.fixed_name(), Some(host.name.as_str()));
             let expected = ["a=https://10.0.0.1:2380", "b=https://10.0.0.2:7"];
             assert_eq!(members(host), expected);
-            assert_eq!(
-                spec::parse(&host.config_text(), None),
-                Ok(host.spec.clone())
-            );
+            assert_eq!(spec::parse(&host.config_text(), None), Ok(host.spec.clone()));
         }
     }
 
@@ -386,10 +367,7 @@ mod tests {
                 ":2: unknown key \"quotaa\"; did you mean \"quota\"?",
             ),
             (format!("{HOSTS}node.waldir = \"/x\""), ":7: unknown key"),
-            (
-                format!("[deploy]\npackage = []\n{HOSTS}"),
-                ":2: unknown key",
-            ),
+            (format!("[deploy]\npackage = []\n{HOSTS}"), ":2: unknown key"),
             (third("name = \"c\""), "address"),
             (
                 third("name = \"c\"\naddress = \"10.0.0.1\""),
@@ -404,19 +382,13 @@ mod tests {
                 third("name = \"c\"\naddress = \"root@c\""),
                 ":9: \"root@c\" is not an IP address or a host name",
             ),
-            (
-                format!("{HOSTS}ssh = \"-oProxyCommand=x\""),
-                "not a destination",
-            ),
+            (format!("{HOSTS}ssh = \"-oProxyCommand=x\""), "not a destination"),
             (format!("{HOSTS}ssh = \"a@$(id)\""), "not a destination"),
             (
                 format!("[cluster]\nmode = \"join\"\n{HOSTS}"),
                 "cluster.mode follows from [[hosts]]",
             ),
-            (
-                format!("{HOSTS}timing.election = \"1ms\""),
-                ": b: timing.election",
-            ),
+            (format!("{HOSTS}timing.election = \"1ms\""), ": b: timing.election"),
             (format!("{HOSTS}cluster.token = \"x\""), "a and b differ"),
         ] {
             let error = parse(&text).expect_err(&text);

@@ -82,10 +82,6 @@ impl HostState {
 impl ClusterMember {
     /// The name, or the id of a member without one.
     pub(crate) fn label(&self) -> &str {
-        if self.name.is_empty() {
-            &self.id
-        } else {
-            &self.name
-        }
+        if self.name.is_empty() { &self.id } else { &self.name }
     }
 }

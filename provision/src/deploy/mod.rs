@@ -46,9 +46,7 @@ impl DeployError {
     }
 
     /// All values, or the problems of all failed results with the exit code of the first.
-    pub(crate) fn collect<T>(
-        results: impl IntoIterator<Item = Result<T, DeployError>>,
-    ) -> Result<Vec<T>, DeployError> {
+    pub(crate) fn collect<T>(results: impl IntoIterator<Item = Result<T, DeployError>>) -> Result<Vec<T>, DeployError> {
         let (mut values, mut failure) = (Vec::new(), None::<DeployError>);
         for result in results {
             match (result, &mut failure) {

@@ -28,8 +28,7 @@ impl Package {
             let text = format!("deploy.packages: {}: {why}", path.display());
             DeployError::new(Exit::BadConfiguration, text)
         };
-        let content = std::fs::read(path)
-            .map_err(|error| invalid(format!("{error}; make deb builds the package")))?;
+        let content = std::fs::read(path).map_err(|error| invalid(format!("{error}; make deb builds the package")))?;
         let control = |name: &str| {
             let command = ChildCommand::new("dpkg-deb").args(["--info", "--"]);
             let result = command.arg(path).arg(name).run_checked();

@@ -174,9 +174,7 @@ fn first_url(urls: &[AdvertisedUrl]) -> Option<HttpUrl> {
 
 impl<'a> Planner<'a> {
     fn select(&self, keep: impl Fn(&Observed<'_>) -> bool) -> Vec<usize> {
-        (0..self.hosts.len())
-            .filter(|host| keep(&self.hosts[*host]))
-            .collect()
+        (0..self.hosts.len()).filter(|host| keep(&self.hosts[*host])).collect()
     }
 
     fn together(&mut self, action: Action, hosts: &[usize]) {
@@ -275,7 +273,10 @@ impl<'a> Planner<'a> {
     fn adopt(&mut self, etcd: &[usize]) {
         for host in etcd.iter().map(|host| &self.hosts[*host]) {
             if !self.intent.adopt && !host.state.is_adopting {
-                self.refuse(host, "etcd runs on this host; to replace it with holdfast on the same data, add --adopt");
+                self.refuse(
+                    host,
+                    "etcd runs on this host; to replace it with holdfast on the same data, add --adopt",
+                );
             }
             let listed = host.present.iter().flat_map(|spec| spec.cluster.listed());
             let is_in_file = |name: &str| self.hosts.iter().any(|it| it.name() == name);
@@ -313,8 +314,8 @@ impl<'a> Planner<'a> {
         let all = self.select(|_| true);
         let with_data = self.select(|host| host.state.has_data);
         let stages = || self.hosts.iter().filter_map(|host| host.state.stage());
-        let is_new = stages().all(|stage| stage == Stage::Founding)
-            && (with_data.is_empty() || stages().next().is_some());
+        let is_new =
+            stages().all(|stage| stage == Stage::Founding) && (with_data.is_empty() || stages().next().is_some());
         if is_new {
             if let Some(id) = &self.intent.known_cluster
                 && with_data.is_empty()
@@ -356,9 +357,7 @@ impl<'a> Planner<'a> {
             None => by_name.filter(|_| state.has_data),
         };
         let peer = first_url(&host.entry.spec.listen.advertise_peer).map(|url| url.to_string());
-        let is_added = |member: &ClusterMember| {
-            member.name.is_empty() && member.peer_urls.first() == peer.as_ref()
-        };
+        let is_added = |member: &ClusterMember| member.name.is_empty() && member.peer_urls.first() == peer.as_ref();
         let is_joining = state.stage() == Some(Stage::Joining);
         // The other members would reject the new certificate before the member could tell them its new address.
         if let Some((own, peer)) = own.zip(peer.as_ref())
@@ -388,11 +387,7 @@ impl<'a> Planner<'a> {
             _ if !state.has_data && members.iter().any(is_added) => Standing::Joining,
             _ => match by_name {
                 // The ids of the first members follow from the list, so a late one can start only with the same list.
-                Some(member)
-                    if member.client_urls.is_empty()
-                        && !state.has_data
-                        && self.lists_exactly(members) =>
-                {
+                Some(member) if member.client_urls.is_empty() && !state.has_data && self.lists_exactly(members) => {
                     Standing::Stopped
                 }
                 Some(member) if member.is_serving => {
@@ -435,9 +430,9 @@ impl<'a> Planner<'a> {
         }
         let is_unknown = |name: &&String| !members.iter().any(|member| member.label() == *name);
         for name in self.intent.remove.iter().filter(is_unknown) {
-            self.plan.notes.push(format!(
-                "{name} is not a member, so there is nothing to remove"
-            ));
+            self.plan
+                .notes
+                .push(format!("{name} is not a member, so there is nothing to remove"));
         }
         surplus
     }
@@ -457,8 +452,8 @@ impl<'a> Planner<'a> {
             let text = "no host has a healthy voting member; see provision status --cluster";
             return self.problems.push(text.to_owned());
         };
-        let (healthy_surplus, dead_surplus): (Vec<_>, Vec<_>) = (self.surplus(members).into_iter())
-            .partition(|member| member.is_serving && !member.is_learner);
+        let (healthy_surplus, dead_surplus): (Vec<_>, Vec<_>) =
+            (self.surplus(members).into_iter()).partition(|member| member.is_serving && !member.is_learner);
         for host in serving.iter().map(|host| &hosts[*host]) {
             if self.is_replaced(host) {
                 self.plan
@@ -491,14 +486,7 @@ impl<'a> Planner<'a> {
         self.one_by_one(&Action::Join, &having(&[Standing::Joining]));
         for host in having(&[Standing::Rebuilt, Standing::New]) {
             let is_new = standings[host] == Standing::New && !hosts[host].state.has_data;
-            self.together(
-                if is_new {
-                    Action::Join
-                } else {
-                    Action::Replace
-                },
-                &[host],
-            );
+            self.together(if is_new { Action::Join } else { Action::Replace }, &[host]);
         }
         for member in healthy_surplus {
             self.together(Action::Remove(member.label().to_owned()), &[via]);
@@ -506,7 +494,9 @@ impl<'a> Planner<'a> {
         if members.len() > 1 {
             let restarts = |it: &Observed<'_>| it.needs_restart || needs_upgrade(it);
             if hosts.len() == 2 && serving.iter().any(|host| restarts(&hosts[*host])) {
-                self.problems.push("two members lose their quorum while one restarts; add a third host, or remove one".to_owned());
+                self.problems.push(
+                    "two members lose their quorum while one restarts; add a third host, or remove one".to_owned(),
+                );
             }
             let is_whole = members.iter().all(|member| member.is_serving);
             self.roll(&serving, is_full && is_whole);
@@ -561,9 +551,7 @@ impl<'a> Planner<'a> {
             trusted.extend(existing.or(self.intent.saved_ca.as_ref()));
         }
         let is_trusted = |ca: &Option<String>| ca.as_ref().is_some_and(|ca| trusted.contains(&ca));
-        let holder = hosts
-            .iter()
-            .position(|it| is_trusted(&it.state.pki.authority));
+        let holder = hosts.iter().position(|it| is_trusted(&it.state.pki.authority));
         let is_foreign = |host: &usize| {
             let own = &hosts[*host].state.pki;
             let mut known = own.trusted.iter().chain(&own.authority).peekable();
@@ -595,16 +583,13 @@ impl<'a> Planner<'a> {
         let can_renew = |host: &usize| {
             let (own, known) = (&hosts[*host].state.pki, &hosts[signer].state.pki.renewable);
             let is_known = own.peer.as_ref().is_some_and(|peer| known.contains(peer));
-            is_trusted(&own.authority)
-                || (holder.is_some() && is_known && own.signer.as_ref() == Some(&address))
+            is_trusted(&own.authority) || (holder.is_some() && is_known && own.signer.as_ref() == Some(&address))
         };
         let joining = wanted.iter().copied().filter(|host| *host != signer);
-        let joining: Vec<usize> = joining
-            .filter(|host| is_unusable(host) || !can_renew(host))
-            .collect();
+        let joining: Vec<usize> = joining.filter(|host| is_unusable(host) || !can_renew(host)).collect();
         let present = hosts[signer].present.as_ref();
-        let has_signing_unit = hosts[signer].state.has_data
-            && present.is_some_and(|spec| spec.tls.mode == TlsMode::ClusterCa);
+        let has_signing_unit =
+            hosts[signer].state.has_data && present.is_some_and(|spec| spec.tls.mode == TlsMode::ClusterCa);
         if !joining.is_empty() && !has_signing_unit {
             self.together(Action::Apply { now: false }, &[signer]);
         }

@@ -129,10 +129,7 @@ fn check(hosts: &[Observed<'_>], expected: &str) {
 #[track_caller]
 fn check_refused(hosts: &[Observed<'_>], intent: &Intent, words: &str) {
     let outcome = outcome(hosts, intent);
-    assert!(
-        outcome.starts_with("refused") && outcome.contains(words),
-        "{outcome}"
-    );
+    assert!(outcome.starts_with("refused") && outcome.contains(words), "{outcome}");
 }
 
 fn names(names: &str) -> Vec<String> {
@@ -159,10 +156,7 @@ fn upgrade_and_settings_roll_with_leader_last() {
     for host in &mut hosts {
         (host.needs_install, host.needs_apply) = (true, true);
     }
-    check(
-        &hosts,
-        "Upgrade(a) Apply(a) Upgrade(c) Apply(c) Upgrade(b) Apply(b)",
-    );
+    check(&hosts, "Upgrade(a) Apply(a) Upgrade(c) Apply(c) Upgrade(b) Apply(b)");
 }
 
 #[test]
@@ -291,10 +285,7 @@ fn hosts_that_do_not_fit_their_entry_are_refused() {
         ClusterFile::parse(Path::new("c.toml"), &text).expect("valid")
     };
     let (file, moved, mistyped) = (file("abc"), at("new.test"), at("10.0.0.33"));
-    for (entry, words) in [
-        (&moved, "the cluster knows it as"),
-        (&mistyped, "no interface of"),
-    ] {
+    for (entry, words) in [(&moved, "the cluster knows it as"), (&mistyped, "no interface of")] {
         let mut hosts = cluster(&file, "abc", "");
         hosts[2].entry = &entry.hosts[0];
         check_refused(&hosts, &Intent::default(), words);

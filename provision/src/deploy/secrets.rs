@@ -44,8 +44,7 @@ impl SecretsDir {
 
     pub(crate) fn ca(&self) -> Result<Option<CertificateAuthority>, HostError> {
         let parse = |text: String| {
-            let why =
-                |why| file_error("read", self.ca_path().display())(std::io::Error::other(why));
+            let why = |why| file_error("read", self.ca_path().display())(std::io::Error::other(why));
             CertificateAuthority::read(None, &text).map_err(why)
         };
         self.read(CA_KEY)?.map(parse).transpose()
@@ -75,10 +74,7 @@ impl SecretsDir {
         };
         let now = clock::unix_seconds();
         let check = || {
-            let (trust, leaf) = (
-                TrustedCas::read(&bundle)?,
-                LeafCertificate::read(&certificate)?,
-            );
+            let (trust, leaf) = (TrustedCas::read(&bundle)?, LeafCertificate::read(&certificate)?);
             leaf.verify(LeafRole::Client, &trust, now)?;
             verify_key_pair(&certificate, &key)?;
             let is_due = leaf.time_at_fraction(renew_at) <= now.cast_signed();

@@ -196,9 +196,7 @@ impl Ssh {
         let last = stderr.lines().map(str::trim).rfind(|line| !line.is_empty());
         let last = last.unwrap_or("no message");
         if has_started {
-            format!(
-                "the connection was lost during a command, which may still be running. Check: {login}"
-            )
+            format!("the connection was lost during a command, which may still be running. Check: {login}")
         } else if stderr.contains("REMOTE HOST IDENTIFICATION HAS CHANGED") {
             format!(
                 "its host key has changed. If the host was rebuilt, remove the old key with ssh-keygen -R, then verify the new one: {login}"
@@ -217,18 +215,12 @@ impl Ssh {
     }
 }
 
-fn forward_lines(
-    pipe: Option<impl Read + Send + 'static>,
-    is_stderr: bool,
-    sender: SyncSender<(String, bool)>,
-) {
+fn forward_lines(pipe: Option<impl Read + Send + 'static>, is_stderr: bool, sender: SyncSender<(String, bool)>) {
     let Some(pipe) = pipe else { return };
     std::thread::spawn(move || {
         let lines = BufReader::new(pipe.take(OUTPUT_BYTES_MAX)).split(b'\n');
         for line in lines.map_while(Result::ok) {
-            let line = String::from_utf8_lossy(&line)
-                .trim_end_matches('\r')
-                .to_owned();
+            let line = String::from_utf8_lossy(&line).trim_end_matches('\r').to_owned();
             if sender.send((line, is_stderr)).is_err() {
                 return;
             }
@@ -267,21 +259,8 @@ mod tests {
 
     #[test]
     fn arguments_reach_the_script_as_data() {
-        let values = [
-            "",
-            "a b",
-            "$(id)`id`",
-            "'; id; '",
-            "\\'\\",
-            "*",
-            "-n",
-            "a\nb",
-        ];
-        let line = remote_command(
-            false,
-            "for value;\ndo printf '<%s>' \"$value\"; done",
-            &values,
-        );
+        let values = ["", "a b", "$(id)`id`", "'; id; '", "\\'\\", "*", "-n", "a\nb"];
+        let line = remote_command(false, "for value;\ndo printf '<%s>' \"$value\"; done", &values);
         for shell in ["sh", "bash"] {
             let output = Command::new(shell).args(["-c", &line]).output();
             let printed = String::from_utf8(output.expect("a shell").stdout).expect("text");

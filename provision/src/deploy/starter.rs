@@ -54,12 +54,7 @@ impl FromStr for HostArgument {
 }
 
 impl Starter {
-    pub(crate) fn new(
-        hosts: &[HostArgument],
-        profile: Profile,
-        token: &str,
-        packages: Vec<PathBuf>,
-    ) -> Starter {
+    pub(crate) fn new(hosts: &[HostArgument], profile: Profile, token: &str, packages: Vec<PathBuf>) -> Starter {
         let host = |(position, host): (usize, &HostArgument)| {
             let name = host.name.clone().unwrap_or_else(|| match &host.address {
                 Host::Name(name) => name.split('.').next().unwrap_or(name).to_owned(),
@@ -112,9 +107,7 @@ impl Starter {
         };
         let mut shared = first.own.clone();
         for host in &imported {
-            shared
-                .0
-                .retain(|key, value| host.own.0.get(key) == Some(value));
+            shared.0.retain(|key, value| host.own.0.get(key) == Some(value));
         }
         for host in &mut imported {
             host.own.0.retain(|key, _| !shared.0.contains_key(key));
@@ -137,11 +130,7 @@ impl Starter {
         );
         for host in &self.hosts {
             text += "\n[[hosts]]\n";
-            let identity = [
-                ("name", &host.name),
-                ("address", &host.address),
-                ("ssh", &host.ssh),
-            ];
+            let identity = [("name", &host.name), ("address", &host.address), ("ssh", &host.ssh)];
             for (key, value) in identity {
                 let _ = writeln!(text, "{key} = {}", Value::from(value.as_str()));
             }
@@ -181,11 +170,7 @@ mod tests {
 
     #[test]
     fn names_default_to_first_label_or_position() {
-        let file = parse(&starter(&[
-            "a=admin@10.0.0.1",
-            "kv2.example.org",
-            "root@fd00::3",
-        ]));
+        let file = parse(&starter(&["a=admin@10.0.0.1", "kv2.example.org", "root@fd00::3"]));
         let hosts = file.hosts.iter();
         let hosts: Vec<String> = hosts
             .map(|host| format!("{} {} {}", host.name, host.address, host.ssh))

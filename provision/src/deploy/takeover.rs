@@ -52,9 +52,10 @@ impl PresentConfig {
         });
         let mut present = PresentConfig::default();
         for file in state.config_files.iter().chain(&etcd) {
-            let table = file.text.parse().map_err(|error: toml::de::Error| {
-                format!("{} is not TOML: {}", file.path, error.message())
-            })?;
+            let table = file
+                .text
+                .parse()
+                .map_err(|error: toml::de::Error| format!("{} is not TOML: {}", file.path, error.message()))?;
             let settings = Settings::from_table(table);
             if file.path.starts_with(paths::IMAGE_LAYERS) {
                 present.image.0.extend(settings.0);
@@ -99,9 +100,7 @@ impl PresentConfig {
             let mut reverted = wanted.clone();
             reverted.0.retain(|key, _| !key.starts_with(prefix));
             let old = present.0.iter().filter(|(key, _)| key.starts_with(prefix));
-            reverted
-                .0
-                .extend(old.map(|(key, value)| (key.clone(), value.clone())));
+            reverted.0.extend(old.map(|(key, value)| (key.clone(), value.clone())));
             reverted.spec().ok() != wanted_spec
         };
         let change = |key: &Key| {
@@ -128,9 +127,7 @@ fn show(key: &Key, value: Option<&Value>) -> String {
     };
     let name = key.join("_");
     let line = redact(&format!("{name}={value}"));
-    line.strip_prefix(&format!("{name}="))
-        .unwrap_or(&line)
-        .to_owned()
+    line.strip_prefix(&format!("{name}=")).unwrap_or(&line).to_owned()
 }
 
 #[cfg(test)]
@@ -199,8 +196,7 @@ mod tests {
             (paths::CONFIG_FILE, &*own),
             (DROP_IN, "server.flags.discovery-password = \"hunter2\""),
         ];
-        let expected =
-            format!("server.flags.discovery-password (not shown) -> the default ({DROP_IN})");
+        let expected = format!("server.flags.discovery-password (not shown) -> the default ({DROP_IN})");
         assert_eq!(changes(&files, ""), [expected]);
     }
 }

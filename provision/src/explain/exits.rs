@@ -12,9 +12,7 @@ pub(super) fn meaning(exit: Exit) -> &'static str {
         Exit::Done => "done, or there was nothing to do",
         Exit::Failed => "failed, for a reason that no other code covers",
         Exit::CheckFailed => "a check of the host failed; nothing was changed",
-        Exit::BadConfiguration => {
-            "the configuration or the command line is invalid; nothing was changed"
-        }
+        Exit::BadConfiguration => "the configuration or the command line is invalid; nothing was changed",
         Exit::ChangesPending => "changes are pending, or a file was edited by hand",
         Exit::Deferred => "deferred: a lock is held, or a condition is not met",
         Exit::Unhealthy => "a member does not respond, or reports that it is unhealthy",

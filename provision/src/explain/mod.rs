@@ -41,10 +41,7 @@ pub(crate) fn explain(name: &str) -> Result<Explanation, ExplainError> {
         return Ok(checks::explanation(id));
     }
     let number = name.strip_prefix("exit.").unwrap_or(name);
-    if let Some(exit) = Exit::ALL
-        .into_iter()
-        .find(|exit| exit.code().to_string() == number)
-    {
+    if let Some(exit) = Exit::ALL.into_iter().find(|exit| exit.code().to_string() == number) {
         return Ok(exits::explanation(exit));
     }
     if let Some(setting) = settings::explanation(name)? {

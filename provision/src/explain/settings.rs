@@ -49,8 +49,7 @@ pub(super) fn explanation(name: &str) -> Result<Option<Explanation>, ExplainErro
                 ("where", location),
                 (
                     "after a change",
-                    "provision plan lists the resulting steps, provision apply executes them."
-                        .to_owned(),
+                    "provision plan lists the resulting steps, provision apply executes them.".to_owned(),
                 ),
             ],
         }

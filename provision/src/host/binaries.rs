@@ -38,8 +38,7 @@ impl ServerBinary {
     /// When the binary cannot be read or does not report its version.
     pub(crate) fn from_path(path: &Path) -> Result<ServerBinary, HostError> {
         let content = std::fs::read(path).map_err(file_error("read", path.display()))?;
-        let child =
-            ChildCommand::new(path.to_string_lossy().into_owned()).without_variables("ETCD");
+        let child = ChildCommand::new(path.to_string_lossy().into_owned()).without_variables("ETCD");
         let output = child.arg("--version").run_checked()?.stdout;
         let first = output.lines().next().unwrap_or_default();
         Ok(ServerBinary {

@@ -25,10 +25,7 @@ pub(crate) fn exec_builder(arguments: &[OsString]) -> Result<Infallible, HostErr
 }
 
 /// Like [`exec_builder`], for building the Debian packages.
-pub(crate) fn exec_package_builder(
-    request: &PackageRequest,
-    json: bool,
-) -> Result<Infallible, HostError> {
+pub(crate) fn exec_package_builder(request: &PackageRequest, json: bool) -> Result<Infallible, HostError> {
     // The request is larger than a pipe's buffer, and no process remains to write it after `exec`.
     let write_request = || -> std::io::Result<File> {
         let mut file = File::from(memfd_create("request", MFdFlags::MFD_CLOEXEC)?);

@@ -117,10 +117,7 @@ impl ChildCommand {
         self
     }
 
-    pub(crate) fn args<A: Into<OsString>>(
-        mut self,
-        arguments: impl IntoIterator<Item = A>,
-    ) -> ChildCommand {
+    pub(crate) fn args<A: Into<OsString>>(mut self, arguments: impl IntoIterator<Item = A>) -> ChildCommand {
         self.arguments.extend(arguments.into_iter().map(Into::into));
         self
     }
@@ -197,9 +194,7 @@ impl ChildCommand {
             });
         };
         let text = |reader: Option<std::thread::JoinHandle<String>>| {
-            reader
-                .and_then(|reader| reader.join().ok())
-                .unwrap_or_default()
+            reader.and_then(|reader| reader.join().ok()).unwrap_or_default()
         };
         Ok(CommandOutput {
             code: status.code(),
@@ -249,15 +244,10 @@ impl CommandOutput {
 /// # Errors
 /// When the handlers cannot be installed.
 pub(crate) fn catch_termination(timeout: Duration) -> std::io::Result<Arc<AtomicBool>> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let (mut terminate, mut interrupt) = {
         let _entered = runtime.enter();
-        (
-            signal(SignalKind::terminate())?,
-            signal(SignalKind::interrupt())?,
-        )
+        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
     };
     let flag = Arc::new(AtomicBool::new(false));
     let is_caught = flag.clone();
@@ -312,9 +302,7 @@ fn package_of(program: &str) -> &'static str {
 /// # Errors
 /// When the handler cannot be installed.
 pub(crate) fn ignore_hangup() -> std::io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _inside = runtime.enter();
     // The handler stays installed for the lifetime of the process, even without a listener.
     signal(SignalKind::hangup()).map(drop)
@@ -339,9 +327,6 @@ mod tests {
             .run_checked()
             .expect_err("7");
         let text = error.to_string();
-        assert!(
-            text.contains("sh -c") && text.contains("exit code 7: why"),
-            "{text}"
-        );
+        assert!(text.contains("sh -c") && text.contains("exit code 7: why"), "{text}");
     }
 }

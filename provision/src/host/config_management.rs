@@ -54,10 +54,7 @@ const ANSIBLE: ConfigManager = ConfigManager {
 /// The tools that may manage this etcd.
 pub(crate) fn detect_config_managers(supervisor: &Supervisor) -> Vec<ConfigManager> {
     let unit = match supervisor {
-        Supervisor::Unit(name) => ChildCommand::new("systemctl")
-            .args(["cat", name])
-            .run()
-            .ok(),
+        Supervisor::Unit(name) => ChildCommand::new("systemctl").args(["cat", name]).run().ok(),
         Supervisor::StaticPod | Supervisor::Hand(_) => None,
     };
     let unit = unit.map_or_else(String::new, |result| result.stdout);
@@ -81,10 +78,7 @@ mod tests {
             found.iter().map(|tool| tool.name).collect::<Vec<_>>()
         };
         assert_eq!(names("/etc/chef/client.rb", ""), ["Chef"]);
-        assert_eq!(
-            names("/etc/salt/minion", "# Ansible managed"),
-            ["Salt", "Ansible"]
-        );
+        assert_eq!(names("/etc/salt/minion", "# Ansible managed"), ["Salt", "Ansible"]);
         assert!(names("/etc/passwd", "[Unit]").is_empty());
     }
 }

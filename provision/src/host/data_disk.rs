@@ -49,25 +49,16 @@ pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
     let unit = Path::new(paths::UNIT_DIR).join(&name);
     let ownership = Ownership::current_user(0o644);
     replace_file(&unit, text.as_bytes(), ownership)?;
-    ChildCommand::new("systemctl")
-        .arg("daemon-reload")
-        .run_checked()?;
-    ChildCommand::new("systemctl")
-        .args(["start", &name])
-        .run_checked()?;
+    ChildCommand::new("systemctl").arg("daemon-reload").run_checked()?;
+    ChildCommand::new("systemctl").args(["start", &name]).run_checked()?;
     Ok(())
 }
 
 /// Whether the configured data disk exists but is not mounted, so that it may hold a member's data.
 pub(crate) fn is_data_disk_unmounted(spec: &Spec) -> bool {
     let device = |path: &Path| std::fs::metadata(path).ok();
-    let disk = spec
-        .data_disk
-        .as_ref()
-        .and_then(|disk| device(&by_label(disk)));
-    disk.is_some_and(|disk| {
-        device(spec.data_dir.as_path()).is_none_or(|dir| dir.dev() != disk.rdev())
-    })
+    let disk = spec.data_disk.as_ref().and_then(|disk| device(&by_label(disk)));
+    disk.is_some_and(|disk| device(spec.data_dir.as_path()).is_none_or(|dir| dir.dev() != disk.rdev()))
 }
 
 /// Grows the data partition, if there is one, and the file system to the size of the disk; both may be in use. Returns
@@ -77,9 +68,7 @@ pub(crate) fn is_data_disk_unmounted(spec: &Spec) -> bool {
 /// When the partition or the file system cannot be grown.
 pub(crate) fn grow_data_disk(spec: &Spec, disk: &DataDisk) -> Result<String, HostError> {
     let device = by_label(disk);
-    let device = device
-        .canonicalize()
-        .map_err(file_error("find", device.display()))?;
+    let device = device.canonicalize().map_err(file_error("find", device.display()))?;
     let partition = if grow_partition(&device)? {
         format!("{} was grown to the size of its disk; ", device.display())
     } else {
@@ -97,19 +86,14 @@ fn by_label(disk: &DataDisk) -> PathBuf {
 
 fn format_blank_disk(disk: &DataDisk) -> Result<(), HostError> {
     let label = &disk.label;
-    let missing =
-        |why: String| HostError::NoDataDisk(format!("no disk has the label {label}: {why}"));
+    let missing = |why: String| HostError::NoDataDisk(format!("no disk has the label {label}: {why}"));
     let Some(device) = &disk.format_blank else {
-        let why =
-            "attach it, or set node.format_blank to a blank disk to have it formatted".to_owned();
+        let why = "attach it, or set node.format_blank to a blank disk to have it formatted".to_owned();
         return Err(missing(why));
     };
     let device = device.as_path();
     if !device.exists() {
-        return Err(missing(format!(
-            "{} does not exist either",
-            device.display()
-        )));
+        return Err(missing(format!("{} does not exist either", device.display())));
     }
     if !is_blank(device)? {
         return Err(missing(format!(

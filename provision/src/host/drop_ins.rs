@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn quotes_continuations_comments_and_resets_follow_systemd() {
-        let text = "[Service]\r\nEnvironment=OLD=1\nEnvironment=\n# Nice=1\n Environment = A=1 \\\n; note\n\"B=x y\" C='z'\n";
+        let text =
+            "[Service]\r\nEnvironment=OLD=1\nEnvironment=\n# Nice=1\n Environment = A=1 \\\n; note\n\"B=x y\" C='z'\n";
         let mut settings = Vec::new();
         parse("f", text, &mut settings);
         let values: Vec<&str> = settings.iter().map(|it| it.value.as_str()).collect();

@@ -9,8 +9,8 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ChildCommand, HostError, Ownership, Target, UnitAction, file_error, remove_if_present,
-    replace_file, sync_parent, systemd,
+    ChildCommand, HostError, Ownership, Target, UnitAction, file_error, remove_if_present, replace_file, sync_parent,
+    systemd,
 };
 use crate::adopt::EtcdProcess;
 use crate::clock;
@@ -86,8 +86,7 @@ impl RunningEtcd {
                     .collect::<Vec<_>>(),
             )
         };
-        let link =
-            |path: &Path| std::fs::read_link(path).map_err(file_error("read", path.display()));
+        let link = |path: &Path| std::fs::read_link(path).map_err(file_error("read", path.display()));
         let variable = |text: &String| {
             let (name, value) = text.split_once('=')?;
             Some((name.to_owned(), value.to_owned()))
@@ -133,12 +132,8 @@ fn wait_for_exit(pid: u32, timeout_message: &str) -> Result<(), HostError> {
     let arguments = format!("/proc/{pid}/cmdline");
     // The parent may be slow to reap the process, so a zombie also counts as gone. A zombie has an empty command line.
     let is_gone = || std::fs::read(&arguments).map_or(true, |arguments| arguments.is_empty());
-    clock::wait_for(EXIT_TIMEOUT, || is_gone().then_some(())).ok_or_else(|| {
-        HostError::NotServing(format!(
-            "{timeout_message} within {} s",
-            EXIT_TIMEOUT.as_secs()
-        ))
-    })
+    clock::wait_for(EXIT_TIMEOUT, || is_gone().then_some(()))
+        .ok_or_else(|| HostError::NotServing(format!("{timeout_message} within {} s", EXIT_TIMEOUT.as_secs())))
 }
 
 impl Supervisor {
@@ -156,17 +151,12 @@ impl Supervisor {
             }
             (Supervisor::StaticPod, pid) => {
                 move_file(MANIFEST, MANIFEST_ASIDE)?;
-                pid.map_or(Ok(()), |pid| {
-                    wait_for_exit(pid, "kubelet did not stop etcd")
-                })
+                pid.map_or(Ok(()), |pid| wait_for_exit(pid, "kubelet did not stop etcd"))
             }
             (Supervisor::Hand(_), None) => Ok(()),
             (Supervisor::Hand(_), Some(pid)) => {
                 // The process may have exited in the meantime, so an error is ignored.
-                let _ = kill(
-                    Pid::from_raw(i32::try_from(pid).unwrap_or(i32::MAX)),
-                    Signal::SIGTERM,
-                );
+                let _ = kill(Pid::from_raw(i32::try_from(pid).unwrap_or(i32::MAX)), Signal::SIGTERM);
                 wait_for_exit(pid, "etcd did not exit after SIGTERM")
             }
         }
@@ -175,9 +165,7 @@ impl Supervisor {
     /// Whether systemd has given up trying to start etcd.
     pub(crate) fn has_given_up(&self) -> bool {
         match self {
-            Supervisor::Unit(unit) => {
-                systemd::server_state(unit).is_ok_and(|state| state.active_state == "failed")
-            }
+            Supervisor::Unit(unit) => systemd::server_state(unit).is_ok_and(|state| state.active_state == "failed"),
             Supervisor::StaticPod | Supervisor::Hand(_) => false,
         }
     }
@@ -220,10 +208,7 @@ impl ManualProcess {
             .args(["--quiet", "--collect", "--unit=etcd-before-holdfast"])
             .arg(format!("--uid={}", self.user))
             .arg(format!("--gid={}", self.group))
-            .arg(format!(
-                "--working-directory={}",
-                self.process.folder.display()
-            ))
+            .arg(format!("--working-directory={}", self.process.folder.display()))
             .args(variables.map(|(name, value)| format!("--setenv={name}={value}")))
             .arg("--")
             .arg(&self.program)
@@ -245,11 +230,7 @@ enum CgroupKind {
 ///
 /// # Errors
 /// When the process runs in a container, whose paths differ from the host's.
-fn classify_cgroup(
-    groups: &str,
-    is_in_container: bool,
-    has_manifest: bool,
-) -> Result<CgroupKind, String> {
+fn classify_cgroup(groups: &str, is_in_container: bool, has_manifest: bool) -> Result<CgroupKind, String> {
     if groups.contains("kubepods") && has_manifest {
         return Ok(CgroupKind::StaticPod);
     }
@@ -266,9 +247,7 @@ fn classify_cgroup(
         // Units below a user's service manager are not units of the host.
         .take_while(|part| !part.starts_with("user@"))
         .find(|part| part.ends_with(".service"));
-    Ok(unit.map_or(CgroupKind::Unmanaged, |unit| {
-        CgroupKind::Unit(unit.to_owned())
-    }))
+    Ok(unit.map_or(CgroupKind::Unmanaged, |unit| CgroupKind::Unit(unit.to_owned())))
 }
 
 fn blocking_drop_in_path(unit: &str) -> PathBuf {

@@ -4,17 +4,11 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{
-    Entry, FileAttributes, Host, HostError, IssueCertificates, ServiceIds, Target, UnitAction,
-    UnitFacts,
-};
+use super::{Entry, FileAttributes, Host, HostError, IssueCertificates, ServiceIds, Target, UnitAction, UnitFacts};
 use crate::member::MemberAddress;
 use crate::render::{Access, Account};
 
-const SERVICE: ServiceIds = ServiceIds {
-    user: 990,
-    group: 991,
-};
+const SERVICE: ServiceIds = ServiceIds { user: 990, group: 991 };
 
 /// An in-memory host or directory tree.
 #[derive(Clone, Debug)]
@@ -59,9 +53,7 @@ impl FakeHost {
         ];
         FakeHost {
             target,
-            entries: dirs
-                .map(|path| (path.to_owned(), Entry::Dir { attributes }))
-                .into(),
+            entries: dirs.map(|path| (path.to_owned(), Entry::Dir { attributes })).into(),
             has_accounts: false,
             enabled: BTreeSet::new(),
             active: BTreeSet::new(),
@@ -157,12 +149,7 @@ impl Host for FakeHost {
         true
     }
 
-    fn replace_file(
-        &mut self,
-        path: &str,
-        content: &[u8],
-        access: Access,
-    ) -> Result<(), HostError> {
+    fn replace_file(&mut self, path: &str, content: &[u8], access: Access) -> Result<(), HostError> {
         self.record_call(format!("write {path}"))?;
         self.assert_parent(path);
         let attributes = self.attributes(access);
@@ -199,8 +186,7 @@ impl Host for FakeHost {
         self.record_call(format!("make {path}"))?;
         self.assert_parent(path);
         let attributes = self.attributes(access);
-        self.entries
-            .insert(path.to_owned(), Entry::Dir { attributes });
+        self.entries.insert(path.to_owned(), Entry::Dir { attributes });
         Ok(())
     }
 
@@ -255,10 +241,7 @@ impl Host for FakeHost {
         match action {
             UnitAction::Enable => {
                 let path = format!("{}/{name}", crate::paths::UNIT_DIR);
-                assert!(
-                    self.entries.contains_key(&path),
-                    "{name} is enabled before it exists"
-                );
+                assert!(self.entries.contains_key(&path), "{name} is enabled before it exists");
                 self.enabled.insert(name.to_owned());
                 self.stale.insert(name.to_owned());
             }
@@ -286,11 +269,7 @@ impl Host for FakeHost {
         self.record_call(format!("sysctl {sysctl_file}"))
     }
 
-    fn wait_until_serving(
-        &mut self,
-        _client: &MemberAddress,
-        _limit: Duration,
-    ) -> Result<(), HostError> {
+    fn wait_until_serving(&mut self, _client: &MemberAddress, _limit: Duration) -> Result<(), HostError> {
         self.record_call("wait".to_owned())?;
         assert!(
             self.active.contains(crate::paths::SERVER_UNIT),

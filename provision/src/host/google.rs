@@ -94,16 +94,13 @@ mod tests {
                 let has_flavor_header = head.iter().any(|line| line == "metadata-flavor: Google");
                 let path = head[0].split(' ').nth(1).unwrap_or_default();
                 let (status, body) = match path {
-                    _ if !has_flavor_header => {
-                        ("403 Forbidden", "Missing Metadata-Flavor:Google header.")
-                    }
+                    _ if !has_flavor_header => ("403 Forbidden", "Missing Metadata-Flavor:Google header."),
                     NAME => ("200 OK", "db-1"),
                     "/computeMetadata/v1/instance/attributes/user-data" => ("200 OK", user_data),
                     _ => ("404 Not Found", "<html>"),
                 };
                 let length = body.len();
-                let response =
-                    format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}");
+                let response = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}");
                 client.write_all(response.as_bytes()).expect("a client");
             }
         });
@@ -124,9 +121,7 @@ mod tests {
     #[test]
     fn unreachable_metadata_service_is_an_error() {
         let (_socket, port) = crate::net::refusing_port();
-        let error = read(("127.0.0.1", port))
-            .expect_err("connection refused")
-            .to_string();
+        let error = read(("127.0.0.1", port)).expect_err("connection refused").to_string();
         assert!(error.contains("Google's metadata service"), "{error}");
     }
 }

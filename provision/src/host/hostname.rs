@@ -17,8 +17,7 @@ pub(crate) fn set_host_name(name: &str) -> Result<(), HostError> {
     if current.trim() != IMAGE_HOST_NAME || !is_certificate_name(name) {
         return Ok(());
     }
-    nix::unistd::sethostname(name)
-        .map_err(|error| file_error("set the host's name to", name)(error.into()))?;
+    nix::unistd::sethostname(name).map_err(|error| file_error("set the host's name to", name)(error.into()))?;
     let ownership = Ownership::current_user(0o644);
     replace_file(FILE.as_ref(), format!("{name}\n").as_bytes(), ownership)
 }

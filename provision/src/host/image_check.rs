@@ -17,11 +17,7 @@ const SHOWN_LINES_MAX: usize = 30;
 pub(crate) fn image_verdict(check: &Check) -> CheckResult {
     check.to_result(match check {
         Check::Entry(check) => check.inspect(&HostFileSystem),
-        Check::Unit {
-            name,
-            active,
-            enabled,
-        } => check_unit(name, active.as_deref(), enabled.as_deref()),
+        Check::Unit { name, active, enabled } => check_unit(name, active.as_deref(), enabled.as_deref()),
         Check::Port(port) => check_port(*port),
         Check::Command { argv, exit, output } => check_command(argv, *exit, output.as_deref()),
         Check::Sysctl { key, value } => check_sysctl(key, value),
@@ -59,8 +55,7 @@ fn listens(table: &str, port: u16) -> bool {
     table.lines().skip(1).any(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
         let local = words.get(1).and_then(|address| address.rsplit_once(':'));
-        words.get(3) == Some(&"0A")
-            && local.is_some_and(|(_, text)| u16::from_str_radix(text, 16) == Ok(port))
+        words.get(3) == Some(&"0A") && local.is_some_and(|(_, text)| u16::from_str_radix(text, 16) == Ok(port))
     })
 }
 
@@ -76,25 +71,19 @@ fn check_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<Str
         let message = result.message();
         let mut last: Vec<&str> = message.lines().rev().take(SHOWN_LINES_MAX).collect();
         last.reverse();
-        return Err(format!(
-            "ends with {code} instead of {exit}: {}",
-            last.join("\n")
-        ));
+        return Err(format!("ends with {code} instead of {exit}: {}", last.join("\n")));
     }
     let printed = result.stdout.trim();
     let shown: String = printed.chars().take(SHOWN_CHARACTERS_MAX).collect();
     match output {
-        Some(wanted) if !printed.contains(wanted) => {
-            Err(format!("printed {shown:?} without {wanted:?}"))
-        }
+        Some(wanted) if !printed.contains(wanted) => Err(format!("printed {shown:?} without {wanted:?}")),
         _ => Ok(shown),
     }
 }
 
 fn check_sysctl(key: &str, value: &str) -> Result<String, String> {
     let path = Path::new("/proc/sys").join(key.replace('.', "/"));
-    let found =
-        fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let found = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     let found = found.split_whitespace().collect::<Vec<_>>().join(" ");
     if found == value {
         Ok(found)
@@ -111,11 +100,7 @@ impl FileSystemView for HostFileSystem {
         match fs::symlink_metadata(path) {
             Ok(metadata) => Ok(Some(Entry {
                 mode: metadata.permissions().mode(),
-                owner: format!(
-                    "{}:{}",
-                    user_name(metadata.uid()),
-                    group_name(metadata.gid())
-                ),
+                owner: format!("{}:{}", user_name(metadata.uid()), group_name(metadata.gid())),
                 bytes: metadata.len(),
             })),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -173,10 +158,7 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("chmod");
         let (dir, path) = (dir.path().display(), path.display());
         for (check, is_true) in [
-            (
-                format!("file = '{path}'\nmode = '0640'\nempty = false"),
-                true,
-            ),
+            (format!("file = '{path}'\nmode = '0640'\nempty = false"), true),
             (format!("file = '{path}'\nempty = true"), false),
             (format!("folder = '{path}'"), false),
             (format!("absent = '{path}'"), false),

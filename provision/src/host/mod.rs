@@ -55,8 +55,7 @@ pub(crate) use seed_disk::read_seed;
 #[cfg(test)]
 pub(crate) use server_tool::tests::built as server_tool_built;
 pub(crate) use server_tool::{
-    CheckSummary, HistoryQuery, KeyHash, LogSources, ReplaySummary, RestoreOptions, ServerTool,
-    ToolError,
+    CheckSummary, HistoryQuery, KeyHash, LogSources, ReplaySummary, RestoreOptions, ServerTool, ToolError,
 };
 pub(crate) use set_aside::{is_set_aside, set_aside};
 pub(crate) use sysprep::generalize_guest;
@@ -175,14 +174,9 @@ pub(crate) trait Host {
     fn can_set_owners(&self) -> bool;
 
     /// Replaces a file atomically and durably.
-    fn replace_file(&mut self, path: &str, content: &[u8], access: Access)
-    -> Result<(), HostError>;
+    fn replace_file(&mut self, path: &str, content: &[u8], access: Access) -> Result<(), HostError>;
     /// Issues the certificates that the host lacks, in this directory, by calling `make`.
-    fn make_certificates(
-        &mut self,
-        dir: &str,
-        make: IssueCertificates<'_>,
-    ) -> Result<(), HostError>;
+    fn make_certificates(&mut self, dir: &str, make: IssueCertificates<'_>) -> Result<(), HostError>;
     /// Removes a file, durably.
     fn remove_file(&mut self, path: &str) -> Result<(), HostError>;
     /// Creates a directory and its missing parents.
@@ -192,11 +186,7 @@ pub(crate) trait Host {
     /// Sets owner, group and mode.
     fn set_access(&mut self, path: &str, access: Access) -> Result<(), HostError>;
     /// Restores the previous owner, group and mode of a file or directory.
-    fn restore_attributes(
-        &mut self,
-        path: &str,
-        attributes: FileAttributes,
-    ) -> Result<(), HostError>;
+    fn restore_attributes(&mut self, path: &str, attributes: FileAttributes) -> Result<(), HostError>;
     /// Creates the accounts that a sysusers.d file declares.
     fn create_accounts(&mut self, sysusers_file: &str) -> Result<(), HostError>;
     /// Lets systemd verify unit files, given by name and content, before they are installed.
@@ -209,11 +199,7 @@ pub(crate) trait Host {
     /// Applies the kernel settings in a sysctl.d file.
     fn set_kernel_settings(&mut self, sysctl_file: &str) -> Result<(), HostError>;
     /// Waits until the server responds at its client URL.
-    fn wait_until_serving(
-        &mut self,
-        client: &MemberAddress,
-        limit: Duration,
-    ) -> Result<(), HostError>;
+    fn wait_until_serving(&mut self, client: &MemberAddress, limit: Duration) -> Result<(), HostError>;
 }
 
 /// Why a query or a change of the host or directory tree failed.
@@ -293,9 +279,5 @@ pub(crate) fn file_error(
     path: impl std::fmt::Display,
 ) -> impl FnOnce(std::io::Error) -> HostError {
     let path = path.to_string();
-    move |source| HostError::File {
-        attempt,
-        path,
-        source,
-    }
+    move |source| HostError::File { attempt, path, source }
 }

@@ -61,8 +61,7 @@ fn find_growable(sysfs_dir: &Path) -> Result<Option<GrowablePartition>, HostErro
     let siblings = std::fs::read_dir(disk).map_err(file_error("read", disk.display()))?;
     for sibling in siblings.filter_map(Result::ok) {
         let sibling = sibling.path();
-        if sibling.join("partition").exists() && read_number::<u64>(&sibling.join("start"))? > start
-        {
+        if sibling.join("partition").exists() && read_number::<u64>(&sibling.join("start"))? > start {
             return Ok(None);
         }
     }

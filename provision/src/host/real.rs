@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::replace::{self, Ownership};
 use super::{
-    Entry, FileAttributes, Host, HostError, IssueCertificates, ServiceIds, Target, UnitAction,
-    UnitFacts, file_error, systemd,
+    Entry, FileAttributes, Host, HostError, IssueCertificates, ServiceIds, Target, UnitAction, UnitFacts, file_error,
+    systemd,
 };
 use crate::clock;
 use crate::member::{self, MemberAddress, ProbeResult};
@@ -78,10 +78,7 @@ impl RealHost {
             .map(|peer| member::probe_peer(peer, PROBE_TIMEOUT))
             .filter(|probe| matches!(probe, ProbeResult::Ready(_) | ProbeResult::Member { .. }))
             .count();
-        let mut text = format!(
-            "{SERVER_UNIT} is not serving yet{}",
-            status_suffix(&state.status_text)
-        );
+        let mut text = format!("{SERVER_UNIT} is not serving yet{}", status_suffix(&state.status_text));
         if state.active_state == "inactive"
             && let Ok(first) = systemd::blocking_units(SERVER_UNIT)
             && !first.is_empty()
@@ -90,10 +87,7 @@ impl RealHost {
         }
         if !others.is_empty() {
             let members = others.len() + 1;
-            text.push_str(&format!(
-                "; {} of {members} members are reachable",
-                reachable + 1
-            ));
+            text.push_str(&format!("; {} of {members} members are reachable", reachable + 1));
         }
         if text != *shown {
             output.progress(&text);
@@ -200,9 +194,7 @@ impl Host for RealHost {
     fn service_ids(&self) -> Result<Option<ServiceIds>, HostError> {
         let user = self.id_in("/etc/passwd")?;
         let group = self.id_in("/etc/group")?;
-        Ok(user
-            .zip(group)
-            .map(|(user, group)| ServiceIds { user, group }))
+        Ok(user.zip(group).map(|(user, group)| ServiceIds { user, group }))
     }
 
     fn unit(&self, name: &str) -> Result<UnitFacts, HostError> {
@@ -215,12 +207,7 @@ impl Host for RealHost {
         self.is_root || self.target == Target::Live
     }
 
-    fn replace_file(
-        &mut self,
-        path: &str,
-        content: &[u8],
-        access: Access,
-    ) -> Result<(), HostError> {
+    fn replace_file(&mut self, path: &str, content: &[u8], access: Access) -> Result<(), HostError> {
         replace::replace_file(&self.locate(path)?, content, self.ownership(access)?)
     }
 
@@ -259,14 +246,8 @@ impl Host for RealHost {
         replace::set_ownership(&self.locate(path)?, self.ownership(access)?)
     }
 
-    fn restore_attributes(
-        &mut self,
-        path: &str,
-        attributes: FileAttributes,
-    ) -> Result<(), HostError> {
-        let ids = self
-            .can_set_owners()
-            .then_some((attributes.user, attributes.group));
+    fn restore_attributes(&mut self, path: &str, attributes: FileAttributes) -> Result<(), HostError> {
+        let ids = self.can_set_owners().then_some((attributes.user, attributes.group));
         let mode = attributes.mode;
         replace::set_ownership(&self.locate(path)?, Ownership { ids, mode })
     }
@@ -294,19 +275,14 @@ impl Host for RealHost {
         systemd::set_kernel_settings(sysctl_file)
     }
 
-    fn wait_until_serving(
-        &mut self,
-        client: &MemberAddress,
-        limit: Duration,
-    ) -> Result<(), HostError> {
+    fn wait_until_serving(&mut self, client: &MemberAddress, limit: Duration) -> Result<(), HostError> {
         let start_time = clock::now();
         let deadline = start_time + limit;
         let mut shown = String::new();
         loop {
             let health = member::health(client);
             if health.is_ok_and(|health| health.is_serving())
-                && (self.replaced_pid.is_none()
-                    || systemd::main_pid(SERVER_UNIT)? != self.replaced_pid)
+                && (self.replaced_pid.is_none() || systemd::main_pid(SERVER_UNIT)? != self.replaced_pid)
             {
                 return Ok(());
             }

@@ -14,12 +14,7 @@ const PUBLIC: Access = Access::root(0o644);
 /// The minimum of a Debian tree that systemd's tools need.
 fn tree() -> tempfile::TempDir {
     let tree = tempfile::tempdir().expect("temporary directory");
-    for dir in [
-        "etc/systemd/system",
-        "usr/lib/systemd/system",
-        "usr/bin",
-        "var/lib",
-    ] {
+    for dir in ["etc/systemd/system", "usr/lib/systemd/system", "usr/bin", "var/lib"] {
         std::fs::create_dir_all(tree.path().join(dir)).expect("directory");
     }
     let target = tree.path().join("usr/lib/systemd/system/multi-user.target");
@@ -43,9 +38,7 @@ fn apply_to_offline_root_dir_installs_everything_and_is_idempotent() {
     prerequisites::require!("systemctl", "systemd-sysusers");
     let tree = tree();
     assert!(!apply(tree.path(), "").is_empty());
-    let read = |path: &str| {
-        std::fs::read_to_string(tree.path().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"))
-    };
+    let read = |path: &str| std::fs::read_to_string(tree.path().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"));
     assert!(read("etc/passwd").contains("holdfast:"));
     assert!(read("etc/holdfast/holdfast.env").contains("ETCD_DATA_DIR"));
     let link = tree
@@ -95,14 +88,10 @@ fn write_through_symlink_that_leaves_offline_root_dir_is_refused() {
         let error = host.replace_file(path, b"x", PUBLIC).expect_err(path);
         assert!(matches!(error, HostError::LeavesTree { .. }), "{error}");
     }
-    assert_eq!(
-        std::fs::read_dir(outside.path()).expect("outside").count(),
-        0
-    );
+    assert_eq!(std::fs::read_dir(outside.path()).expect("outside").count(), 0);
     // Debian's own links point inside the tree, so they are allowed.
     std::os::unix::fs::symlink("usr/lib", tree.path().join("lib")).expect("link");
-    host.replace_file("/lib/x.conf", b"x", PUBLIC)
-        .expect("inside");
+    host.replace_file("/lib/x.conf", b"x", PUBLIC).expect("inside");
 }
 
 #[test]
@@ -111,7 +100,6 @@ fn unit_can_be_disabled_in_offline_root_dir() {
     let tree = tree();
     apply(tree.path(), "");
     let mut host = RealHost::open(Some(tree.path())).expect("tree");
-    host.act_on_unit(SERVER_UNIT, UnitAction::Disable)
-        .expect("disable");
+    host.act_on_unit(SERVER_UNIT, UnitAction::Disable).expect("disable");
     assert!(!host.unit(SERVER_UNIT).expect("unit").enabled);
 }

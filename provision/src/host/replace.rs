@@ -28,9 +28,7 @@ impl Ownership {
     pub(crate) fn from_parent_dir(path: &Path, mode: u32) -> Result<Ownership, HostError> {
         let dir = parent_dir(path);
         let owner = std::fs::metadata(dir).map_err(file_error("access", dir.display()))?;
-        let ids = nix::unistd::geteuid()
-            .is_root()
-            .then_some((owner.uid(), owner.gid()));
+        let ids = nix::unistd::geteuid().is_root().then_some((owner.uid(), owner.gid()));
         Ok(Ownership { ids, mode })
     }
 }
@@ -39,11 +37,7 @@ impl Ownership {
 ///
 /// # Errors
 /// When any of these steps fails. The old file then stays unchanged.
-pub(crate) fn replace_file(
-    path: &Path,
-    content: &[u8],
-    ownership: Ownership,
-) -> Result<(), HostError> {
+pub(crate) fn replace_file(path: &Path, content: &[u8], ownership: Ownership) -> Result<(), HostError> {
     let temporary = temporary_path(path);
     let shown = path.display();
     // An interrupted run may have left the temporary file behind, so remove it first.
@@ -67,11 +61,7 @@ pub(crate) fn remove_if_present(path: &Path) -> Result<(), HostError> {
 
 fn write_new(path: &Path, content: &[u8], ownership: Ownership) -> std::io::Result<()> {
     // Other users must not be able to read the file before its owner and mode are set.
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(content)?;
     if let Some((user, group)) = ownership.ids {
         std::os::unix::fs::fchown(&file, Some(user), Some(group))?;
@@ -109,8 +99,7 @@ pub(super) fn set_ownership(path: &Path, ownership: Ownership) -> Result<(), Hos
     if let Some((user, group)) = ownership.ids
         && (metadata.uid(), metadata.gid()) != (user, group)
     {
-        std::os::unix::fs::lchown(path, Some(user), Some(group))
-            .map_err(file_error("set the owner of", &shown))?;
+        std::os::unix::fs::lchown(path, Some(user), Some(group)).map_err(file_error("set the owner of", &shown))?;
     }
     std::fs::set_permissions(path, PermissionsExt::from_mode(ownership.mode))
         .map_err(file_error("set the mode of", &shown))
@@ -139,13 +128,7 @@ mod tests {
         let bare = Path::new("holdfast.prom");
         Ownership::from_parent_dir(bare, 0o644).expect("an owner");
         sync_parent(bare).expect("synced");
-        for (path, parent) in [
-            ("a", "."),
-            ("a/", "."),
-            ("a/b", "a"),
-            ("/a", "/"),
-            ("/", "/"),
-        ] {
+        for (path, parent) in [("a", "."), ("a/", "."), ("a/b", "a"), ("/a", "/"), ("/", "/")] {
             assert_eq!(parent_dir(Path::new(path)), Path::new(parent), "{path}");
         }
     }

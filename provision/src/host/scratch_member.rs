@@ -55,9 +55,7 @@ impl ScratchMember {
         let program = options.tool.program();
         let shown = program.display();
         let log = File::create(options.log).map_err(file_error("create", options.log.display()))?;
-        let errors = log
-            .try_clone()
-            .map_err(file_error("reopen", options.log.display()))?;
+        let errors = log.try_clone().map_err(file_error("reopen", options.log.display()))?;
         let client = HttpUrl::on_loopback(free_port()?);
         let peer = match options.peer_port {
             Some(port) => HttpUrl::on_loopback(port),
@@ -97,9 +95,7 @@ impl ScratchMember {
         hide_variables(&mut command, "ETCD");
         // This process may be part of a systemd service. The temporary server must not report readiness on behalf of
         // that service.
-        command
-            .env_remove("NOTIFY_SOCKET")
-            .env_remove("WATCHDOG_USEC");
+        command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC");
         if let Some((user, group)) = options.ids {
             command.uid(user).gid(group);
         }

@@ -19,9 +19,7 @@ pub(crate) fn read_seed<const COUNT: usize>(
     names: [&str; COUNT],
 ) -> Result<Option<[Option<String>; COUNT]>, HostError> {
     // During boot, the links to disks may not exist yet, so wait for udev first.
-    let _ = ChildCommand::new("udevadm")
-        .args(["settle", "--timeout=30"])
-        .run();
+    let _ = ChildCommand::new("udevadm").args(["settle", "--timeout=30"]).run();
     let by_label = LABELS.map(|label| PathBuf::from("/dev/disk/by-label").join(label));
     let Some(device) = by_label.iter().find(|device| device.exists()) else {
         return Ok(None);

@@ -92,12 +92,7 @@ pub(crate) struct LogSources {
 impl LogSources {
     fn arguments(&self) -> [OsString; 4] {
         let time = format!("--backup-time=@{}", self.backup_time);
-        [
-            time.into(),
-            "--log".into(),
-            (&self.log).into(),
-            (&self.backup).into(),
-        ]
+        [time.into(), "--log".into(), (&self.log).into(), (&self.backup).into()]
     }
 }
 
@@ -119,9 +114,7 @@ pub(crate) enum ToolError {
     #[error(transparent)]
     Child(#[from] ChildError),
     /// The tool succeeded, but its output could not be parsed.
-    #[error(
-        "unexpected output of {command}: {printed:?}; use the holdfast that came with this provision"
-    )]
+    #[error("unexpected output of {command}: {printed:?}; use the holdfast that came with this provision")]
     UnexpectedOutput { command: String, printed: String },
 }
 
@@ -147,11 +140,7 @@ impl ServerTool {
     ///
     /// # Errors
     /// When the backup is damaged, or the tool cannot be run.
-    pub(crate) fn snapshot_status(
-        &self,
-        file: &Path,
-        timeout: Duration,
-    ) -> Result<SnapshotStatus, ToolError> {
+    pub(crate) fn snapshot_status(&self, file: &Path, timeout: Duration) -> Result<SnapshotStatus, ToolError> {
         self.json(&["snapshot", "status", "-w", "json"], file, timeout)
     }
 
@@ -159,12 +148,7 @@ impl ServerTool {
     ///
     /// # Errors
     /// When the file is damaged, or the tool cannot be run.
-    pub(crate) fn key_hash(
-        &self,
-        file: &Path,
-        revision: Option<u64>,
-        timeout: Duration,
-    ) -> Result<KeyHash, ToolError> {
+    pub(crate) fn key_hash(&self, file: &Path, revision: Option<u64>, timeout: Duration) -> Result<KeyHash, ToolError> {
         let revision = revision.unwrap_or(0).to_string();
         self.json(&["hashkv", "-w", "json", "--rev", &revision], file, timeout)
     }
@@ -173,11 +157,7 @@ impl ServerTool {
     ///
     /// # Errors
     /// When holdfast does not know a setting, or the tool cannot be run.
-    pub(crate) fn settings(
-        &self,
-        process: &EtcdProcess,
-        timeout: Duration,
-    ) -> Result<EffectiveSettings, ToolError> {
+    pub(crate) fn settings(&self, process: &EtcdProcess, timeout: Duration) -> Result<EffectiveSettings, ToolError> {
         let variables = process.environment.iter();
         let variables = variables.filter(|(name, _)| name.starts_with("ETCD_"));
         let printed = self
@@ -246,9 +226,7 @@ impl ServerTool {
         output: &Path,
         timeout: Duration,
     ) -> Result<ReplaySummary, ToolError> {
-        let child = self
-            .child(timeout)
-            .args(["snapshot", "replay", "-w", "json"]);
+        let child = self.child(timeout).args(["snapshot", "replay", "-w", "json"]);
         let until = until.map_or("latest".to_owned(), |second| format!("@{second}"));
         let child = child.args(["--until", &until, "--output"]).arg(output);
         let printed = child.args(sources.arguments()).run_checked()?.stdout;
@@ -266,9 +244,7 @@ impl ServerTool {
         timeout: Duration,
     ) -> Result<String, ToolError> {
         let form = if query.in_json { "json" } else { "simple" };
-        let child = self
-            .child(timeout)
-            .args(["snapshot", "history", "-w", form]);
+        let child = self.child(timeout).args(["snapshot", "history", "-w", form]);
         let child = child.args(query.is_prefix.then_some("--prefix"));
         let child = child.args(["--since".to_owned(), format!("@{}", query.since)]);
         let until = query.until.map(|until| format!("--until=@{until}"));
@@ -305,16 +281,9 @@ impl ServerTool {
     ///
     /// # Errors
     /// When the data cannot be read, or the tool cannot be run.
-    pub(crate) fn peers(
-        &self,
-        data_dir: &Path,
-        timeout: Duration,
-    ) -> Result<Vec<String>, ToolError> {
+    pub(crate) fn peers(&self, data_dir: &Path, timeout: Duration) -> Result<Vec<String>, ToolError> {
         let child = self.child(timeout).arg("inspect").arg("--data-dir");
-        let printed = child
-            .arg(data_dir)
-            .args(["bucket", "members"])
-            .run_checked()?;
+        let printed = child.arg(data_dir).args(["bucket", "members"]).run_checked()?;
         parse_peers(&printed.stdout).ok_or_else(|| ToolError::UnexpectedOutput {
             command: "holdfast inspect bucket members".to_owned(),
             printed: printed.stdout,
@@ -325,11 +294,7 @@ impl ServerTool {
     ///
     /// # Errors
     /// When the backup is damaged, the disk is full, or the tool cannot be run.
-    pub(crate) fn rebuild(
-        &self,
-        rebuild: &RestoreOptions<'_>,
-        timeout: Duration,
-    ) -> Result<(), ToolError> {
+    pub(crate) fn rebuild(&self, rebuild: &RestoreOptions<'_>, timeout: Duration) -> Result<(), ToolError> {
         let mut child = self
             .child(timeout)
             .args(["snapshot", "restore"])
@@ -353,12 +318,7 @@ impl ServerTool {
         Ok(())
     }
 
-    fn json<T: DeserializeOwned>(
-        &self,
-        arguments: &[&str],
-        file: &Path,
-        timeout: Duration,
-    ) -> Result<T, ToolError> {
+    fn json<T: DeserializeOwned>(&self, arguments: &[&str], file: &Path, timeout: Duration) -> Result<T, ToolError> {
         let child = self.child(timeout).args(arguments).arg(file);
         let printed = child.run_checked()?.stdout;
         parse_json(&format!("holdfast {}", arguments.join(" ")), printed)
@@ -368,9 +328,7 @@ impl ServerTool {
         let program = self.program.to_string_lossy().into_owned();
         // The tools would interpret the server's environment variables as their own flags, so those variables are
         // hidden.
-        ChildCommand::new(program)
-            .without_variables("ETCD")
-            .limit(timeout)
+        ChildCommand::new(program).without_variables("ETCD").limit(timeout)
     }
 }
 
@@ -386,12 +344,7 @@ fn connection_flags(member: &MemberAddress) -> Vec<OsString> {
     if let Some(tls) = &member.tls {
         flags.extend(["--cacert".into(), (&tls.ca_file).into()]);
         if let Some((certificate, key)) = &tls.pair {
-            flags.extend([
-                "--cert".into(),
-                certificate.into(),
-                "--key".into(),
-                key.into(),
-            ]);
+            flags.extend(["--cert".into(), certificate.into(), "--key".into(), key.into()]);
         }
     }
     flags
@@ -399,9 +352,7 @@ fn connection_flags(member: &MemberAddress) -> Vec<OsString> {
 
 /// Parses `keys       7 exist, in 9 records; revision 12, never compacted`.
 fn parse_check(printed: &str) -> Option<CheckSummary> {
-    let line = printed
-        .lines()
-        .find_map(|line| line.strip_prefix("keys "))?;
+    let line = printed.lines().find_map(|line| line.strip_prefix("keys "))?;
     let (keys, rest) = line.trim_start().split_once(" exist,")?;
     let (_, rest) = rest.split_once("; revision ")?;
     let (revision, _) = rest.split_once(',')?;
@@ -458,16 +409,9 @@ pub(crate) mod tests {
     #[test]
     fn database_check_output_yields_key_count_and_revision_unless_malformed() {
         let text = "/x is sound\npages      3 in use and 1 free, of 4096 bytes; 12 pairs in all buckets\nkeys       7 exist, in 9 records; revision 12, never compacted\nleases     0, with 0 keys\n";
-        let expected = CheckSummary {
-            keys: 7,
-            revision: 12,
-        };
+        let expected = CheckSummary { keys: 7, revision: 12 };
         assert_eq!(parse_check(text), Some(expected));
-        for malformed in [
-            "",
-            "keys       x exist, in 9 records; revision 12, x",
-            "keys 1",
-        ] {
+        for malformed in ["", "keys       x exist, in 9 records; revision 12, x", "keys 1"] {
             assert_eq!(parse_check(malformed), None, "{malformed:?}");
         }
     }

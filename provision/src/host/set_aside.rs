@@ -14,11 +14,7 @@ pub(crate) fn is_set_aside(name: &str) -> bool {
 
 /// Renames `dir` to `DIR.removed-SECONDS`. A mount point cannot be renamed: then its contents are moved to
 /// `INNER.removed-SECONDS` inside it. Returns the new path; `None` if there was nothing to move.
-pub(crate) fn set_aside(
-    dir: &Path,
-    inner: &str,
-    seconds: u64,
-) -> Result<Option<PathBuf>, HostError> {
+pub(crate) fn set_aside(dir: &Path, inner: &str, seconds: u64) -> Result<Option<PathBuf>, HostError> {
     let mut name = dir.as_os_str().to_owned();
     name.push(format!("{SET_ASIDE_MARKER}{seconds}"));
     let to = PathBuf::from(name);
@@ -28,9 +24,7 @@ pub(crate) fn set_aside(
             Ok(Some(to))
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {
-            set_content_aside(dir, inner, seconds)
-        }
+        Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => set_content_aside(dir, inner, seconds),
         Err(error) => Err(file_error("move aside", dir.display())(error)),
     }
 }
@@ -69,9 +63,7 @@ mod tests {
         let parent = tempfile::tempdir().expect("temporary directory");
         let data = parent.path().join("data");
         std::fs::create_dir_all(data.join("member")).expect("directory");
-        let to = set_aside(&data, "member", 7)
-            .expect("moved")
-            .expect("was there");
+        let to = set_aside(&data, "member", 7).expect("moved").expect("was there");
         assert_eq!(to, parent.path().join("data.removed-7"));
         assert!(to.join("member").is_dir() && !data.exists());
         assert_eq!(set_aside(&data, "member", 8).expect("nothing"), None);

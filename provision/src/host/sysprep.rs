@@ -58,9 +58,7 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
         .args(stopped.filter(|unit| Path::new(UNIT_DIR).join(unit).exists()))
         .run_checked()?;
     if Path::new(CLOUD_INIT).exists() {
-        ChildCommand::new(CLOUD_INIT)
-            .args(["clean", "--logs"])
-            .run_checked()?;
+        ChildCommand::new(CLOUD_INIT).args(["clean", "--logs"]).run_checked()?;
     }
     // The host's identity must be set before its server starts.
     if Path::new(FIRST_BOOT_UNIT).exists() {
@@ -69,9 +67,7 @@ pub(crate) fn generalize_guest() -> Result<(), HostError> {
             .run_checked()?;
     }
     // From here on the journal is kept in memory.
-    ChildCommand::new("journalctl")
-        .arg("--relinquish-var")
-        .run_checked()?;
+    ChildCommand::new("journalctl").arg("--relinquish-var").run_checked()?;
     for path in PATHS_TO_REMOVE {
         remove(Path::new(path))?;
     }
@@ -139,9 +135,7 @@ fn remove(path: &Path) -> Result<(), HostError> {
         fs::remove_file(path)
     };
     match removed {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(file_error("remove", path.display())(error))
-        }
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error("remove", path.display())(error)),
         _ => Ok(()),
     }
 }

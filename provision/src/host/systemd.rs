@@ -69,11 +69,7 @@ fn parse_unit(output: &str) -> UnitFacts {
 
 /// Runs an action on a unit. Enabling and disabling take effect at the next [`reload`]; one reload is enough for
 /// several units.
-pub(super) fn run_unit_action(
-    target: &Target,
-    name: &str,
-    action: UnitAction,
-) -> Result<(), HostError> {
+pub(super) fn run_unit_action(target: &Target, name: &str, action: UnitAction) -> Result<(), HostError> {
     let child = systemctl(target);
     let child = match action {
         // systemctl need not block: the caller waits for readiness itself, with a time limit and by checking the unit's
@@ -91,9 +87,7 @@ pub(super) fn run_unit_action(
 }
 
 pub(super) fn reload() -> Result<(), HostError> {
-    systemctl(&Target::Live)
-        .arg("daemon-reload")
-        .run_checked()?;
+    systemctl(&Target::Live).arg("daemon-reload").run_checked()?;
     Ok(())
 }
 
@@ -107,9 +101,7 @@ pub(super) fn create_accounts(target: &Target, sysusers_file: &str) -> Result<()
 }
 
 pub(super) fn set_kernel_settings(sysctl_file: &str) -> Result<(), HostError> {
-    ChildCommand::new(SYSCTL_PROGRAM)
-        .arg(sysctl_file)
-        .run_checked()?;
+    ChildCommand::new(SYSCTL_PROGRAM).arg(sysctl_file).run_checked()?;
     Ok(())
 }
 
@@ -136,11 +128,7 @@ fn analyze_units(dir: &Path, units: &[(String, String)]) -> Result<(), HostError
     }
 }
 
-fn analyze_units_with(
-    arguments: &[&str],
-    dir: &Path,
-    units: &[(String, String)],
-) -> Result<(), HostError> {
+fn analyze_units_with(arguments: &[&str], dir: &Path, units: &[(String, String)]) -> Result<(), HostError> {
     let mut child = ChildCommand::new("systemd-analyze").args(arguments);
     for (name, content) in units {
         let path = dir.join(name);
@@ -299,18 +287,12 @@ mod tests {
         assert_eq!(how("active", "success", Some(0)), None);
         assert_eq!(how("inactive", "success", Some(0)), None);
         assert_eq!(how("activating", "success", None), None);
-        assert_eq!(
-            how("failed", "exit-code", Some(3)),
-            some("failed (exit code 3)")
-        );
+        assert_eq!(how("failed", "exit-code", Some(3)), some("failed (exit code 3)"));
         assert_eq!(
             how("activating", "exit-code", Some(1)),
             some("restarting after a failure (exit code 1)")
         );
-        assert_eq!(
-            how("failed", "signal", Some(9)),
-            some("failed (killed by signal 9)")
-        );
+        assert_eq!(how("failed", "signal", Some(9)), some("failed (killed by signal 9)"));
         assert_eq!(how("failed", "timeout", Some(0)), some("failed (timeout)"));
         let line = r#"{"level":"error","msg":"cannot listen","error":"address in use"}"#;
         assert_eq!(message(line), "cannot listen: address in use");

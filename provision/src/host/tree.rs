@@ -27,8 +27,7 @@ fn copy_recursive(from: &Path, to: &Path, depth: usize) -> Result<(), HostError>
     std::fs::create_dir(to).map_err(file_error("create", to.display()))?;
     for path in entries(from, depth)? {
         let target = to.join(path.file_name().unwrap_or_default());
-        let kind =
-            std::fs::symlink_metadata(&path).map_err(file_error("access", path.display()))?;
+        let kind = std::fs::symlink_metadata(&path).map_err(file_error("access", path.display()))?;
         if kind.is_dir() {
             copy_recursive(&path, &target, depth - 1)?;
         } else if kind.is_file() {
@@ -59,8 +58,7 @@ pub(crate) struct SavedOwnership {
 
 impl SavedOwnership {
     pub(crate) fn capture(path: &Path) -> Result<SavedOwnership, HostError> {
-        let metadata =
-            |path: &Path| std::fs::metadata(path).map_err(file_error("access", path.display()));
+        let metadata = |path: &Path| std::fs::metadata(path).map_err(file_error("access", path.display()));
         let own = metadata(path)?;
         let mut closed = Vec::new();
         for above in path.ancestors().skip(1) {
@@ -107,8 +105,7 @@ fn chown_recursive(path: &Path, user: u32, group: u32, depth: usize) -> Result<(
     if (metadata.uid(), metadata.gid()) == (user, group) {
         return Ok(());
     }
-    std::os::unix::fs::lchown(path, Some(user), Some(group))
-        .map_err(file_error("set the owner of", path.display()))
+    std::os::unix::fs::lchown(path, Some(user), Some(group)).map_err(file_error("set the owner of", path.display()))
 }
 
 fn entries(dir: &Path, depth: usize) -> Result<Vec<PathBuf>, HostError> {
@@ -116,8 +113,7 @@ fn entries(dir: &Path, depth: usize) -> Result<Vec<PathBuf>, HostError> {
         let deep = io::Error::other("it is nested too deeply to be a member's data directory");
         return Err(file_error("read", dir.display())(deep));
     }
-    let read =
-        std::fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let read = std::fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut paths: Vec<PathBuf> = read.map_err(file_error("read", dir.display()))?;
     paths.sort();
     Ok(paths)
@@ -129,8 +125,7 @@ fn entries(dir: &Path, depth: usize) -> Result<Vec<PathBuf>, HostError> {
 /// When the file system returns an error. In that case neither path has moved.
 pub(crate) fn exchange(new: &Path, old: &Path) -> Result<(), HostError> {
     let done = match old.try_exists() {
-        Ok(true) => renameat2(AT_FDCWD, new, AT_FDCWD, old, RenameFlags::RENAME_EXCHANGE)
-            .map_err(io::Error::from),
+        Ok(true) => renameat2(AT_FDCWD, new, AT_FDCWD, old, RenameFlags::RENAME_EXCHANGE).map_err(io::Error::from),
         Ok(false) => std::fs::rename(new, old),
         Err(error) => Err(error),
     };
@@ -144,8 +139,7 @@ pub(crate) fn tree_bytes(path: &Path) -> Result<u64, HostError> {
     fn below(path: &Path, depth: usize) -> Result<u64, HostError> {
         let mut bytes = 0;
         for entry in entries(path, depth)? {
-            let metadata =
-                std::fs::symlink_metadata(&entry).map_err(file_error("access", entry.display()))?;
+            let metadata = std::fs::symlink_metadata(&entry).map_err(file_error("access", entry.display()))?;
             bytes += if metadata.is_dir() {
                 below(&entry, depth - 1)?
             } else {
@@ -173,10 +167,7 @@ mod tests {
         let read = |name: &str| std::fs::read_to_string(at(name)).expect("file");
 
         exchange(&at("new"), &at("old")).expect("exchanged");
-        assert_eq!(
-            (&*read("old/snap/db"), &*read("new/snap/db")),
-            ("newer", "old")
-        );
+        assert_eq!((&*read("old/snap/db"), &*read("new/snap/db")), ("newer", "old"));
         exchange(&at("new"), &at("elsewhere")).expect("moved");
         assert_eq!(read("elsewhere/snap/db"), "old");
         assert!(!at("new").exists());

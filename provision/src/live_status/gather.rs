@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    BackupOverview, CertificateOverview, ClusterOverview, ClusterQuery, Overview, UnitOverview,
-};
+use super::{BackupOverview, CertificateOverview, ClusterOverview, ClusterQuery, Overview, UnitOverview};
 use crate::clock;
 use crate::host::{Host, HostError, unit_failure};
 use crate::maintenance;

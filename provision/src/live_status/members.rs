@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::MemberOverview;
 use crate::clock;
 use crate::member::{
-    Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, ProbeResult,
-    parallel_map, peer_address, probe_peer,
+    Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, ProbeResult, parallel_map, peer_address,
+    probe_peer,
 };
 use crate::spec::{HttpUrl, Spec};
 
@@ -50,8 +50,7 @@ impl ClusterQuery<'_> {
 
     fn members_from_local(self) -> Result<Vec<PeerMember>, String> {
         let own = MemberClient::connect_for_probe(&MemberAddress::local(self.spec), self.timeout);
-        own.and_then(|mut own| own.members())
-            .map_err(|it| short_error(&it))
+        own.and_then(|mut own| own.members()).map_err(|it| short_error(&it))
     }
 
     /// Returns the member list from the first peer that provides one. If no peer does, returns each peer's error.
@@ -94,8 +93,7 @@ impl ClusterQuery<'_> {
             let result = url.parse::<HttpUrl>().and_then(|url| {
                 let left = self.timeout.saturating_sub(started.elapsed());
                 let address = MemberAddress::new(self.spec, url);
-                let mut client = MemberClient::connect_for_probe(&address, left)
-                    .map_err(|it| short_error(&it))?;
+                let mut client = MemberClient::connect_for_probe(&address, left).map_err(|it| short_error(&it))?;
                 let before = clock::now();
                 let status = client.status().map_err(|it| short_error(&it))?;
                 // Another member may have taken over the address, and a URL such as localhost reaches this host's own.

@@ -49,10 +49,7 @@ impl Severity {
 type Paint<'a> = &'a dyn Fn(Severity, &str) -> String;
 
 /// Formats the overview for a terminal. `paint` colours a text with an ANSI code, or returns the text unchanged.
-pub(crate) fn render_table(
-    overview: &Overview,
-    paint: &dyn Fn(&str, &str) -> String,
-) -> Vec<String> {
+pub(crate) fn render_table(overview: &Overview, paint: &dyn Fn(&str, &str) -> String) -> Vec<String> {
     let paint = |severity: Severity, text: &str| match severity {
         Severity::Plain => text.to_owned(),
         severity => paint(severity.code(), text),
@@ -63,10 +60,7 @@ pub(crate) fn render_table(
         Severity::Bad
     };
     let leader = leader_name(&overview.members).unwrap_or("none");
-    let head = format!(
-        "{}   leader {leader}",
-        timespec::format_utc(overview.unix_seconds)
-    );
+    let head = format!("{}   leader {leader}", timespec::format_utc(overview.unix_seconds));
     let answering = responding_summary(&overview.members);
     let fits = head.chars().count() + 3 + answering.len() <= WIDTH;
     let answering = paint(severity, &answering);
@@ -130,9 +124,7 @@ fn unit_lines(unit: &UnitOverview, paint: Paint<'_>) -> Vec<String> {
         Severity::Bad
     };
     let next = unit.next.as_ref();
-    let next = next
-        .map(|next| format!(", next {next}"))
-        .unwrap_or_default();
+    let next = next.map(|next| format!(", next {next}")).unwrap_or_default();
     let mut lines = vec![format!("{:<27} {}{next}", unit.name, paint(severity, word))];
     if let Some(failure) = &unit.failure {
         lines.extend(labelled("", failure, Severity::Bad, paint));
@@ -140,12 +132,7 @@ fn unit_lines(unit: &UnitOverview, paint: Paint<'_>) -> Vec<String> {
     lines
 }
 
-fn member_lines(
-    member: &MemberOverview,
-    overview: &Overview,
-    applied: u64,
-    paint: Paint<'_>,
-) -> Vec<String> {
+fn member_lines(member: &MemberOverview, overview: &Overview, applied: u64, paint: Paint<'_>) -> Vec<String> {
     let (status, latency) = match &member.response {
         Ok((status, latency)) => (status, *latency),
         Err(why) => {
@@ -182,13 +169,8 @@ fn member_lines(
         vec![format!("{:<LABEL_WIDTH$}{row}", member.name)]
     };
     // Alarms have their own line, and the role column shows a missing leader, so these errors are not repeated here.
-    let is_shown_elsewhere =
-        |error: &&String| error.contains("alarm:") || error.contains("no leader");
-    for error in status
-        .errors
-        .iter()
-        .filter(|error| !is_shown_elsewhere(error))
-    {
+    let is_shown_elsewhere = |error: &&String| error.contains("alarm:") || error.contains("no leader");
+    for error in status.errors.iter().filter(|error| !is_shown_elsewhere(error)) {
         lines.extend(labelled("", error, Severity::Bad, paint));
     }
     lines
@@ -214,15 +196,8 @@ pub(crate) fn render_line(overview: &Overview) -> String {
         .map(|unit| unit.name.as_str())
         .collect();
     let mut parts = vec![
-        format!(
-            "{} of {} members",
-            responses().count(),
-            overview.members.len()
-        ),
-        format!(
-            "leader {}",
-            leader_name(&overview.members).unwrap_or("none")
-        ),
+        format!("{} of {} members", responses().count(), overview.members.len()),
+        format!("leader {}", leader_name(&overview.members).unwrap_or("none")),
         format!("{share:.1} % of quota"),
         latency.map_or("no latency".to_owned(), |latency| {
             format!("latency {}", millis(latency))
@@ -246,11 +221,7 @@ pub(crate) fn render_line(overview: &Overview) -> String {
             certificate_expiry(*expires_at, overview.unix_seconds).1
         ));
     }
-    format!(
-        "{}  {}",
-        timespec::format_utc(overview.unix_seconds),
-        parts.join(", ")
-    )
+    format!("{}  {}", timespec::format_utc(overview.unix_seconds), parts.join(", "))
 }
 
 /// Formats the overview as JSON.
@@ -372,15 +343,9 @@ fn backup(overview: &Overview) -> (Severity, String) {
             "none yet; create one: provision backup create".to_owned(),
         ),
         BackupOverview::Unreadable(why) => (Severity::Bad, why.clone()),
-        BackupOverview::Newest {
-            count,
-            unix_seconds,
-        } => {
+        BackupOverview::Newest { count, unix_seconds } => {
             let age = overview.unix_seconds.saturating_sub(*unix_seconds);
-            (
-                Severity::Good,
-                format!("{} old, {count} in all", format_age(age)),
-            )
+            (Severity::Good, format!("{} old, {count} in all", format_age(age)))
         }
     }
 }
@@ -515,8 +480,7 @@ certificate     server: 90 days left";
             let text = plain(&overview);
             assert!(text.contains(words), "{words} is not in {text}");
         };
-        let gone =
-            |overview: &mut Overview| overview.members[0].response = Err("refused".to_owned());
+        let gone = |overview: &mut Overview| overview.members[0].response = Err("refused".to_owned());
         check(&gone, "n1              does not answer: refused");
         check(&gone, "leader none   1 of 2");
         let n2_follows = |leader_id| {
@@ -539,10 +503,7 @@ certificate     server: 90 days left";
             &|overview| overview.units[0].failure = Some("failed (exit code 3)".to_owned()),
             "\n                failed (exit code 3)\n",
         );
-        check(
-            &|overview| overview.alarms = Err("gone".to_owned()),
-            "unknown",
-        );
+        check(&|overview| overview.alarms = Err("gone".to_owned()), "unknown");
         // The members disagree about which of them is the leader.
         check(&n2_follows(Some(2)), "leader n1");
     }

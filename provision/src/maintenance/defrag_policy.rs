@@ -96,18 +96,13 @@ pub(crate) fn decide_defrag(inputs: &DefragInputs<'_>) -> DefragDecision {
     let forecast = forecast(inputs);
     match reason_to_defer(inputs, forecast) {
         Some(why) => DefragDecision::Defer { why },
-        None => DefragDecision::Run {
-            why: gain,
-            forecast,
-        },
+        None => DefragDecision::Run { why: gain, forecast },
     }
 }
 
 /// The expected gain, or why it is too small.
 fn expected_gain(inputs: &DefragInputs<'_>) -> Result<String, String> {
-    let DefragInputs {
-        settings, status, ..
-    } = inputs;
+    let DefragInputs { settings, status, .. } = inputs;
     let gain = format!(
         "{} of {} free ({:.0} %)",
         free(status).rounded(),
@@ -126,15 +121,10 @@ fn expected_gain(inputs: &DefragInputs<'_>) -> Result<String, String> {
     }
     if fragmentation(status) < settings.min_fragmentation {
         let least = settings.min_fragmentation * 100.0;
-        return Err(format!(
-            "{gain}, less than defrag.min_fragmentation = {least:.0} %"
-        ));
+        return Err(format!("{gain}, less than defrag.min_fragmentation = {least:.0} %"));
     }
     if free(status) < settings.min_free {
-        return Err(format!(
-            "{gain}, less than defrag.min_free = {}",
-            settings.min_free
-        ));
+        return Err(format!("{gain}, less than defrag.min_free = {}", settings.min_free));
     }
     if let Some(last) = inputs.last
         && !is_near_quota(inputs)
@@ -163,9 +153,8 @@ fn forecast(inputs: &DefragInputs<'_>) -> Duration {
     }
     let in_use = inputs.status.in_use;
     let by_rate = inputs.last.and_then(|last| last.forecast(in_use));
-    let estimate = by_rate.unwrap_or_else(|| {
-        Duration::from_secs_f64(in_use.bytes() as f64 / DEFAULT_COPY_RATE.bytes() as f64)
-    });
+    let estimate =
+        by_rate.unwrap_or_else(|| Duration::from_secs_f64(in_use.bytes() as f64 / DEFAULT_COPY_RATE.bytes() as f64));
     estimate + estimate * FORECAST_MARGIN_PERCENT / 100
 }
 
@@ -177,8 +166,7 @@ fn reason_to_defer(inputs: &DefragInputs<'_>, forecast: Duration) -> Option<Stri
         ..
     } = inputs;
     let needed = ByteSize::from_bytes(
-        u64::try_from(u128::from(status.in_use.bytes()) * u128::from(COPY_SPACE_PERCENT) / 100)
-            .unwrap_or(u64::MAX),
+        u64::try_from(u128::from(status.in_use.bytes()) * u128::from(COPY_SPACE_PERCENT) / 100).unwrap_or(u64::MAX),
     );
     if let Some(free_space) = free_space
         && !inputs.in_place
@@ -289,10 +277,7 @@ mod tests {
         // The forecast uses the copy rate of the last run. A rate of 100 MiB/s gives the same decision as the default
         // rate, and a rate ten times as high changes the decision.
         check(status(1200, 600), "Run", |c| {
-            c.last = last(7 * 86_400).map(|last| LastDefrag {
-                took_ms: 100,
-                ..last
-            });
+            c.last = last(7 * 86_400).map(|last| LastDefrag { took_ms: 100, ..last });
         });
     }
 

@@ -14,8 +14,7 @@ use super::runs::{read_history, write_history};
 use super::source::connect;
 use crate::clock::{self, Deadline};
 use crate::host::{
-    CheckSummary, KeyHash, RestoreOptions, ScratchMember, ScratchOptions, ServerTool, chown_like,
-    file_error,
+    CheckSummary, KeyHash, RestoreOptions, ScratchMember, ScratchOptions, ServerTool, chown_like, file_error,
 };
 use crate::member::{MemberAddress, MemberClient};
 use crate::spec::ByteSize;
@@ -190,11 +189,7 @@ fn mismatch<T>(what: &str, found: impl Debug, expected: impl Debug) -> Result<T,
 }
 
 /// Checks that the running member serves at least the data that it was restored from.
-fn compare_served(
-    checked: &CheckSummary,
-    revision: i64,
-    served: Option<u64>,
-) -> Result<(), String> {
+fn compare_served(checked: &CheckSummary, revision: i64, served: Option<u64>) -> Result<(), String> {
     let revision = u64::try_from(revision).unwrap_or(0);
     if revision < checked.revision {
         return mismatch("the revision served", revision, checked.revision);
@@ -242,10 +237,7 @@ mod tests {
 
     #[test]
     fn drill_detects_lost_data_but_tolerates_lease_expiry() {
-        let checked = CheckSummary {
-            keys: 5,
-            revision: 12,
-        };
+        let checked = CheckSummary { keys: 5, revision: 12 };
         let compare = |revision, served| compare_served(&checked, revision, served);
         assert_eq!(compare(12, Some(5)), Ok(()));
         assert_eq!(compare(12, None), Ok(()));

@@ -13,10 +13,7 @@ pub(crate) enum MaintenanceError {
     #[error(transparent)]
     Host(#[from] HostError),
     #[error("the history {path} is damaged ({cause}); remove it: the next run creates a new one")]
-    DamagedHistory {
-        path: String,
-        cause: serde_json::Error,
-    },
+    DamagedHistory { path: String, cause: serde_json::Error },
     #[error(
         "not enough space for a backup in {dir}: {available} free, about {needed} needed; free some space or choose another backup.dir"
     )]
@@ -25,9 +22,7 @@ pub(crate) enum MaintenanceError {
         available: String,
         needed: String,
     },
-    #[error(
-        "the snapshot is incomplete or damaged: {0}; no backup was made, the old ones are kept"
-    )]
+    #[error("the snapshot is incomplete or damaged: {0}; no backup was made, the old ones are kept")]
     InvalidSnapshot(String),
     #[error("the server's tool could not examine the data: {0}")]
     Tool(#[from] ToolError),
@@ -45,20 +40,17 @@ pub(crate) enum MaintenanceError {
     TimedOut { what: String, key: &'static str },
     #[error("no verified backup in {0}; create one: provision backup create")]
     NoBackup(String),
-    #[error(
-        "the member at {url} cannot be defragmented: {why}; see provision status and the server's log"
-    )]
+    #[error("the member at {url} cannot be defragmented: {why}; see provision status and the server's log")]
     Unhealthy { url: String, why: String },
 }
 
 impl MaintenanceError {
     pub(crate) fn exit_code(&self) -> Exit {
         match self {
-            MaintenanceError::Member(MemberError::Unreachable { .. })
-            | MaintenanceError::Unhealthy { .. } => Exit::Unhealthy,
-            MaintenanceError::InvalidSnapshot(_) | MaintenanceError::Damaged { .. } => {
-                Exit::VerificationFailed
+            MaintenanceError::Member(MemberError::Unreachable { .. }) | MaintenanceError::Unhealthy { .. } => {
+                Exit::Unhealthy
             }
+            MaintenanceError::InvalidSnapshot(_) | MaintenanceError::Damaged { .. } => Exit::VerificationFailed,
             MaintenanceError::Refused(_) => Exit::RefusedForSafety,
             MaintenanceError::Member(_)
             | MaintenanceError::Tool(_)

@@ -33,9 +33,7 @@ impl LastDefrag {
             return None;
         }
         let millis = u128::from(bytes.bytes()) * u128::from(self.took_ms) / u128::from(self.in_use);
-        Some(Duration::from_millis(
-            u64::try_from(millis).unwrap_or(u64::MAX),
-        ))
+        Some(Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)))
     }
 }
 
@@ -59,10 +57,7 @@ pub(crate) fn archive_state(path: &Path) -> Result<Option<ArchiveState>, Mainten
 }
 
 /// Records the state of the log archive.
-pub(crate) fn record_archive_state(
-    path: &Path,
-    state: &ArchiveState,
-) -> Result<(), MaintenanceError> {
+pub(crate) fn record_archive_state(path: &Path, state: &ArchiveState) -> Result<(), MaintenanceError> {
     let bytes = serde_json::to_vec(state).expect("strings and numbers serialize");
     write_state_file(path, &bytes)
 }
@@ -95,10 +90,7 @@ mod tests {
         };
         record_defrag(&path, defrag).expect("written");
         assert_eq!(last_defrag(&path).expect("read"), Some(defrag));
-        assert_eq!(
-            defrag.forecast(ByteSize::from_mib(64)),
-            Some(Duration::from_secs(2))
-        );
+        assert_eq!(defrag.forecast(ByteSize::from_mib(64)), Some(Duration::from_secs(2)));
         let small = LastDefrag {
             in_use: 1 << 20,
             ..defrag

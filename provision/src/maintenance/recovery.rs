@@ -12,8 +12,8 @@ use super::backup_name::format_compact;
 use super::drill::wait_for_leadership;
 use crate::clock::{self, Deadline};
 use crate::host::{
-    CheckSummary, RestoreOptions, ScratchMember, ScratchOptions, ServerTool, chown_like, copy_tree,
-    exchange, file_error, sync_parent, tree_bytes,
+    CheckSummary, RestoreOptions, ScratchMember, ScratchOptions, ServerTool, chown_like, copy_tree, exchange,
+    file_error, sync_parent, tree_bytes,
 };
 use crate::spec::ByteSize;
 
@@ -81,10 +81,7 @@ pub(crate) fn restore_from_backup(
         }
     }
     let size = std::fs::metadata(snapshot).map_err(file_error("examine", snapshot.display()))?;
-    check_free_space(
-        data,
-        ByteSize::from_bytes(size.len()).plus(FREE_SPACE_MARGIN),
-    )?;
+    check_free_space(data, ByteSize::from_bytes(size.len()).plus(FREE_SPACE_MARGIN))?;
     tool.rebuild(
         &RestoreOptions {
             snapshot,
@@ -107,10 +104,8 @@ pub(crate) fn restore_from_backup(
     // 3. Exchange the old and the restored data. If the old log is in a separate directory, it is moved away first,
     // starting with its oldest segment: no server starts on a database without its log. The restored data is first
     // renamed to the path under which the old data will be kept, so that the exchange puts both at their final paths.
-    let (archive, stamp) =
-        unique_timestamped_path(|stamp| data.join(format!("{MEMBER}.removed-{stamp}")));
-    std::fs::rename(restored.join(MEMBER), &archive)
-        .map_err(file_error("rename to", archive.display()))?;
+    let (archive, stamp) = unique_timestamped_path(|stamp| data.join(format!("{MEMBER}.removed-{stamp}")));
+    std::fs::rename(restored.join(MEMBER), &archive).map_err(file_error("rename to", archive.display()))?;
     let mut kept = Vec::new();
     if let (Some(restored_wal), Some(wal)) = (&restored_wal, wal) {
         kept.extend(archive_log(wal, &stamp)?);
@@ -246,11 +241,8 @@ pub(crate) fn force_new_cluster(
         peer_port: None,
         force_new_cluster: true,
     })?;
-    let failed = |why: String| {
-        MaintenanceError::Refused(format!("the member could not continue alone: {why}"))
-    };
-    let (mut client, status, has_auth) =
-        wait_for_leadership(&mut member, deadline.remaining()).map_err(failed)?;
+    let failed = |why: String| MaintenanceError::Refused(format!("the member could not continue alone: {why}"));
+    let (mut client, status, has_auth) = wait_for_leadership(&mut member, deadline.remaining()).map_err(failed)?;
     // With authentication, listing the members needs a user; the member has completed a linearizable read alone.
     let members = if has_auth { 1 } else { client.members()?.len() };
     if members != 1 {

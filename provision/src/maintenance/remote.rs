@@ -19,8 +19,7 @@ use sha2::{Digest, Sha256};
 
 use super::MaintenanceError;
 use super::backup::{
-    BackupMeta, CONFIG, DAMAGED, META, SNAPSHOT, SUMS, StoredSnapshot, hash_file, new_file,
-    sums_text, verify_snapshot,
+    BackupMeta, CONFIG, DAMAGED, META, SNAPSHOT, SUMS, StoredSnapshot, hash_file, new_file, sums_text, verify_snapshot,
 };
 use super::backup_name::BackupName;
 use super::retention::to_prune;
@@ -79,10 +78,7 @@ impl<'a> RemoteBackups<'a> {
     ///
     /// # Errors
     /// When the credentials cannot be read.
-    pub(crate) fn open(
-        remote: &'a Remote,
-        bar: ProgressLine,
-    ) -> Result<RemoteBackups<'a>, MaintenanceError> {
+    pub(crate) fn open(remote: &'a Remote, bar: ProgressLine) -> Result<RemoteBackups<'a>, MaintenanceError> {
         Ok(RemoteBackups {
             store: open_store(remote)?,
             remote,
@@ -133,8 +129,7 @@ impl<'a> RemoteBackups<'a> {
             encrypted,
         };
         // 2. Upload the metadata and the configuration.
-        let config = std::fs::read(local.join(CONFIG))
-            .map_err(file_error("read", local.join(CONFIG).display()))?;
+        let config = std::fs::read(local.join(CONFIG)).map_err(file_error("read", local.join(CONFIG).display()))?;
         let meta = BackupMeta {
             stored: Some(stored.clone()),
             ..meta.clone()
@@ -191,12 +186,7 @@ impl<'a> RemoteBackups<'a> {
         Ok((sent.size, sent.sha256))
     }
 
-    fn read_back(
-        &self,
-        key: &str,
-        stored: &StoredSnapshot,
-        deadline: Deadline,
-    ) -> Result<(), MaintenanceError> {
+    fn read_back(&self, key: &str, stored: &StoredSnapshot, deadline: Deadline) -> Result<(), MaintenanceError> {
         if self.store.size(key)? != Some(stored.size) {
             return Err(self.mismatch_error(key));
         }
@@ -229,10 +219,7 @@ impl<'a> RemoteBackups<'a> {
     }
 
     /// The backups of one cluster or of all clusters, newest last.
-    pub(crate) fn list(
-        &self,
-        cluster: Option<&str>,
-    ) -> Result<Vec<RemoteBackupInfo>, MaintenanceError> {
+    pub(crate) fn list(&self, cluster: Option<&str>) -> Result<Vec<RemoteBackupInfo>, MaintenanceError> {
         let prefix = &self.remote.prefix;
         let clusters = match cluster {
             Some(cluster) => vec![cluster.to_owned()],
@@ -242,9 +229,7 @@ impl<'a> RemoteBackups<'a> {
         for cluster in clusters {
             objects.extend(self.store.list(&format!("{prefix}{cluster}/"))?);
         }
-        let mut groups: Vec<_> = group_by_backup(&objects, &self.remote.prefix)
-            .into_iter()
-            .collect();
+        let mut groups: Vec<_> = group_by_backup(&objects, &self.remote.prefix).into_iter().collect();
         let now = clock::unix_seconds();
         groups.sort_by_key(|((name, _), _)| name.sort_key(now));
         let mut backups = Vec::new();
@@ -261,9 +246,7 @@ impl<'a> RemoteBackups<'a> {
         files: &BTreeMap<String, u64>,
     ) -> Result<RemoteBackupInfo, MaintenanceError> {
         let meta = if files.contains_key(META) {
-            let content = self
-                .store
-                .read_small(&self.key(&cluster, &name.to_string(), META))?;
+            let content = self.store.read_small(&self.key(&cluster, &name.to_string(), META))?;
             serde_json::from_slice::<BackupMeta>(&content).ok()
         } else {
             None
@@ -299,8 +282,7 @@ impl<'a> RemoteBackups<'a> {
             damage,
         };
         let known = backup.meta.as_ref();
-        let Some((meta, stored)) = known.and_then(|meta| Some((meta, meta.stored.as_ref()?)))
-        else {
+        let Some((meta, stored)) = known.and_then(|meta| Some((meta, meta.stored.as_ref()?))) else {
             return Err(damaged(format!("{META} is missing or damaged")));
         };
         let identity = match (stored.encrypted, &self.remote.identity) {
@@ -330,8 +312,7 @@ impl<'a> RemoteBackups<'a> {
         if let Some(identity) = identity {
             let is_compressed = stored.file.ends_with(ENCRYPTED_SUFFIX);
             decrypt(&encrypted_path, to, &identity, is_compressed, deadline)?;
-            std::fs::remove_file(&encrypted_path)
-                .map_err(file_error("remove", encrypted_path.display()))?;
+            std::fs::remove_file(&encrypted_path).map_err(file_error("remove", encrypted_path.display()))?;
         }
         let plain = hash_file(to).map_err(file_error("read", to.display()))?;
         if plain == meta.sha256 {
@@ -344,13 +325,7 @@ impl<'a> RemoteBackups<'a> {
         }
     }
 
-    fn download(
-        &self,
-        key: &str,
-        size: u64,
-        to: &Path,
-        deadline: Deadline,
-    ) -> Result<Sha256Hex, MaintenanceError> {
+    fn download(&self, key: &str, size: u64, to: &Path, deadline: Deadline) -> Result<Sha256Hex, MaintenanceError> {
         let mut file = new_file(to)?;
         let mut hasher = Sha256::new();
         let mut done = 0;
@@ -439,16 +414,10 @@ impl<'a> RemoteBackups<'a> {
 }
 
 /// Groups the objects by backup, with the size of each file. Objects with other names are ignored.
-fn group_by_backup(
-    objects: &[Object],
-    prefix: &str,
-) -> BTreeMap<(BackupName, String), BTreeMap<String, u64>> {
+fn group_by_backup(objects: &[Object], prefix: &str) -> BTreeMap<(BackupName, String), BTreeMap<String, u64>> {
     let mut backups: BTreeMap<_, BTreeMap<String, u64>> = BTreeMap::new();
     for object in objects {
-        let parts: Option<Vec<&str>> = object
-            .key
-            .strip_prefix(prefix)
-            .map(|rest| rest.split('/').collect());
+        let parts: Option<Vec<&str>> = object.key.strip_prefix(prefix).map(|rest| rest.split('/').collect());
         if let Some([cluster, name, file]) = parts.as_deref()
             && let Some(name) = BackupName::parse(name)
         {
@@ -461,12 +430,7 @@ fn group_by_backup(
 
 /// Copies in chunks; fails with `TimedOut` at the deadline. `on_progress` is called with the number of bytes copied so
 /// far.
-fn copy(
-    mut from: impl Read,
-    mut to: impl Write,
-    deadline: Deadline,
-    on_progress: impl Fn(u64),
-) -> std::io::Result<()> {
+fn copy(mut from: impl Read, mut to: impl Write, deadline: Deadline, on_progress: impl Fn(u64)) -> std::io::Result<()> {
     let mut chunk = vec![0; READ_BYTES];
     let mut done = 0;
     loop {

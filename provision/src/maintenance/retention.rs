@@ -20,11 +20,7 @@ const MONDAY_SHIFT: u64 = 3 * DAY;
 ///
 /// Backups dated after `now` are ignored: the clock has been changed, and it is unknown which of the two times is
 /// correct. Such backups are kept and use no slot; otherwise the backup just made would be removed as the oldest.
-pub(super) fn to_prune(
-    backups: &BTreeMap<BackupName, bool>,
-    retention: Retention,
-    now: u64,
-) -> BTreeSet<BackupName> {
+pub(super) fn to_prune(backups: &BTreeMap<BackupName, bool>, retention: Retention, now: u64) -> BTreeSet<BackupName> {
     let mut backups = backups.clone();
     backups.retain(|name, _| name.unix_seconds <= now);
     let valid: BTreeSet<BackupName> = backups
@@ -40,11 +36,7 @@ pub(super) fn to_prune(
         return BTreeSet::new();
     };
     let should_prune = |name: &BackupName, is_valid: bool| {
-        if is_valid {
-            !kept.contains(name)
-        } else {
-            name < oldest
-        }
+        if is_valid { !kept.contains(name) } else { name < oldest }
     };
     backups
         .iter()
@@ -87,10 +79,7 @@ mod tests {
         }
     }
 
-    fn left(
-        backups: &BTreeMap<BackupName, bool>,
-        retention: Retention,
-    ) -> BTreeMap<BackupName, bool> {
+    fn left(backups: &BTreeMap<BackupName, bool>, retention: Retention) -> BTreeMap<BackupName, bool> {
         let pruned = to_prune(backups, retention, NOW);
         let mut left = backups.clone();
         left.retain(|name, _| !pruned.contains(name));
@@ -106,14 +95,8 @@ mod tests {
     #[track_caller]
     fn check_some(backups: &[(u64, bool)], retention: (u32, u32, u32), kept: &[u64]) {
         let (hourly, daily, weekly) = retention;
-        let backups = backups
-            .iter()
-            .map(|(time, is_valid)| (at(*time), *is_valid));
-        let retention = Retention {
-            hourly,
-            daily,
-            weekly,
-        };
+        let backups = backups.iter().map(|(time, is_valid)| (at(*time), *is_valid));
+        let retention = Retention { hourly, daily, weekly };
         let left = left(&backups.collect(), retention);
         let left: Vec<u64> = left.keys().map(|name| name.unix_seconds).collect();
         assert_eq!(left, kept);

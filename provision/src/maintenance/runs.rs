@@ -70,16 +70,14 @@ pub(super) fn write_state_file(path: &Path, bytes: &[u8]) -> Result<(), Maintena
 ///
 /// # Errors
 /// When the file at `path` cannot be read or is damaged.
-pub(super) fn read_history<T: serde::de::DeserializeOwned>(
-    path: &Path,
-) -> Result<Option<T>, MaintenanceError> {
+pub(super) fn read_history<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, MaintenanceError> {
     match std::fs::read(path) {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|cause| {
-            MaintenanceError::DamagedHistory {
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .map(Some)
+            .map_err(|cause| MaintenanceError::DamagedHistory {
                 path: path.display().to_string(),
                 cause,
-            }
-        }),
+            }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(file_error("read", path.display())(error).into()),
     }

@@ -42,9 +42,7 @@ fn is_suitable(other: &MemberStatus, first: &MemberStatus) -> bool {
     let lag = first.applied_index.saturating_sub(other.applied_index);
     other.cluster_id == first.cluster_id
         && !other.is_learner
-        && other
-            .leader_id
-            .is_some_and(|leader| leader != other.member_id)
+        && other.leader_id.is_some_and(|leader| leader != other.member_id)
         && other.errors.is_empty()
         && lag <= LAG_MAX
 }
@@ -54,10 +52,7 @@ fn is_suitable(other: &MemberStatus, first: &MemberStatus) -> bool {
 ///
 /// # Errors
 /// When the member at `endpoint` does not respond.
-pub(crate) fn choose_source(
-    spec: &Spec,
-    endpoint: &MemberAddress,
-) -> Result<SnapshotSource, MemberError> {
+pub(crate) fn choose_source(spec: &Spec, endpoint: &MemberAddress) -> Result<SnapshotSource, MemberError> {
     let mut client = connect(endpoint)?;
     let first = client.status()?;
     let here = |client, why| {
@@ -108,11 +103,7 @@ pub(super) mod tests {
     use super::*;
     use crate::spec::ByteSize;
 
-    pub(crate) fn status(
-        member_id: u64,
-        leader_id: Option<u64>,
-        applied_index: u64,
-    ) -> MemberStatus {
+    pub(crate) fn status(member_id: u64, leader_id: Option<u64>, applied_index: u64) -> MemberStatus {
         MemberStatus {
             version: "3.6.0".to_owned(),
             cluster_id: 9,
@@ -131,18 +122,12 @@ pub(super) mod tests {
 
     #[test]
     fn leader_and_learner_are_avoided_as_snapshot_source() {
-        assert_eq!(
-            evaluate_first(&status(1, Some(1), 1)),
-            SourceChoice::TryOthers
-        );
+        assert_eq!(evaluate_first(&status(1, Some(1), 1)), SourceChoice::TryOthers);
         assert_eq!(
             evaluate_first(&status(1, Some(2), 1)),
             SourceChoice::Accept("a follower")
         );
-        assert!(matches!(
-            evaluate_first(&status(1, None, 1)),
-            SourceChoice::Accept(_)
-        ));
+        assert!(matches!(evaluate_first(&status(1, None, 1)), SourceChoice::Accept(_)));
         let learner = MemberStatus {
             is_learner: true,
             ..status(1, Some(2), 1)
@@ -154,14 +139,8 @@ pub(super) mod tests {
     fn only_up_to_date_follower_of_same_cluster_is_a_snapshot_source() {
         let first = status(1, Some(1), 50_000);
         assert!(is_suitable(&status(2, Some(1), 49_000), &first));
-        assert!(
-            !is_suitable(&status(2, Some(1), 39_999), &first),
-            "far behind"
-        );
-        assert!(
-            !is_suitable(&status(2, Some(2), 50_000), &first),
-            "it leads"
-        );
+        assert!(!is_suitable(&status(2, Some(1), 39_999), &first), "far behind");
+        assert!(!is_suitable(&status(2, Some(2), 50_000), &first), "it leads");
         assert!(!is_suitable(&status(2, None, 50_000), &first), "cut off");
         for mutate in [
             |status: &mut MemberStatus| status.is_learner = true,

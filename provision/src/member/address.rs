@@ -31,9 +31,7 @@ pub(crate) struct TlsFiles {
 pub(crate) enum TlsError {
     #[error("cannot use {}: {why}", path.display())]
     File { path: PathBuf, why: String },
-    #[error(
-        "{0} requires TLS, but tls.mode is \"off\" in the configuration; set tls.mode, or use an http:// URL"
-    )]
+    #[error("{0} requires TLS, but tls.mode is \"off\" in the configuration; set tls.mode, or use an http:// URL")]
     Off(String),
     #[error("{0}")]
     Settings(String),
@@ -92,9 +90,8 @@ impl MemberAddress {
     pub(super) fn server_name(&self) -> Result<ServerName<'static>, TlsError> {
         match self.url.host() {
             Host::Ip(ip) => Ok(ServerName::from(*ip)),
-            Host::Name(name) => ServerName::try_from(name.clone()).map_err(|_| {
-                TlsError::Settings(format!("{name} is not a valid name for a certificate"))
-            }),
+            Host::Name(name) => ServerName::try_from(name.clone())
+                .map_err(|_| TlsError::Settings(format!("{name} is not a valid name for a certificate"))),
         }
     }
 }
@@ -123,10 +120,7 @@ impl TlsFiles {
     /// When a file is invalid. The error names the file and the reason.
     pub(crate) fn server_config(&self) -> Result<Arc<ServerConfig>, TlsError> {
         let settings = |error: &dyn fmt::Display| TlsError::Settings(error.to_string());
-        let (certificate, key) = self
-            .pair
-            .as_ref()
-            .ok_or_else(|| settings(&"no certificate"))?;
+        let (certificate, key) = self.pair.as_ref().ok_or_else(|| settings(&"no certificate"))?;
         let authorities = TrustStore::from_file(&self.ca_file)?;
         let pair = certificates::load_key_pair(certificate, key)?;
         let config = ServerConfig::builder_with_provider(certificates::provider())

@@ -6,8 +6,7 @@ use bytes::Bytes;
 use dialer::Connector;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{
-    AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, SnapshotRequest, StatusRequest,
-    alarm_request,
+    AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, SnapshotRequest, StatusRequest, alarm_request,
 };
 use tonic::transport::{Channel, Endpoint};
 
@@ -132,10 +131,7 @@ impl MemberClient {
     ///
     /// # Errors
     /// When the member does not respond, or a certificate file is invalid.
-    pub(crate) fn connect_for_probe(
-        address: &MemberAddress,
-        timeout: Duration,
-    ) -> Result<MemberClient, MemberError> {
+    pub(crate) fn connect_for_probe(address: &MemberAddress, timeout: Duration) -> Result<MemberClient, MemberError> {
         let client = MemberClient::connect_with_timeout(address, timeout)?;
         Ok(MemberClient {
             read_timeout: timeout,
@@ -160,8 +156,7 @@ impl MemberClient {
             url: url.clone(),
             cause,
         };
-        let endpoint =
-            Endpoint::from_shared(url.clone()).map_err(|error| unreachable(root_cause(&error)))?;
+        let endpoint = Endpoint::from_shared(url.clone()).map_err(|error| unreachable(root_cause(&error)))?;
         let connector = Connector::new(address.client_config()?, timeout);
         let channel = runtime
             .block_on(endpoint.connect_with_connector(connector))
@@ -224,11 +219,7 @@ impl MemberClient {
     ///
     /// # Errors
     /// When the revision is compacted, or the call fails otherwise or exceeds `timeout`.
-    pub(crate) fn hash_kv(
-        &mut self,
-        revision: i64,
-        timeout: Duration,
-    ) -> Result<(u32, i64), MemberError> {
+    pub(crate) fn hash_kv(&mut self, revision: i64, timeout: Duration) -> Result<(u32, i64), MemberError> {
         let mut maintenance = self.maintenance();
         let call = maintenance.hash_kv(HashKvRequest { revision });
         let response = self.call("Maintenance.HashKV", timeout, call)?;
@@ -256,10 +247,7 @@ impl MemberClient {
         let mut maintenance = self.maintenance();
         let refused = |status: tonic::Status| status_error(CALL, &self.url, &status);
         let streaming = async {
-            let response = maintenance
-                .snapshot(SnapshotRequest {})
-                .await
-                .map_err(refused)?;
+            let response = maintenance.snapshot(SnapshotRequest {}).await.map_err(refused)?;
             let mut chunks = response.into_inner();
             while let Some(chunk) = chunks.message().await.map_err(refused)? {
                 sink(&chunk.blob, chunk.remaining_bytes)?;
@@ -298,13 +286,11 @@ impl MemberClient {
         future: impl Future<Output = T>,
     ) -> Result<T, MemberError> {
         let limited = async { tokio::time::timeout(timeout, future).await };
-        self.runtime
-            .block_on(limited)
-            .map_err(|_| MemberError::TimedOut {
-                call,
-                url: self.url.clone(),
-                timeout,
-            })
+        self.runtime.block_on(limited).map_err(|_| MemberError::TimedOut {
+            call,
+            url: self.url.clone(),
+            timeout,
+        })
     }
 }
 

@@ -7,9 +7,9 @@ use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseKeepAliveRequest, LeaseRevokeRequest, MemberListRequest, MoveLeaderRequest, PutRequest,
-    RangeRequest, RequestOp, TxnRequest, alarm_request, compare, request_op, response_op,
+    AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
+    LeaseRevokeRequest, MemberListRequest, MoveLeaderRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    alarm_request, compare, request_op, response_op,
 };
 use proto::mvccpb::KeyValue;
 use tonic::codegen::tokio_stream;
@@ -48,8 +48,7 @@ impl MemberClient {
     /// Clears the NOSPACE alarm of a member.
     pub(crate) fn disarm_no_space(&mut self, member: u64) -> Result<(), MemberError> {
         let action = alarm_request::AlarmAction::Deactivate;
-        self.alarm_call(action, member, AlarmType::Nospace)
-            .map(drop)
+        self.alarm_call(action, member, AlarmType::Nospace).map(drop)
     }
 
     /// The value of a key.
@@ -108,13 +107,7 @@ impl MemberClient {
     }
 
     /// Sets a key and attaches it to the lease `to`, if it is attached to the lease `from`. Returns whether it was.
-    pub(crate) fn move_to_lease(
-        &mut self,
-        key: &str,
-        value: Vec<u8>,
-        from: i64,
-        to: i64,
-    ) -> Result<bool, MemberError> {
+    pub(crate) fn move_to_lease(&mut self, key: &str, value: Vec<u8>, from: i64, to: i64) -> Result<bool, MemberError> {
         let mut keys = KvClient::new(self.channel());
         let is_attached = Compare {
             result: compare::CompareResult::Equal.into(),

@@ -15,12 +15,7 @@ const BYTE_INTERVAL: Duration = Duration::from_millis(20);
 type Behaviour = fn(TcpStream) -> std::io::Result<()>;
 
 /// Sends `chunk` until the client disconnects.
-fn send_forever(
-    mut socket: TcpStream,
-    first: &str,
-    chunk: &[u8],
-    pause: Duration,
-) -> std::io::Result<()> {
+fn send_forever(mut socket: TcpStream, first: &str, chunk: &[u8], pause: Duration) -> std::io::Result<()> {
     let _ = socket.read(&mut [0; 1024])?;
     socket.write_all(first.as_bytes())?;
     loop {
@@ -49,12 +44,7 @@ const BEHAVIOURS: [(&str, Behaviour); 9] = [
         send_forever(socket, OK, b"X: x\r\n", Duration::ZERO)
     }),
     ("sends an endless page", |socket| {
-        send_forever(
-            socket,
-            &format!("{OK}\r\n["),
-            &[b' '; 65536],
-            Duration::ZERO,
-        )
+        send_forever(socket, &format!("{OK}\r\n["), &[b' '; 65536], Duration::ZERO)
     }),
     ("sends half of a list", |mut socket| {
         let _ = socket.read(&mut [0; 1024])?;

@@ -23,11 +23,7 @@ pub(super) enum HttpGetError {
 ///
 /// # Errors
 /// When there is no response, or a certificate file is invalid.
-pub(super) fn http_get(
-    address: &MemberAddress,
-    path: &str,
-    timeout: Duration,
-) -> Result<HttpResponse, HttpGetError> {
+pub(super) fn http_get(address: &MemberAddress, path: &str, timeout: Duration) -> Result<HttpResponse, HttpGetError> {
     http_get_limited(address, path, timeout, BODY_BYTES_MAX)
 }
 

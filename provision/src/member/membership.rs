@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::{
-    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
-    MemberUpdateRequest,
+    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
 
 use super::{MemberAddress, MemberClient, MemberError, PeerMember};

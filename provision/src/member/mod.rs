@@ -22,7 +22,5 @@ pub(crate) use client::{Alarm, LogPosition, MemberClient, MemberError, MemberSta
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};
 pub(crate) use membership::{MemberList, MembershipClient};
 pub(crate) use parallel::parallel_map;
-pub(crate) use peers::{
-    BootstrapReady, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date,
-};
+pub(crate) use peers::{BootstrapReady, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date};
 pub(crate) use slow_disk::{SlowDisk, slow_disk};

@@ -7,10 +7,7 @@ pub(crate) fn parallel_map<T: Send, R: Send>(
     query: impl Fn(T) -> R + Sync,
 ) -> Vec<R> {
     std::thread::scope(|scope| {
-        let threads: Vec<_> = items
-            .into_iter()
-            .map(|item| scope.spawn(|| query(item)))
-            .collect();
+        let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(|| query(item))).collect();
         threads
             .into_iter()
             .map(|thread| thread.join().expect("queries do not panic"))

@@ -60,10 +60,7 @@ pub(crate) enum ProbeResult {
     /// No server is running, and the host has no data from which a server could start.
     Ready(BootstrapReady),
     /// A server is running. It lists no members until it has applied the start of its log.
-    Member {
-        cluster_id: u64,
-        members: Vec<PeerMember>,
-    },
+    Member { cluster_id: u64, members: Vec<PeerMember> },
 }
 
 /// The peer URL of another member, with the certificates that members use among each other.
@@ -94,37 +91,30 @@ pub(crate) fn probe_peer(peer: &MemberAddress, timeout: Duration) -> ProbeResult
     result.unwrap_or_else(|failure| failure)
 }
 
-fn probe_members(
-    peer: &MemberAddress,
-    timeout: Duration,
-) -> Result<Option<ProbeResult>, ProbeResult> {
+fn probe_members(peer: &MemberAddress, timeout: Duration) -> Result<Option<ProbeResult>, ProbeResult> {
     let response = http_get(peer, MEMBERS_PATH, timeout).map_err(probe_failure)?;
     if response.status != 200 {
         return Ok(None);
     }
-    let unrecognized =
-        || ProbeResult::Unrecognized("the server there is neither holdfast nor etcd".to_owned());
+    let unrecognized = || ProbeResult::Unrecognized("the server there is neither holdfast nor etcd".to_owned());
     let id = response.header(CLUSTER_ID).ok_or_else(unrecognized)?;
     let cluster_id = u64::from_str_radix(id, 16).map_err(|_| unrecognized())?;
     // A server that has not read its log yet sends `null`.
-    let members: Option<Vec<PeerMember>> =
-        serde_json::from_str(&response.body).map_err(|_| unrecognized())?;
+    let members: Option<Vec<PeerMember>> = serde_json::from_str(&response.body).map_err(|_| unrecognized())?;
     let members = members.unwrap_or_default();
     if members.len() > MEMBERS_MAX {
         return Err(unrecognized());
     }
-    Ok(Some(ProbeResult::Member {
-        cluster_id,
-        members,
-    }))
+    Ok(Some(ProbeResult::Member { cluster_id, members }))
 }
 
 fn probe_ready(peer: &MemberAddress, timeout: Duration) -> Result<ProbeResult, ProbeResult> {
     let response = http_get(peer, READY_PATH, timeout).map_err(probe_failure)?;
     let ready = (response.status == 200).then(|| serde_json::from_str(&response.body).ok());
-    ready.flatten().map(ProbeResult::Ready).ok_or_else(|| {
-        ProbeResult::Unrecognized("the server there is neither holdfast nor provision".to_owned())
-    })
+    ready
+        .flatten()
+        .map(ProbeResult::Ready)
+        .ok_or_else(|| ProbeResult::Unrecognized("the server there is neither holdfast nor provision".to_owned()))
 }
 
 fn probe_failure(error: HttpGetError) -> ProbeResult {

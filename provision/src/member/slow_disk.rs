@@ -39,9 +39,7 @@ mod tests {
     #[test]
     fn only_a_set_gauge_means_a_slow_disk() {
         let page = |slow| {
-            format!(
-                "# TYPE holdfast_disk_slow gauge\nholdfast_disk_slow {slow}\nholdfast_wal_unsynced_bytes 70\n"
-            )
+            format!("# TYPE holdfast_disk_slow gauge\nholdfast_disk_slow {slow}\nholdfast_wal_unsynced_bytes 70\n")
         };
         assert_eq!(parse(&page(1)), Some(SlowDisk { unsynced_bytes: 70 }));
         assert_eq!(parse(&page(0)), None);

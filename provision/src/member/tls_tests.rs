@@ -85,26 +85,19 @@ fn tls_failures_report_their_cause() {
         error.contains("TLS handshake failed") && error.contains("unknown authority"),
         "{error}"
     );
-    let error = MemberClient::connect(&wrong_ca)
-        .expect_err("refused")
-        .to_string();
+    let error = MemberClient::connect(&wrong_ca).expect_err("refused").to_string();
     assert!(error.contains("no member responds"), "{error}");
 
     let missing = fixture.dir.path().join("missing.crt");
     let missing_ca = with_tls(&address, |files| files.ca_file = missing.clone());
     for error in [
         health(&missing_ca).expect_err("no file").to_string(),
-        MemberClient::connect(&missing_ca)
-            .expect_err("no file")
-            .to_string(),
+        MemberClient::connect(&missing_ca).expect_err("no file").to_string(),
     ] {
         assert!(error.contains(&missing.display().to_string()), "{error}");
     }
 
-    let off = MemberAddress {
-        tls: None,
-        ..address
-    };
+    let off = MemberAddress { tls: None, ..address };
     let error = MemberClient::connect(&off).expect_err("off").to_string();
     assert!(error.contains("set tls.mode"), "{error}");
 }

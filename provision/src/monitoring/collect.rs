@@ -119,14 +119,10 @@ fn backups(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), St
         deferred: "holdfast_backup_deferred_runs",
     };
     runs(sources, paths::BACKUP_RUNS, &names, page)?;
-    let backups =
-        maintenance::list(sources.spec.backup.dir.as_path()).map_err(|error| error.to_string())?;
+    let backups = maintenance::list(sources.spec.backup.dir.as_path()).map_err(|error| error.to_string())?;
     page.set("holdfast_backups", backups.len() as f64);
     if let Some(newest) = backups.last() {
-        page.set_integer(
-            "holdfast_backup_last_success_seconds",
-            newest.unix_seconds(),
-        );
+        page.set_integer("holdfast_backup_last_success_seconds", newest.unix_seconds());
         page.set_integer("holdfast_backup_size_bytes", newest.size);
         page.set_integer("holdfast_backup_revision", newest.revision);
         page.set("holdfast_backup_verified", flag(newest.verified));
@@ -171,8 +167,7 @@ fn runs(
     names: &RunMetricNames,
     page: &mut MetricsPage,
 ) -> Result<Option<RunHistory>, String> {
-    let runs = maintenance::last_runs(&relocate(sources.maintenance, path))
-        .map_err(|error| error.to_string())?;
+    let runs = maintenance::last_runs(&relocate(sources.maintenance, path)).map_err(|error| error.to_string())?;
     if let Some(runs) = runs {
         page.set_integer(names.last_run, runs.last_run);
         page.set(names.deferred, f64::from(runs.deferred));
@@ -250,9 +245,7 @@ fn disk(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Strin
     }
     let found = nix::sys::statvfs::statvfs(&check::existing_ancestor(data_dir))
         .map_err(|error| format!("{}: {error}", data_dir.display()))?;
-    let available = found
-        .blocks_available()
-        .saturating_mul(found.fragment_size());
+    let available = found.blocks_available().saturating_mul(found.fragment_size());
     page.set_integer("holdfast_data_available_bytes", available);
     Ok(())
 }
@@ -330,10 +323,7 @@ pub(super) mod tests {
                 dir,
                 spec,
                 observed: ObservedState {
-                    drift: Ok(Drift {
-                        files: 0,
-                        pending: 0,
-                    }),
+                    drift: Ok(Drift { files: 0, pending: 0 }),
                     alarms: Ok(Vec::new()),
                     clock: ClockSync::Synchronised,
                     clock_offset: Some(-0.25),
@@ -376,10 +366,7 @@ pub(super) mod tests {
                 r#"{"unix_seconds": 13, "behind_seconds": 3}"#,
             );
             write("data/member/snap/db", "0123456789");
-            for (path, exit) in [
-                (paths::DEFRAG_RUNS, Exit::Done),
-                (paths::BACKUP_RUNS, Exit::Failed),
-            ] {
+            for (path, exit) in [(paths::DEFRAG_RUNS, Exit::Done), (paths::BACKUP_RUNS, Exit::Failed)] {
                 let path = relocate(&fixture.dir.path().join("maintenance"), path);
                 maintenance::record_run(&path, exit, 11).expect("recorded");
             }
@@ -401,20 +388,14 @@ pub(super) mod tests {
         #[track_caller]
         fn assert_has(&self, line: &str) {
             let text = &self.text;
-            assert!(
-                text.lines().any(|other| other == line),
-                "{line} in:\n{text}"
-            );
+            assert!(text.lines().any(|other| other == line), "{line} in:\n{text}");
         }
     }
 
     #[test]
     fn all_metrics_are_exported() {
         let mut fixture = Fixture::full();
-        fixture.observed.drift = Ok(Drift {
-            files: 1,
-            pending: 3,
-        });
+        fixture.observed.drift = Ok(Drift { files: 1, pending: 3 });
         fixture.observed.alarms = Ok(vec![Alarm::NoSpace]);
         fixture.spec.backup.archive.enabled = true;
         let collected = fixture.collect();
@@ -454,10 +435,7 @@ pub(super) mod tests {
             collected.assert_has(line);
         }
         let file = |name: &str| fixture.dir.path().join(name).display().to_string();
-        let ca = format!(
-            "{{file=\"{}\",role=\"ca\",authority=\"true\"}}",
-            file("ca.crt")
-        );
+        let ca = format!("{{file=\"{}\",role=\"ca\",authority=\"true\"}}", file("ca.crt"));
         collected.assert_has(&format!("holdfast_cert_not_after_seconds{ca} 1893456000"));
         collected.assert_has(&format!("holdfast_cert_not_before_seconds{ca} 1577836800"));
         let server = format!("{{file=\"{}\",role=\"server\"}}", file("server.crt"));
@@ -483,11 +461,7 @@ pub(super) mod tests {
             "cert",
             "holdfast_check",
         ] {
-            assert!(
-                !collected.text.contains(absent),
-                "{absent} in:\n{}",
-                collected.text
-            );
+            assert!(!collected.text.contains(absent), "{absent} in:\n{}", collected.text);
         }
     }
 
@@ -531,9 +505,7 @@ pub(super) mod tests {
         ];
         assert_eq!(parts, all);
         for part in &all[1..] {
-            collected.assert_has(&format!(
-                "holdfast_metrics_collected{{collector=\"{part}\"}} 0"
-            ));
+            collected.assert_has(&format!("holdfast_metrics_collected{{collector=\"{part}\"}} 0"));
         }
         collected.assert_has("holdfast_metrics_collected{collector=\"disk\"} 1");
         let server = fixture.dir.path().join("server.crt");

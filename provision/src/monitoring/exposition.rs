@@ -5,10 +5,7 @@ use std::fmt::Write;
 
 /// All host metrics with their help texts. All are gauges; times are in seconds since 1970.
 pub(crate) const METRICS: &[(&str, &str)] = &[
-    (
-        "holdfast_alarm_active",
-        "Whether the alarm is raised in the cluster",
-    ),
+    ("holdfast_alarm_active", "Whether the alarm is raised in the cluster"),
     (
         "holdfast_archive_behind_seconds",
         "How long entries have been missing in the log archive",
@@ -47,38 +44,23 @@ pub(crate) const METRICS: &[(&str, &str)] = &[
         "holdfast_cert_not_after_seconds",
         "When the first certificate in the file expires",
     ),
-    (
-        "holdfast_cert_not_before_seconds",
-        "When that certificate became valid",
-    ),
-    (
-        "holdfast_cert_readable",
-        "Whether the file contains certificates",
-    ),
+    ("holdfast_cert_not_before_seconds", "When that certificate became valid"),
+    ("holdfast_cert_readable", "Whether the file contains certificates"),
     (
         "holdfast_check",
         "1 for the result of each host check in the last report",
     ),
-    (
-        "holdfast_check_last_run_seconds",
-        "When the host was last checked",
-    ),
+    ("holdfast_check_last_run_seconds", "When the host was last checked"),
     (
         "holdfast_clock_offset_seconds",
         "How far the clock is ahead of its time source",
     ),
-    (
-        "holdfast_clock_synchronised",
-        "Whether the clock follows a time source",
-    ),
+    ("holdfast_clock_synchronised", "Whether the clock follows a time source"),
     (
         "holdfast_config_drifted_files",
         "Files that were edited by hand or conflict with the configuration",
     ),
-    (
-        "holdfast_config_pending_steps",
-        "Steps that provision apply would take",
-    ),
+    ("holdfast_config_pending_steps", "Steps that provision apply would take"),
     (
         "holdfast_data_available_bytes",
         "Free bytes on the file system of the data",
@@ -108,22 +90,13 @@ pub(crate) const METRICS: &[(&str, &str)] = &[
         "holdfast_defrag_result",
         "Exit code of the last run of provision defrag that was not deferred; 0 is success",
     ),
-    (
-        "holdfast_drill_last_run_seconds",
-        "When the last restore drill ran",
-    ),
-    (
-        "holdfast_drill_verdict",
-        "1 for the verdict of the last restore drill",
-    ),
+    ("holdfast_drill_last_run_seconds", "When the last restore drill ran"),
+    ("holdfast_drill_verdict", "1 for the verdict of the last restore drill"),
     (
         "holdfast_metrics_collected",
         "Whether this part of the metrics could be collected",
     ),
-    (
-        "holdfast_metrics_written_seconds",
-        "When this file was written",
-    ),
+    ("holdfast_metrics_written_seconds", "When this file was written"),
 ];
 
 /// Samples of the metrics in [`METRICS`].
@@ -175,8 +148,7 @@ impl MetricsPage {
             let Some(samples) = self.families.get(name) else {
                 continue;
             };
-            writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge")
-                .expect("writing to a String succeeds");
+            writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge").expect("writing to a String succeeds");
             for sample in samples {
                 text.push_str(sample);
                 text.push('\n');
@@ -187,10 +159,7 @@ impl MetricsPage {
 }
 
 fn escape_label(value: &str) -> String {
-    value
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
 #[cfg(test)]

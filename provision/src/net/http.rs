@@ -128,10 +128,7 @@ impl HttpEndpoint {
     }
 
     /// The server at `url`.
-    pub(crate) fn from_url(
-        url: &HttpUrl,
-        tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
-    ) -> HttpEndpoint {
+    pub(crate) fn from_url(url: &HttpUrl, tls: Option<(Arc<ClientConfig>, ServerName<'static>)>) -> HttpEndpoint {
         HttpEndpoint::new((&super::host_of(url), url.port()), url.authority(), tls)
     }
 
@@ -236,15 +233,9 @@ impl HttpEndpoint {
         Ok(Box::new(TokioIo::new(tunnel)))
     }
 
-    async fn tls_handshake(
-        &self,
-        attempt: &Attempt,
-        socket: BoxedStream,
-    ) -> Result<BoxedStream, ConnectError> {
+    async fn tls_handshake(&self, attempt: &Attempt, socket: BoxedStream) -> Result<BoxedStream, ConnectError> {
         Ok(match &self.tls {
-            Some((config, name)) => {
-                Box::new(attempt.tls(config.clone(), &name.to_str(), socket).await?)
-            }
+            Some((config, name)) => Box::new(attempt.tls(config.clone(), &name.to_str(), socket).await?),
             None => socket,
         })
     }
@@ -255,10 +246,7 @@ impl HttpEndpoint {
             .method(method)
             .uri(path)
             .header(header::HOST, &self.authority)
-            .header(
-                header::USER_AGENT,
-                concat!("provision/", env!("CARGO_PKG_VERSION")),
-            )
+            .header(header::USER_AGENT, concat!("provision/", env!("CARGO_PKG_VERSION")))
     }
 }
 
@@ -268,8 +256,7 @@ pub(crate) async fn send(
     request: request::Builder,
     body: Bytes,
 ) -> Result<Response<Incoming>, Box<dyn Error + Send + Sync>> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     // An error of the connection task also makes the request fail, so the task's result can be ignored.
     tokio::spawn(connection);
     Ok(sender.send_request(request.body(Full::new(body))?).await?)
@@ -282,8 +269,7 @@ pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
 }
 
 fn tls_error(error: &(dyn Error + 'static)) -> Option<rustls::Error> {
-    successors(Some(error), |error| error_source(*error))
-        .find_map(|error| error.downcast_ref().cloned())
+    successors(Some(error), |error| error_source(*error)).find_map(|error| error.downcast_ref().cloned())
 }
 
 /// Returns the cause of `error`. `std::io::Error` needs special handling, because its `source` skips the error that it

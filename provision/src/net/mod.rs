@@ -18,9 +18,7 @@ pub(crate) use http::{HttpEndpoint, HttpError, HttpRequest, HttpResponse, root_c
 /// Opens a blocking TCP connection to the host and port of `url`.
 pub(crate) fn connect(url: &HttpUrl, timeout: Duration) -> io::Result<TcpStream> {
     let host = host_of(url);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let attempt = Attempt::after_lookup(&host, timeout).await?;
         let socket = attempt.tcp(&host, url.port()).await?.into_std()?;

@@ -70,9 +70,7 @@ pub(crate) fn refresh() -> Result<(), OsUpdateError> {
 /// When the newest list of a security suite was published, in Unix seconds; `None` if there is no such list.
 pub(crate) fn security_lists_date() -> Option<u64> {
     let is_security_release = |name: &str| {
-        let suite = name
-            .strip_suffix("_InRelease")
-            .or(name.strip_suffix("_Release"));
+        let suite = name.strip_suffix("_InRelease").or(name.strip_suffix("_Release"));
         suite.is_some_and(|suite| suite.ends_with(SECURITY_SUFFIX))
     };
     let entries = std::fs::read_dir(LISTS_DIR).ok()?.flatten();
@@ -102,10 +100,7 @@ pub(crate) fn resolve() -> Result<Update, OsUpdateError> {
     } else {
         permitted(simulate(&install_arguments(&requested), RUN_TIMEOUT)?)?
     };
-    Ok(Update {
-        requested,
-        packages,
-    })
+    Ok(Update { requested, packages })
 }
 
 /// A set of security updates that apt can install.
@@ -163,16 +158,9 @@ pub(crate) fn is_interrupted() -> Result<bool, OsUpdateError> {
 /// Completes an interrupted run of dpkg.
 pub(crate) fn repair(lock_timeout: Duration) -> Result<(), OsUpdateError> {
     let deadline = clock::Deadline::within(lock_timeout);
-    let configure = [
-        "--force-confdef",
-        "--force-confold",
-        "--configure",
-        "--pending",
-    ];
+    let configure = ["--force-confdef", "--force-confold", "--configure", "--pending"];
     // dpkg fails if a package or its dependency is only partly unpacked. apt then installs it, or reports the error.
-    if run_unattended("dpkg", &configure, lock_timeout).is_err()
-        || !unfinished_packages()?.is_empty()
-    {
+    if run_unattended("dpkg", &configure, lock_timeout).is_err() || !unfinished_packages()?.is_empty() {
         let mut arguments = install_arguments(&[]);
         arguments.push("--fix-broken");
         permitted(simulate(&arguments, RUN_TIMEOUT)?)?;
@@ -201,11 +189,7 @@ fn parse_unfinished(output: &str) -> Vec<String> {
 
 /// Runs apt or dpkg, and waits while another process holds one of their locks. apt's own `DPkg::Lock::Timeout` covers
 /// neither the lists nor dpkg itself.
-fn run_unattended(
-    program: &str,
-    arguments: &[&str],
-    lock_timeout: Duration,
-) -> Result<(), ChildError> {
+fn run_unattended(program: &str, arguments: &[&str], lock_timeout: Duration) -> Result<(), ChildError> {
     let variables = UNATTENDED.map(|(name, value)| (name.to_owned(), value.to_owned()));
     // In a session of its own, dpkg receives neither the terminal's hangup nor Ctrl-C.
     let command = ChildCommand::new("setsid")
@@ -236,9 +220,7 @@ fn simulate(arguments: &[&str], timeout: Duration) -> Result<Vec<Change>, OsUpda
     let output = command.limit(timeout).run()?;
     match output.code {
         Some(0) => Ok(output.stdout.lines().filter_map(Change::parse).collect()),
-        _ if output.stderr.contains("invalid for APT::Default-Release") => {
-            Err(OsUpdateError::NoSecuritySource)
-        }
+        _ if output.stderr.contains("invalid for APT::Default-Release") => Err(OsUpdateError::NoSecuritySource),
         _ => Err(output.into_error().into()),
     }
 }
@@ -323,10 +305,7 @@ mod tests {
         assert_eq!(check(upgrade).expect("permitted"), ["a", "b"]);
         for (line, words) in [
             ("Remv chrony [4]", "remove the package chrony"),
-            (
-                "Inst holdfast [1] (2 x [all])",
-                "change the package holdfast",
-            ),
+            ("Inst holdfast [1] (2 x [all])", "change the package holdfast"),
         ] {
             let error = check(&format!("{upgrade}{line}")).expect_err(line);
             assert!(error.to_string().contains(words), "{error}");
@@ -335,8 +314,7 @@ mod tests {
 
     #[test]
     fn packages_between_states_are_unfinished() {
-        let output =
-            "installed a\nunpacked b\nconfig-files c\nhalf-configured d\ntriggers-pending e\n";
+        let output = "installed a\nunpacked b\nconfig-files c\nhalf-configured d\ntriggers-pending e\n";
         assert_eq!(parse_unfinished(output), ["b", "d", "e"]);
     }
 }

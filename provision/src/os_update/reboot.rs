@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use crate::clock;
 use crate::host::{
-    ChildCommand, HostError, Ownership, file_error, main_pid, remove_if_present, replace_file,
-    sync_parent, unit_state,
+    ChildCommand, HostError, Ownership, file_error, main_pid, remove_if_present, replace_file, sync_parent, unit_state,
 };
 use crate::member::{MemberAddress, MemberClient, MemberError};
 use crate::paths;
@@ -40,8 +39,8 @@ impl LocalOperation for Reboot<'_> {
         let Some(lease) = self.lock.keep_for_reboot()? else {
             return Ok(schedule("true")?);
         };
-        let scheduled = install_unlock_unit(self.config, lease)
-            .and_then(|()| schedule(&format!("systemctl start {UNLOCK_UNIT}")));
+        let scheduled =
+            install_unlock_unit(self.config, lease).and_then(|()| schedule(&format!("systemctl start {UNLOCK_UNIT}")));
         if scheduled.is_err() {
             // If the revocation fails too, the lease expires by itself.
             let _ = revoke(self.endpoint, lease);

@@ -89,9 +89,7 @@ fn replaced_library(maps: &str) -> Option<&str> {
         let line = line.strip_suffix(" (deleted)")?;
         line.get(line.find('/')?..)
     });
-    let is_library = |path: &&str| {
-        (path.starts_with("/usr/lib") || path.starts_with("/lib")) && path.contains(".so")
-    };
+    let is_library = |path: &&str| (path.starts_with("/usr/lib") || path.starts_with("/lib")) && path.contains(".so");
     deleted.find(is_library)
 }
 

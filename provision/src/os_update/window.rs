@@ -26,11 +26,7 @@ pub(crate) fn remaining(settings: &OsUpdates, now: u64) -> Result<Duration, OsUp
 /// The first time of the schedule after `base`, if there is one.
 fn next_start(schedule: &Calendar, base: u64) -> Result<Option<u64>, OsUpdateError> {
     let output = ChildCommand::new("systemd-analyze")
-        .args([
-            "calendar",
-            &format!("--base-time=@{base}"),
-            schedule.as_str(),
-        ])
+        .args(["calendar", &format!("--base-time=@{base}"), schedule.as_str()])
         .run_checked()?
         .stdout;
     match parse_next_elapse(&output) {

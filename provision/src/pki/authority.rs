@@ -4,8 +4,8 @@
 //! only for reference.
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData, SerialNumber,
 };
 use sha2::{Digest, Sha256};
 use time::{Duration, OffsetDateTime};
@@ -79,8 +79,7 @@ impl CertificateAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.serial_number = Some(serial()?);
-        (params.not_before, params.not_after) =
-            validity_period(now, Duration::days(AUTHORITY_DAYS));
+        (params.not_before, params.not_after) = validity_period(now, Duration::days(AUTHORITY_DAYS));
         let certificate = params.self_signed(&key).map_err(creation_error)?;
         Ok(CertificateAuthority {
             pem: certificate.pem(),
@@ -93,10 +92,7 @@ impl CertificateAuthority {
     ///
     /// # Errors
     /// When the certificate or the key is invalid.
-    pub(crate) fn read(
-        certificate: Option<&str>,
-        key: &str,
-    ) -> Result<CertificateAuthority, String> {
+    pub(crate) fn read(certificate: Option<&str>, key: &str) -> Result<CertificateAuthority, String> {
         let with_key = key.find(PEM_CERTIFICATE_HEADER).map(|begin| &key[begin..]);
         let read = certificate.map(|certificate| CertificateAuthority::from_pem(certificate, key));
         match (read, with_key) {
@@ -141,8 +137,7 @@ impl CertificateAuthority {
 
     /// Start of the validity, in seconds since 1970.
     fn not_before(&self) -> Result<u64, PkiError> {
-        let leaf =
-            LeafCertificate::from_der(&self.der.as_slice().into()).map_err(PkiError::Refused)?;
+        let leaf = LeafCertificate::from_der(&self.der.as_slice().into()).map_err(PkiError::Refused)?;
         Ok(u64::try_from(leaf.not_before).unwrap_or(0))
     }
 
@@ -150,11 +145,7 @@ impl CertificateAuthority {
     ///
     /// # Errors
     /// When a name is not allowed in a certificate.
-    pub(crate) fn issue(
-        &self,
-        request: &CertificateSpec,
-        now: u64,
-    ) -> Result<(String, String), PkiError> {
+    pub(crate) fn issue(&self, request: &CertificateSpec, now: u64) -> Result<(String, String), PkiError> {
         let key = KeyPair::generate().map_err(|cause| creation_error(request, cause))?;
         Ok((self.sign(request, &key, now)?, key.serialize_pem()))
     }
@@ -178,8 +169,7 @@ impl CertificateAuthority {
         let mut params = params(request, now)?;
         params.serial_number = Some(serial()?);
         params.use_authority_key_identifier_extension = true;
-        let issuer = Issuer::from_ca_cert_der(&self.der.as_slice().into(), &self.key)
-            .map_err(creation_error)?;
+        let issuer = Issuer::from_ca_cert_der(&self.der.as_slice().into(), &self.key).map_err(creation_error)?;
         let certificate = params.signed_by(key, &issuer).map_err(creation_error)?;
         Ok(certificate.pem())
     }
@@ -196,8 +186,7 @@ impl std::fmt::Debug for CertificateAuthority {
 
 /// The content of the certificate, except for the key and the issuer.
 fn params(request: &CertificateSpec, now: u64) -> Result<CertificateParams, PkiError> {
-    let mut params = CertificateParams::new(request.names.clone())
-        .map_err(|cause| creation_error(request, cause))?;
+    let mut params = CertificateParams::new(request.names.clone()).map_err(|cause| creation_error(request, cause))?;
     params.distinguished_name = DistinguishedName::new();
     params
         .distinguished_name
@@ -206,10 +195,9 @@ fn params(request: &CertificateSpec, now: u64) -> Result<CertificateParams, PkiE
     params.extended_key_usages = match request.role {
         // etcd's gateway connects to its own server with the server's certificate, so that certificate must also allow
         // client authentication.
-        LeafRole::Server | LeafRole::Peer => vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ],
+        LeafRole::Server | LeafRole::Peer => {
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+        }
         LeafRole::Client | LeafRole::Metrics => vec![ExtendedKeyUsagePurpose::ClientAuth],
     };
     let validity = i64::try_from(request.validity.as_millis()).unwrap_or(i64::MAX);
@@ -219,11 +207,7 @@ fn params(request: &CertificateSpec, now: u64) -> Result<CertificateParams, PkiE
 
 fn creation_error(request: &CertificateSpec, cause: rcgen::Error) -> PkiError {
     PkiError::Generate {
-        what: format!(
-            "the {} certificate for {}",
-            request.role,
-            request.names.join(", ")
-        ),
+        what: format!("the {} certificate for {}", request.role, request.names.join(", ")),
         cause,
     }
 }

@@ -179,16 +179,11 @@ impl CertDir {
             return Err(PkiError::NoAuthority(path));
         };
         let certificate = read(&self.authority_path(&format!("{name}.crt")))?;
-        CertificateAuthority::read(certificate.as_deref(), &key)
-            .map_err(|why| PkiError::File { path, why })
+        CertificateAuthority::read(certificate.as_deref(), &key).map_err(|why| PkiError::File { path, why })
     }
 
     /// Writes the files of a CA, readable by root only. The key file alone is enough to read the CA back.
-    pub(crate) fn write_authority(
-        &self,
-        name: &str,
-        authority: &CertificateAuthority,
-    ) -> Result<(), PkiError> {
+    pub(crate) fn write_authority(&self, name: &str, authority: &CertificateAuthority) -> Result<(), PkiError> {
         self.create(true)?;
         self.write_secret(&format!("{name}.key"), authority.key_pem().as_bytes())?;
         self.write_secret(&format!("{name}.crt"), authority.pem().as_bytes())
@@ -235,11 +230,7 @@ impl CertDir {
     /// Stores the key of a role that has no certificate yet.
     pub(super) fn write_key(&self, role: LeafRole, pem: &str) -> Result<(), PkiError> {
         let ownership = self.owner.ownership(0o640);
-        Ok(replace_file(
-            &self.key_path(role),
-            pem.as_bytes(),
-            ownership,
-        )?)
+        Ok(replace_file(&self.key_path(role), pem.as_bytes(), ownership)?)
     }
 
     /// Replaces a certificate and its key: writes both to temporary files, reads them back, verifies them, and
@@ -260,11 +251,7 @@ impl CertDir {
         let [cert_path, key_path] = [self.certificate_path(role), self.key_path(role)];
         let (cert_temp, key_temp) = (temp_path(&cert_path), temp_path(&key_path));
         let key_unchanged = read(&key_path).is_ok_and(|existing| existing.as_deref() == Some(key));
-        replace_file(
-            &cert_temp,
-            certificate.as_bytes(),
-            self.owner.ownership(0o644),
-        )?;
+        replace_file(&cert_temp, certificate.as_bytes(), self.owner.ownership(0o644))?;
         if !key_unchanged {
             // Keys are readable by the service's group, because the server and the maintenance commands run with that
             // group.
@@ -281,10 +268,7 @@ impl CertDir {
                 // leftover file.
                 let _ = std::fs::remove_file(path);
             }
-            return Err(PkiError::File {
-                path: cert_temp,
-                why,
-            });
+            return Err(PkiError::File { path: cert_temp, why });
         }
         if key_unchanged {
             self.rename_into_place(role, &cert_path)
@@ -347,10 +331,7 @@ fn temp_path(path: &Path) -> PathBuf {
 }
 
 /// Reads and parses a file; `None` if it does not exist.
-fn read_parsed<T>(
-    path: PathBuf,
-    parse: impl FnOnce(&str) -> Result<T, String>,
-) -> Result<Option<T>, PkiError> {
+fn read_parsed<T>(path: PathBuf, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<Option<T>, PkiError> {
     let parsed = read(&path)?.as_deref().map(parse).transpose();
     parsed.map_err(|why| PkiError::File { path, why })
 }

@@ -12,8 +12,8 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{
-    AlertDescription, CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct,
-    RootCertStore, SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore,
+    SignatureScheme,
 };
 use serde::{Deserialize, Serialize};
 
@@ -21,9 +21,7 @@ use super::authority::{PrivateKey, fingerprint};
 use super::protocol::{
     Connection, Envelope, GrantedCertificates, LeafCsr, SigningRequest, SigningResponse, TokenProof,
 };
-use super::renewal::{
-    IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, install_certificate, key,
-};
+use super::renewal::{IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, install_certificate, key};
 use super::token::{Token, TokenSecret};
 use super::{CertDir, CertificateSpec, PkiError, TrustedCas, cert_dir};
 use crate::host::{Ownership, replace_file};
@@ -52,9 +50,9 @@ impl FromStr for JoinTarget {
     type Err = String;
 
     fn from_str(text: &str) -> Result<JoinTarget, String> {
-        let (token, signer) = text.split_once('@').ok_or(
-            "expected TOKEN@HOST:PORT: the token, and the host where provision pki serve listens",
-        )?;
+        let (token, signer) = text
+            .split_once('@')
+            .ok_or("expected TOKEN@HOST:PORT: the token, and the host where provision pki serve listens")?;
         Ok(JoinTarget {
             token: token.parse()?,
             signer: format!("https://{signer}").parse()?,
@@ -100,10 +98,7 @@ impl SignerRecord {
     }
 
     fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
-        let ownership = Ownership {
-            ids: None,
-            mode: 0o644,
-        };
+        let ownership = Ownership { ids: None, mode: 0o644 };
         let bytes = serde_json::to_vec(self).expect("it can be serialized");
         replace_file(&dir.path().join("signer.json"), &bytes, ownership)?;
         Ok(())
@@ -150,9 +145,7 @@ impl JoinRequest {
     /// Uses the keys in `dir`, and generates those that are missing.
     pub(super) fn new(dir: &CertDir, spec: &Spec, host: &str) -> Result<JoinRequest, PkiError> {
         let roles = spec.tls.roles().iter();
-        let certificates: Vec<CertificateSpec> = roles
-            .map(|role| certificate_spec(spec, *role, host))
-            .collect();
+        let certificates: Vec<CertificateSpec> = roles.map(|role| certificate_spec(spec, *role, host)).collect();
         let (csrs, keys) = certificate_requests(dir, &certificates, KeyPolicy::Reuse)?;
         Ok(JoinRequest {
             host: host.to_owned(),
@@ -210,10 +203,7 @@ impl JoinRequest {
 }
 
 /// Requests the trusted CAs.
-pub(super) fn fetch_bundle(
-    dir: &CertDir,
-    signer: &SignerRecord,
-) -> Result<GrantedCertificates, PkiError> {
+pub(super) fn fetch_bundle(dir: &CertDir, signer: &SignerRecord) -> Result<GrantedCertificates, PkiError> {
     request_as_member(dir, signer, Vec::new())
 }
 
@@ -266,10 +256,7 @@ fn request_as_member(
         .map_err(PkiError::Refused)?;
     let files = TlsFiles {
         ca_file: dir.bundle_path(),
-        pair: Some((
-            dir.certificate_path(LeafRole::Peer),
-            dir.key_path(LeafRole::Peer),
-        )),
+        pair: Some((dir.certificate_path(LeafRole::Peer), dir.key_path(LeafRole::Peer))),
     };
     let config = files
         .client_config()
@@ -311,9 +298,7 @@ fn exchange(
 /// Whether the signing host admits only hosts that have joined.
 fn demands_certificate(error: &std::io::Error) -> bool {
     let tls: Option<&rustls::Error> = error.get_ref().and_then(|inner| inner.downcast_ref());
-    tls == Some(&rustls::Error::AlertReceived(
-        AlertDescription::CertificateRequired,
-    ))
+    tls == Some(&rustls::Error::AlertReceived(AlertDescription::CertificateRequired))
 }
 
 fn round_trip(
@@ -340,10 +325,7 @@ fn round_trip(
     connection.send(&Envelope { body, token })?;
     let response = connection.receive()?;
     if let (Credential::Seed(token), SigningResponse::Granted(granted)) = (credential, &response)
-        && !token.verify_signer(
-            &binding,
-            granted.signer_proof.as_deref().unwrap_or_default(),
-        )
+        && !token.verify_signer(&binding, granted.signer_proof.as_deref().unwrap_or_default())
     {
         let why = "it did not prove that it knows the token, so its CA is not trusted";
         return Ok(SigningResponse::Refused(why.to_owned()));
@@ -394,15 +376,12 @@ impl ServerCertVerifier for PinnedCaVerifier {
         let pinned = intermediates
             .iter()
             .find(|authority| fingerprint(authority) == *pin)
-            .ok_or(rustls::Error::InvalidCertificate(
-                CertificateError::UnknownIssuer,
-            ))?;
+            .ok_or(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let mut roots = RootCertStore::empty();
         roots.add(pinned.clone().into_owned())?;
-        let verifier =
-            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
-                .build()
-                .map_err(|error| rustls::Error::General(error.to_string()))?;
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
+            .build()
+            .map_err(|error| rustls::Error::General(error.to_string()))?;
         verifier.verify_server_cert(end_entity, &[], server_name, ocsp_response, now)
     }
 
@@ -412,9 +391,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General(
-            "TLS 1.2 is not supported".to_owned(),
-        ))
+        Err(rustls::Error::General("TLS 1.2 is not supported".to_owned()))
     }
 
     fn verify_tls13_signature(
@@ -428,8 +405,6 @@ impl ServerCertVerifier for PinnedCaVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
+        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }

@@ -75,10 +75,7 @@ fn token(signer: &Node, allowed: &str, hosts_max: u32) -> Token {
 }
 
 /// Runs the signing server of `signer` while `work` runs with its URL. Returns the results of all connections.
-pub(super) fn with_signing_server(
-    signer: &Node,
-    work: impl FnOnce(&HttpUrl),
-) -> Vec<ConnectionOutcome> {
+pub(super) fn with_signing_server(signer: &Node, work: impl FnOnce(&HttpUrl)) -> Vec<ConnectionOutcome> {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
     let url = HttpUrl::on_loopback(port).with_tls(true);
@@ -87,10 +84,7 @@ pub(super) fn with_signing_server(
     std::thread::scope(|scope| {
         let server = scope.spawn(|| {
             let report = |connection: &ConnectionOutcome| {
-                connections
-                    .lock()
-                    .expect("no panic")
-                    .push(connection.clone());
+                connections.lock().expect("no panic").push(connection.clone());
             };
             let stop = || stopped.load(Ordering::SeqCst);
             serve(&signer.dir, &signer.spec, &listener, stop, report)
@@ -112,11 +106,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-fn join_with_token(
-    node: &Node,
-    token: &Token,
-    signer: &HttpUrl,
-) -> Result<Vec<IssuedCertificate>, PkiError> {
+fn join_with_token(node: &Node, token: &Token, signer: &HttpUrl) -> Result<Vec<IssuedCertificate>, PkiError> {
     let target = JoinTarget {
         token: token.clone(),
         signer: signer.clone(),
@@ -152,21 +142,13 @@ fn join_token_pins_the_ca_and_limits_certificate_names_and_host_count() {
         // 2. Names that the token does not allow are rejected, and so is the secret of another token.
         let mut outside = node(root.path(), "n4", free_ports());
         outside.spec.tls.names = vec!["store.example.org".to_owned()];
-        check_join_fails(
-            &outside,
-            &narrow,
-            url,
-            "does not allow the name store.example.org",
-        );
+        check_join_fails(&outside, &narrow, url, "does not allow the name store.example.org");
         let forged = Token {
             id: good.id.clone(),
             ..narrow.clone()
         };
         check_join_fails(&n2, &forged, url, "proof is wrong");
-        assert!(
-            n2.dir.trust().expect("readable").is_none(),
-            "nothing was written"
-        );
+        assert!(n2.dir.trust().expect("readable").is_none(), "nothing was written");
 
         // 3. The token lets one host join, and lets the same host join again.
         for _ in 0..2 {
@@ -191,11 +173,7 @@ fn join_token_pins_the_ca_and_limits_certificate_names_and_host_count() {
         let what = connection.result.as_deref().unwrap_or_default();
         what.starts_with("signed")
     };
-    assert_eq!(
-        connections.iter().filter(signed).count(),
-        3,
-        "{connections:?}"
-    );
+    assert_eq!(connections.iter().filter(signed).count(), 3, "{connections:?}");
 }
 
 #[test]
@@ -220,10 +198,7 @@ fn without_tokens_only_joined_hosts_are_admitted() {
     // While no certificate is due, renewal succeeds even if the signing host is down.
     assert_eq!(renewed(&n2), []);
     let error = renew_all(&n2.dir, &n2.spec, n2.name, now, KeyPolicy::Reuse).expect_err("down");
-    assert!(
-        matches!(error, PkiError::SignerUnreachable { .. }),
-        "{error}"
-    );
+    assert!(matches!(error, PkiError::SignerUnreachable { .. }), "{error}");
 }
 
 #[test]
@@ -315,11 +290,7 @@ fn status_loop(node: &Node, results: &ClientResults, stopped: &AtomicBool) {
             Ok(_) => {
                 results.done.fetch_add(1, Ordering::SeqCst);
             }
-            Err(error) => results
-                .failed
-                .lock()
-                .expect("failures")
-                .push(error.to_string()),
+            Err(error) => results.failed.lock().expect("failures").push(error.to_string()),
         }
         std::thread::sleep(clock::POLL_INTERVAL);
     }
@@ -368,14 +339,8 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
             let wait_for_progress = |more: usize| {
                 let wanted = results.done.load(Ordering::SeqCst) + more;
                 let limit = std::time::Duration::from_secs(60);
-                let done = clock::wait_for(limit, || {
-                    (results.done.load(Ordering::SeqCst) >= wanted).then_some(())
-                });
-                assert!(
-                    done.is_some(),
-                    "the clients made no progress: {:?}",
-                    results.failed
-                );
+                let done = clock::wait_for(limit, || (results.done.load(Ordering::SeqCst) >= wanted).then_some(()));
+                assert!(done.is_some(), "the clients made no progress: {:?}", results.failed);
             };
             wait_for_progress(20);
 
@@ -383,8 +348,7 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
             for node in nodes {
                 let before = fingerprint_of(node, LeafRole::Server);
                 let now = clock::unix_seconds();
-                renew_all(&node.dir, &node.spec, node.name, now, KeyPolicy::Reuse)
-                    .expect(node.name);
+                renew_all(&node.dir, &node.spec, node.name, now, KeyPolicy::Reuse).expect(node.name);
                 assert_ne!(fingerprint_of(node, LeafRole::Server), before);
                 wait_for_progress(20);
             }
@@ -396,15 +360,11 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
             loop {
                 let now = clock::unix_seconds();
                 let first = &nodes[0];
-                match advance_rotation(&first.dir, &first.spec, first.name, now).expect("rotation")
-                {
+                match advance_rotation(&first.dir, &first.spec, first.name, now).expect("rotation") {
                     RotationProgress::Done => break,
                     RotationProgress::Reached(phase) => reached.push(phase),
                     RotationProgress::Waiting { phase, pending } => {
-                        assert!(
-                            pending.iter().all(|one| !one.starts_with("n1 ")),
-                            "{pending:?}"
-                        );
+                        assert!(pending.iter().all(|one| !one.starts_with("n1 ")), "{pending:?}");
                         if waited.last() != Some(&phase) {
                             assert_eq!(pending.len(), 2, "{pending:?}");
                             waited.push(phase);
@@ -427,8 +387,7 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
                 assert_eq!(trust.fingerprints(), [new.fingerprint()], "{}", node.name);
                 for role in LeafRole::ALL {
                     let leaf = node.dir.leaf(role).expect("readable").expect("a leaf");
-                    leaf.verify(role, &trust, clock::unix_seconds())
-                        .expect(node.name);
+                    leaf.verify(role, &trust, clock::unix_seconds()).expect(node.name);
                 }
             }
             assert!(Rotation::read(&nodes[0].dir).expect("readable").is_none());

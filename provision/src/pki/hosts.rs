@@ -41,9 +41,7 @@ impl JoinedHosts {
 
     /// The host that authenticates with the certificate of this SHA-256.
     pub(super) fn find_by_fingerprint(&self, fingerprint: &String) -> Option<&JoinedHost> {
-        self.hosts
-            .iter()
-            .find(|host| host.shown.contains(fingerprint))
+        self.hosts.iter().find(|host| host.shown.contains(fingerprint))
     }
 
     /// Records a request from a host, which authenticated with the certificate `presented` or with a token, and the
@@ -101,9 +99,7 @@ mod tests {
     fn host_can_renew_after_lost_responses() {
         let mut hosts = JoinedHosts::default();
         let (who, first) = (("n1", &*strings(&["n1"])), "first".to_owned());
-        hosts
-            .record(who, None, Some(first.clone()), 1)
-            .expect("joined");
+        hosts.record(who, None, Some(first.clone()), 1).expect("joined");
         for lost in 0..10 {
             assert!(
                 hosts.find_by_fingerprint(&first).is_some(),

@@ -46,8 +46,7 @@ impl PkiInventory {
             renewable: joined.flat_map(|host| host.shown).collect(),
             peer: peer.map(|peer| peer.fingerprint()),
             signer: SignerRecord::read(&dir)?.map(|signer| signer.to_string()),
-            is_incomplete: missing_certificates(spec, &dir, host, now)
-                .is_some_and(|missing| !missing.roles.is_empty()),
+            is_incomplete: missing_certificates(spec, &dir, host, now).is_some_and(|missing| !missing.roles.is_empty()),
             names,
         })
     }

@@ -47,8 +47,7 @@ impl LeafCertificate {
 
     /// Parses a single certificate.
     pub(super) fn from_der(der: &CertificateDer<'_>) -> Result<LeafCertificate, String> {
-        let (_, parsed) = X509Certificate::from_der(der)
-            .map_err(|error| format!("a damaged certificate: {error}"))?;
+        let (_, parsed) = X509Certificate::from_der(der).map_err(|error| format!("a damaged certificate: {error}"))?;
         let common_name = parsed.subject().iter_common_name().last();
         let common_name = common_name
             .and_then(|name| name.as_str().ok())
@@ -80,12 +79,7 @@ impl LeafCertificate {
 
     /// Checks that a CA in `trust` issued the certificate for use as `role`, and that the certificate is valid at
     /// `now`.
-    pub(crate) fn verify(
-        &self,
-        role: LeafRole,
-        trust: &TrustedCas,
-        now: u64,
-    ) -> Result<(), String> {
+    pub(crate) fn verify(&self, role: LeafRole, trust: &TrustedCas, now: u64) -> Result<(), String> {
         let mut authorities = TrustStore::default();
         for authority in &trust.authorities {
             authorities.add(authority)?;
@@ -110,8 +104,7 @@ impl LeafCertificate {
     /// # Errors
     /// When the certificate lacks a name. The error says which name.
     pub(crate) fn verify_names(&self, names: &[String]) -> Result<(), String> {
-        let leaf =
-            certificates::LeafCertificate::parse(&self.der).map_err(|error| error.to_string())?;
+        let leaf = certificates::LeafCertificate::parse(&self.der).map_err(|error| error.to_string())?;
         for name in names.iter().filter(|name| !name.starts_with("*.")) {
             if !leaf.is_valid_for(name) {
                 return Err(format!("it is not valid for the name {name}"));
@@ -122,16 +115,14 @@ impl LeafCertificate {
 
     /// `now`, or the nearest moment at which the certificate is valid.
     pub(super) fn clamp_to_validity(&self, now: u64) -> u64 {
-        let [from, until] =
-            [self.not_before, self.not_after].map(|at| u64::try_from(at).unwrap_or(0));
+        let [from, until] = [self.not_before, self.not_after].map(|at| u64::try_from(at).unwrap_or(0));
         now.max(from).min(until)
     }
 
     /// The time at which `fraction` of the certificate's validity period has elapsed, in Unix seconds.
     pub(crate) fn time_at_fraction(&self, fraction: f64) -> i64 {
         let lifetime = self.not_after.saturating_sub(self.not_before);
-        self.not_before
-            .saturating_add((lifetime as f64 * fraction) as i64)
+        self.not_before.saturating_add((lifetime as f64 * fraction) as i64)
     }
 
     /// The number of whole days until the certificate expires; negative once it has expired.
@@ -170,8 +161,7 @@ pub(crate) fn verify_key_pair(certificate: &str, key: &str) -> Result<(), String
     if chain.is_empty() {
         return Err("it contains no certificate".to_owned());
     }
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-        .map_err(|error| format!("its key: {error}"))?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| format!("its key: {error}"))?;
     certificates::certified_key(chain, key)
         .map(|_| ())
         .map_err(|error| format!("certificate and key cannot be used together: {error}"))
@@ -192,12 +182,7 @@ fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
         GeneralName::IPAddress(bytes) => address(bytes).map(|ip| ip.to_string()),
         _ => None,
     };
-    extension
-        .value
-        .general_names
-        .iter()
-        .filter_map(name)
-        .collect()
+    extension.value.general_names.iter().filter_map(name).collect()
 }
 
 /// Describes the key's algorithm and size. An elliptic curve point has two coordinates, each padded to whole bytes, so

@@ -29,12 +29,7 @@ impl MissingCertificates {
 }
 
 /// The certificates that this host needs before its server can start; `None` if they are managed externally.
-pub(crate) fn missing_certificates(
-    spec: &Spec,
-    dir: &CertDir,
-    host: &str,
-    now: u64,
-) -> Option<MissingCertificates> {
+pub(crate) fn missing_certificates(spec: &Spec, dir: &CertDir, host: &str, now: u64) -> Option<MissingCertificates> {
     if spec.tls.mode != TlsMode::ClusterCa || spec.cluster == Cluster::Unset {
         return None;
     }
@@ -55,14 +50,7 @@ pub(crate) fn missing_certificates(
     })
 }
 
-fn needs_issuing(
-    dir: &CertDir,
-    spec: &Spec,
-    role: LeafRole,
-    host: &str,
-    trust: Option<&TrustedCas>,
-    now: u64,
-) -> bool {
+fn needs_issuing(dir: &CertDir, spec: &Spec, role: LeafRole, host: &str, trust: Option<&TrustedCas>, now: u64) -> bool {
     let Some(trust) = trust else { return true };
     let request = certificate_spec(spec, role, host);
     renewal_reason(dir, spec, &request, trust, None, now).is_some_and(|why| why.is_broken())

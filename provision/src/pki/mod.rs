@@ -40,8 +40,8 @@ pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};
 pub(crate) use protocol::SIGNER_PORT;
 pub(crate) use renewal::{
-    IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, ensure_ca, install_certificate,
-    issue_missing, renew, renew_all, renewal_reason,
+    IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, ensure_ca, install_certificate, issue_missing,
+    renew, renew_all, renewal_reason,
 };
 pub(crate) use rotation::{RotationProgress, advance_rotation};
 pub(crate) use seed::{SeedJoin, confirm_join, create_seeded_ca, waiting_hosts};

@@ -105,9 +105,7 @@ mod tests {
 
     #[track_caller]
     fn check(listen: &str, role: LeafRole, expected: &[&str]) {
-        let text = format!(
-            "[tls]\nmode = \"cluster-ca\"\nnames = [\"store.example\"]\n[listen]\n{listen}\n"
-        );
+        let text = format!("[tls]\nmode = \"cluster-ca\"\nnames = [\"store.example\"]\n[listen]\n{listen}\n");
         let spec = spec::parse(&text, None).expect("good");
         assert_eq!(names(&spec, role, "n1"), expected);
     }
@@ -121,8 +119,7 @@ mod tests {
             &["n1", "127.0.0.1", "store.example", "localhost", "::1"],
         );
         check(all, LeafRole::Peer, &["n1"]);
-        let fixed =
-            "peer = [\"https://[fd00::1]:2380\"]\nadvertise_peer = [\"https://a.example:2380\"]";
+        let fixed = "peer = [\"https://[fd00::1]:2380\"]\nadvertise_peer = [\"https://a.example:2380\"]";
         check(fixed, LeafRole::Peer, &["a.example", "fd00::1"]);
         check(all, LeafRole::Client, &[]);
     }

@@ -32,11 +32,7 @@ pub(super) enum ProbeError {
 
 /// A client configuration that trusts the CAs in `bundle` and uses the given certificate. The bundle, the certificate
 /// and its key are in PEM format.
-pub(super) fn config(
-    bundle: &str,
-    certificate: &str,
-    key: &str,
-) -> Result<Arc<ClientConfig>, String> {
+pub(super) fn config(bundle: &str, certificate: &str, key: &str) -> Result<Arc<ClientConfig>, String> {
     let certificates = |pem: &str| {
         CertificateDer::pem_slice_iter(pem.as_bytes())
             .collect::<Result<Vec<_>, _>>()
@@ -64,8 +60,9 @@ pub(super) fn send_request(
 ) -> Result<String, ProbeError> {
     let name = match url.host() {
         Host::Ip(ip) => ServerName::from(*ip),
-        Host::Name(name) => ServerName::try_from(name.clone())
-            .map_err(|error| ProbeError::Unreachable(error.to_string()))?,
+        Host::Name(name) => {
+            ServerName::try_from(name.clone()).map_err(|error| ProbeError::Unreachable(error.to_string()))?
+        }
     };
     let request = HttpRequest {
         method,

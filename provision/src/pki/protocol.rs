@@ -98,10 +98,7 @@ macro_rules! side {
                 self.export_keying_material([0; 32], BINDING_LABEL, None)
             }
 
-            fn exchange<'a>(
-                &'a mut self,
-                socket: &'a mut DeadlineSocket,
-            ) -> Box<dyn ReadWrite + 'a> {
+            fn exchange<'a>(&'a mut self, socket: &'a mut DeadlineSocket) -> Box<dyn ReadWrite + 'a> {
                 Box::new(rustls::Stream::new(self, socket))
             }
         }

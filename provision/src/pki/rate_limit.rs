@@ -22,8 +22,7 @@ impl RateLimiter {
     /// Whether `from` may connect now; `now` is in seconds since 1970.
     pub(super) fn try_acquire(&mut self, from: IpAddr, now: u64) -> bool {
         if self.left.len() >= ADDRESSES_MAX {
-            self.left
-                .retain(|_, (left, at)| refilled(*left, *at, now) < BURST);
+            self.left.retain(|_, (left, at)| refilled(*left, *at, now) < BURST);
             if self.left.len() >= ADDRESSES_MAX && !self.left.contains_key(&from) {
                 return false;
             }
@@ -56,10 +55,7 @@ mod tests {
         assert!(limiter.try_acquire(other, 5));
         assert!(!limiter.try_acquire(one, 5));
         assert!(limiter.try_acquire(one, 6) && !limiter.try_acquire(one, 6));
-        assert_eq!(
-            (0..100).filter(|_| limiter.try_acquire(one, 1000)).count(),
-            20
-        );
+        assert_eq!((0..100).filter(|_| limiter.try_acquire(one, 1000)).count(), 20);
     }
 
     #[test]

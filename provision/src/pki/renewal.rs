@@ -6,8 +6,7 @@ use super::authority::PrivateKey;
 use super::client::{SignerRecord, fetch_bundle, request_certificates};
 use super::protocol::GrantedCertificates;
 use super::{
-    CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas,
-    common_name, names,
+    CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas, common_name, names,
 };
 use crate::spec::{Cluster, LeafRole, Spec};
 
@@ -180,12 +179,7 @@ pub(crate) fn issue_missing(
 ///
 /// # Errors
 /// When something cannot be created or written; the present files stay unchanged.
-pub(crate) fn renew(
-    dir: &CertDir,
-    spec: &Spec,
-    host: &str,
-    now: u64,
-) -> Result<Vec<IssuedCertificate>, PkiError> {
+pub(crate) fn renew(dir: &CertDir, spec: &Spec, host: &str, now: u64) -> Result<Vec<IssuedCertificate>, PkiError> {
     issue_certificates(dir, spec, host, now, KeyPolicy::Reuse, |why| why)
 }
 
@@ -200,17 +194,11 @@ pub(crate) fn renew_all(
     now: u64,
     keys: KeyPolicy,
 ) -> Result<Vec<IssuedCertificate>, PkiError> {
-    issue_certificates(dir, spec, host, now, keys, |why| {
-        why.or(Some(RenewalReason::Requested))
-    })
+    issue_certificates(dir, spec, host, now, keys, |why| why.or(Some(RenewalReason::Requested)))
 }
 
 /// Creates a CA, and writes its certificate to the bundle of trusted CAs.
-pub(crate) fn init(
-    dir: &CertDir,
-    cluster: &str,
-    now: u64,
-) -> Result<CertificateAuthority, PkiError> {
+pub(crate) fn init(dir: &CertDir, cluster: &str, now: u64) -> Result<CertificateAuthority, PkiError> {
     let authority = CertificateAuthority::generate(cluster, now)?;
     dir.write_authority("ca", &authority)?;
     // Write the bundle last, so that an interrupted run starts over.
@@ -230,9 +218,7 @@ fn issue_certificates(
         dir.recover_pair(*role)?;
     }
     dir.fix_group()?;
-    let wanted = |trust: &TrustedCas,
-                  issuer: Option<&TrustedCas>|
-     -> Vec<(CertificateSpec, RenewalReason)> {
+    let wanted = |trust: &TrustedCas, issuer: Option<&TrustedCas>| -> Vec<(CertificateSpec, RenewalReason)> {
         // The server and peer certificates are renewed last, because other hosts use those two to track this host's
         // progress.
         let roles = spec.tls.roles().iter().rev();
@@ -277,8 +263,7 @@ fn issue_certificates(
     if wanted.is_empty() {
         return Ok(issued);
     }
-    let requests: Vec<CertificateSpec> =
-        wanted.iter().map(|(request, _)| request.clone()).collect();
+    let requests: Vec<CertificateSpec> = wanted.iter().map(|(request, _)| request.clone()).collect();
     let pairs = request_certificates(dir, &signer, &requests, keys)?;
     for ((request, why), (pem, key)) in wanted.into_iter().zip(&pairs) {
         let installed = install_certificate(dir, &request, why, pem, &key.pem, &trust, now)?;
@@ -288,11 +273,7 @@ fn issue_certificates(
 }
 
 /// The key for the next certificate of `request`.
-pub(super) fn key(
-    dir: &CertDir,
-    request: &CertificateSpec,
-    keys: KeyPolicy,
-) -> Result<PrivateKey, PkiError> {
+pub(super) fn key(dir: &CertDir, request: &CertificateSpec, keys: KeyPolicy) -> Result<PrivateKey, PkiError> {
     let known = match keys {
         KeyPolicy::Reuse => dir.key(request.role),
         KeyPolicy::Regenerate => None,
@@ -313,9 +294,7 @@ fn adopt_bundle(
     now: u64,
 ) -> Result<(TrustedCas, TrustedCas), PkiError> {
     let read = |pem: &str| {
-        TrustedCas::read(pem).map_err(|why| {
-            PkiError::Refused(format!("the CAs received from the signing host: {why}"))
-        })
+        TrustedCas::read(pem).map_err(|why| PkiError::Refused(format!("the CAs received from the signing host: {why}")))
     };
     let (trust, issuer) = (read(&received.bundle)?, read(&received.authority)?);
     let before = dir.trust()?;
@@ -323,14 +302,11 @@ fn adopt_bundle(
         return Ok((trust, issuer));
     }
     for role in spec.tls.roles() {
-        let is_trusted =
-            |trust: &TrustedCas, leaf: &LeafCertificate| leaf.verify(*role, trust, now).is_ok();
+        let is_trusted = |trust: &TrustedCas, leaf: &LeafCertificate| leaf.verify(*role, trust, now).is_ok();
         let Ok(Some(leaf)) = dir.leaf(*role) else {
             continue;
         };
-        let was_trusted = before
-            .as_ref()
-            .is_some_and(|before| is_trusted(before, &leaf));
+        let was_trusted = before.as_ref().is_some_and(|before| is_trusted(before, &leaf));
         if was_trusted && !is_trusted(&trust, &leaf) {
             return Err(PkiError::Refused(format!(
                 "the signing host no longer trusts the CA that issued {}; nothing was changed",
@@ -418,10 +394,7 @@ mod tests {
 
         fn renew(&self, now: u64) -> Vec<(LeafRole, RenewalReason)> {
             let issued = renew(&self.dir, &self.spec, "n1", now).expect("renewed");
-            issued
-                .into_iter()
-                .map(|issued| (issued.role, issued.why))
-                .collect()
+            issued.into_iter().map(|issued| (issued.role, issued.why)).collect()
         }
 
         fn mode(&self, name: &str) -> u32 {
@@ -442,11 +415,7 @@ mod tests {
     #[test]
     fn first_run_issues_all_certificates_and_second_run_is_noop() {
         let fixture = fixture();
-        let issued: Vec<LeafRole> = fixture
-            .issue_missing(NOW)
-            .iter()
-            .map(|issued| issued.role)
-            .collect();
+        let issued: Vec<LeafRole> = fixture.issue_missing(NOW).iter().map(|issued| issued.role).collect();
         let mut expected = LeafRole::ALL;
         expected.reverse();
         assert_eq!(issued, expected);
@@ -470,10 +439,7 @@ mod tests {
         assert_eq!(fixture.renew(NOW + 59 * DAY), []);
         let renewed = fixture.renew(NOW + 60 * DAY);
         assert_eq!(renewed.len(), 4);
-        assert_eq!(
-            renewed[0],
-            (LeafRole::Metrics, RenewalReason::Age { days_left: 30 })
-        );
+        assert_eq!(renewed[0], (LeafRole::Metrics, RenewalReason::Age { days_left: 30 }));
         assert_eq!(fixture.renew(NOW + 61 * DAY), []);
         // Startup replaces only unusable certificates.
         assert_eq!(fixture.issue_missing(NOW + 140 * DAY), []);
@@ -492,18 +458,9 @@ mod tests {
         .expect("good");
         let issued = fixture.issue_missing(NOW);
         let reasons: Vec<&RenewalReason> = issued.iter().map(|issued| &issued.why).collect();
-        assert!(
-            matches!(reasons[0], RenewalReason::Damaged(_)),
-            "{reasons:?}"
-        );
-        assert_eq!(
-            *reasons[1],
-            RenewalReason::MissingNames(vec!["10.0.0.9".to_owned()])
-        );
-        assert!(
-            matches!(reasons[2], RenewalReason::Damaged(_)),
-            "{reasons:?}"
-        );
+        assert!(matches!(reasons[0], RenewalReason::Damaged(_)), "{reasons:?}");
+        assert_eq!(*reasons[1], RenewalReason::MissingNames(vec!["10.0.0.9".to_owned()]));
+        assert!(matches!(reasons[2], RenewalReason::Damaged(_)), "{reasons:?}");
         assert_eq!(reasons.len(), 3);
         assert_eq!(fixture.issue_missing(NOW), []);
     }
@@ -513,10 +470,7 @@ mod tests {
         let fixture = with_certificates();
         let issued = fixture.issue_missing(NOW + 91 * DAY);
         assert_eq!(issued.len(), 4);
-        assert!(
-            matches!(issued[0].why, RenewalReason::NotTrusted(_)),
-            "{issued:?}"
-        );
+        assert!(matches!(issued[0].why, RenewalReason::NotTrusted(_)), "{issued:?}");
     }
 
     #[test]
@@ -575,10 +529,7 @@ mod tests {
 
     /// Reads a pair as a client does: two files, in either order, with a pause in between.
     fn read_pairs(dir: &CertDir, stopped: &AtomicBool) -> usize {
-        let paths = [
-            dir.certificate_path(LeafRole::Client),
-            dir.key_path(LeafRole::Client),
-        ];
+        let paths = [dir.certificate_path(LeafRole::Client), dir.key_path(LeafRole::Client)];
         let text = |path: &Path| std::fs::read_to_string(path).expect("it is never missing");
         let mut count = 0;
         while !stopped.load(Ordering::SeqCst) {
@@ -626,8 +577,7 @@ mod tests {
     fn ca_replacement_is_atomic_for_readers() {
         let fixture = with_certificates();
         let dir = &fixture.dir;
-        let authorities =
-            [(); 2].map(|()| CertificateAuthority::generate("x", NOW).expect("authority"));
+        let authorities = [(); 2].map(|()| CertificateAuthority::generate("x", NOW).expect("authority"));
         dir.write_authority("ca", &authorities[0]).expect("written");
         let known = [0, 1].map(|which: usize| authorities[which].fingerprint());
         let stopped = AtomicBool::new(false);
@@ -706,10 +656,7 @@ mod tests {
         assert!(error.to_string().contains("provision pki join"), "{error}");
         assert!(!fixture.dir.has_authority());
         ensure_ca(&fixture.dir, &fixture.spec, NOW).expect("CA created");
-        assert_eq!(
-            fixture.issue_missing(NOW).len(),
-            fixture.spec.tls.roles().len()
-        );
+        assert_eq!(fixture.issue_missing(NOW).len(), fixture.spec.tls.roles().len());
     }
 
     #[test]
@@ -748,9 +695,7 @@ mod tests {
             ("client", "sslclient"),
             ("metrics", "sslclient"),
         ] {
-            run(&format!(
-                "{verify} -x509_strict -purpose {purpose} {role}.crt"
-            ));
+            run(&format!("{verify} -x509_strict -purpose {purpose} {role}.crt"));
         }
         run(&format!("{verify} -verify_hostname localhost server.crt"));
         let text = run("x509 -noout -text -in ca.crt");

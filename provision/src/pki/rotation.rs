@@ -18,13 +18,7 @@ use crate::spec::{HttpUrl, LeafRole, Spec, TimeSpan};
 /// Validity of a certificate that is only used to test a member.
 const PROBE_VALIDITY: TimeSpan = TimeSpan::from_hours(1);
 /// Files of a rotation, removed at its end.
-const ROTATION_FILES: [&str; 5] = [
-    "next.key",
-    "next.crt",
-    "old.key",
-    "old.crt",
-    "rotation.json",
-];
+const ROTATION_FILES: [&str; 5] = ["next.key", "next.crt", "old.key", "old.crt", "rotation.json"];
 
 /// The stage of a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,12 +84,7 @@ impl Rotation {
 ///
 /// # Errors
 /// When the CA is not on this host, or a file cannot be read or written.
-pub(crate) fn advance_rotation(
-    dir: &CertDir,
-    spec: &Spec,
-    host: &str,
-    now: u64,
-) -> Result<RotationProgress, PkiError> {
+pub(crate) fn advance_rotation(dir: &CertDir, spec: &Spec, host: &str, now: u64) -> Result<RotationProgress, PkiError> {
     let Some(mut rotation) = Rotation::read(dir)? else {
         return start_rotation(dir, spec, now);
     };
@@ -215,9 +204,7 @@ fn probe_config(
         names: Vec::new(),
         validity: PROBE_VALIDITY,
     };
-    let (certificate, key) = authority
-        .issue(&request, now)
-        .map_err(|error| error.to_string())?;
+    let (certificate, key) = authority.issue(&request, now).map_err(|error| error.to_string())?;
     probe::config(bundle, &certificate, &key)
 }
 

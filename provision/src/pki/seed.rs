@@ -18,10 +18,7 @@ use rustls::server::Acceptor;
 
 use super::client::{Credential, JoinRequest, SignerRecord, fetch_bundle, joining_config, refused};
 use super::protocol::GrantedCertificates;
-use super::{
-    CertDir, IssuedCertificate, PkiError, StoredToken, TokenSecret, TokenStore, TrustedCas,
-    ensure_ca,
-};
+use super::{CertDir, IssuedCertificate, PkiError, StoredToken, TokenSecret, TokenStore, TrustedCas, ensure_ca};
 use crate::net::DeadlineSocket;
 use crate::spec::{HttpUrl, Spec};
 
@@ -38,12 +35,7 @@ const CONNECTIONS_MAX: usize = 16;
 ///
 /// # Errors
 /// When a file cannot be written.
-pub(crate) fn create_seeded_ca(
-    dir: &CertDir,
-    spec: &Spec,
-    records: &[StoredToken],
-    now: u64,
-) -> Result<(), PkiError> {
+pub(crate) fn create_seeded_ca(dir: &CertDir, spec: &Spec, records: &[StoredToken], now: u64) -> Result<(), PkiError> {
     if dir.trust()?.is_none() && !dir.has_authority() {
         dir.create(false)?;
         // Tokens first: none can be used before the CA exists, so an interrupted run may write them again.
@@ -56,10 +48,7 @@ pub(crate) fn create_seeded_ca(
 /// the hosts try again.
 pub(crate) fn waiting_hosts(listener: &TcpListener) -> Vec<String> {
     let connections = listener.incoming().map_while(Result::ok);
-    connections
-        .take(CONNECTIONS_MAX)
-        .filter_map(announced_name)
-        .collect()
+    connections.take(CONNECTIONS_MAX).filter_map(announced_name).collect()
 }
 
 fn announced_name(socket: TcpStream) -> Option<String> {
@@ -120,9 +109,7 @@ impl<'a> SeedJoin<'a> {
     /// When the signing host does not respond, rejects the token, or does not know it.
     pub(crate) fn send(&self) -> Result<ProvenResponse, PkiError> {
         let credential = Credential::Seed(self.token);
-        let granted = self
-            .request
-            .send(self.signer, self.tls.clone(), credential)?;
+        let granted = self.request.send(self.signer, self.tls.clone(), credential)?;
         Ok(ProvenResponse(granted))
     }
 

@@ -49,9 +49,7 @@ fn check_refused(node: &Node, signer: &HttpUrl, token: &TokenSecret, reason: &st
     let join = prepare(node, signer, token);
     // A server that closes after an alert may reset the connection first. The first boot also tries again.
     let is_final = |error: &PkiError| !matches!(error, PkiError::SignerUnreachable { .. });
-    let error = (0..5)
-        .map(|_| join.send().expect_err(reason))
-        .find(is_final);
+    let error = (0..5).map(|_| join.send().expect_err(reason)).find(is_final);
     let error = error.expect("a response");
     assert!(error.to_string().contains(reason), "{error}");
     assert!(node.dir.trust().expect("readable").is_none());
@@ -74,10 +72,7 @@ fn seed_token_is_deleted_after_joining_and_not_revived_by_first_host() {
     with_signing_server(&n1, |url| {
         join_from_seed(&n2, url, &second);
         boot_first(&n1, &records);
-        assert_eq!(
-            TokenStore::read(&n1.dir).expect("file").tokens,
-            records[1..]
-        );
+        assert_eq!(TokenStore::read(&n1.dir).expect("file").tokens, records[1..]);
         check_refused(&rebuilt, url, &second, "unknown or expired");
         join_from_seed(&n3, url, &third);
         check_refused(&rebuilt, url, &second, "used or expired");
@@ -97,12 +92,7 @@ fn lost_response_can_be_retried_only_with_the_same_keys() {
     boot_first(&n1, &[record(&token, "n2")]);
     with_signing_server(&n1, |url| {
         drop(prepare(&n2, url, &token).send().expect("granted"));
-        check_refused(
-            &host(other.path(), "n2"),
-            url,
-            &token,
-            "used by another host",
-        );
+        check_refused(&host(other.path(), "n2"), url, &token, "used by another host");
         // As after a reboot: only the files remain.
         join_from_seed(&n2, url, &token);
     });
@@ -196,8 +186,5 @@ fn only_a_host_with_a_seed_counts_as_waiting() {
     let target = format!("NT1.{pin}.{id}.{pin}@{}", url.authority());
     let target: JoinTarget = target.parse().expect("a token");
     assert!(seen(&|| drop(join(&n2.dir, &n2.spec, n2.name, &target, 0))).is_empty());
-    assert_eq!(
-        seen(&|| drop(prepare(&n2, &url, &new_token()).send())),
-        ["n2"]
-    );
+    assert_eq!(seen(&|| drop(prepare(&n2, &url, &new_token()).send())), ["n2"]);
 }

@@ -93,9 +93,7 @@ pub(crate) fn serve(
                 continue;
             };
             // Drop the connection if its address exceeds the rate limit, or if too many connections are open.
-            if !limiter.try_acquire(from.ip(), now)
-                || busy.load(Ordering::SeqCst) >= CONNECTIONS_MAX
-            {
+            if !limiter.try_acquire(from.ip(), now) || busy.load(Ordering::SeqCst) >= CONNECTIONS_MAX {
                 continue;
             }
             busy.fetch_add(1, Ordering::SeqCst);
@@ -146,10 +144,7 @@ fn handle_connection(
 
 /// Builds the server's TLS configuration. The files are read again for each connection, because they change during a
 /// rotation.
-pub(super) fn server_config(
-    dir: &CertDir,
-    admission: Admission,
-) -> Result<Arc<ServerConfig>, String> {
+pub(super) fn server_config(dir: &CertDir, admission: Admission) -> Result<Arc<ServerConfig>, String> {
     let text = |path: std::path::PathBuf| {
         cert_dir::read(&path)
             .map_err(|error| error.to_string())?
@@ -170,9 +165,7 @@ pub(super) fn server_config(
     let mut roots = RootCertStore::empty();
     for authority in &chain[1..] {
         // Our certificates have no intermediates, so the rest of the chain are CA certificates.
-        roots
-            .add(authority.clone())
-            .map_err(|error| error.to_string())?;
+        roots.add(authority.clone()).map_err(|error| error.to_string())?;
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
     let verifier = match admission {
@@ -198,13 +191,8 @@ fn handle_request(
 ) -> Result<(SigningResponse, String), String> {
     let to_message = |error: PkiError| error.to_string();
     let now = clock::unix_seconds();
-    let request: SigningRequest =
-        serde_json::from_str(&envelope.body).map_err(|error| error.to_string())?;
-    let names: Vec<String> = request
-        .leaves
-        .iter()
-        .flat_map(|leaf| leaf.names.clone())
-        .collect();
+    let request: SigningRequest = serde_json::from_str(&envelope.body).map_err(|error| error.to_string())?;
+    let names: Vec<String> = request.leaves.iter().flat_map(|leaf| leaf.names.clone()).collect();
     if names.len() > NAMES_MAX * LeafRole::ALL.len() || request.leaves.len() > LeafRole::ALL.len() {
         return Err("the request has more certificates or names than a host needs".to_owned());
     }
@@ -237,8 +225,8 @@ fn handle_request(
                 message: &envelope.body,
                 proof: &proof.proof,
             };
-            let redeemed = TokenStore::update(dir, |tokens| tokens.redeem(&claim, &names, now))
-                .map_err(to_message)??;
+            let redeemed =
+                TokenStore::update(dir, |tokens| tokens.redeem(&claim, &names, now)).map_err(to_message)??;
             (redeemed.allowed, Some(redeemed.signer_proof))
         }
         None => {
@@ -255,10 +243,7 @@ fn handle_request(
     for (leaf, csr) in request.leaves.iter().zip(&csrs) {
         let listens = matches!(leaf.role, LeafRole::Server | LeafRole::Peer);
         if listens == leaf.names.is_empty() {
-            return Err(format!(
-                "the names do not match a {} certificate",
-                leaf.role
-            ));
+            return Err(format!("the names do not match a {} certificate", leaf.role));
         }
         let what = CertificateSpec {
             role: leaf.role,
@@ -266,9 +251,7 @@ fn handle_request(
             names: leaf.names.clone(),
             validity: spec.tls.validity,
         };
-        let pem = authority
-            .sign(&what, &csr.public_key, now)
-            .map_err(to_message)?;
+        let pem = authority.sign(&what, &csr.public_key, now).map_err(to_message)?;
         if leaf.role == LeafRole::Peer {
             issued = Some(LeafCertificate::read(&pem)?.fingerprint());
         }
@@ -301,10 +284,7 @@ fn handle_request(
 /// Deletes the token of a host's seed, after the host has shown that it has its certificates.
 fn delete_seed_token(dir: &CertDir, host: &str, allowed: &[String]) -> Result<(), PkiError> {
     // Most requests are renewals, which must not depend on writing the tokens.
-    if TokenStore::read(dir)?
-        .seed_token_of(host, allowed)
-        .is_none()
-    {
+    if TokenStore::read(dir)?.seed_token_of(host, allowed).is_none() {
         return Ok(());
     }
     TokenStore::update(dir, |tokens| {
@@ -325,8 +305,7 @@ fn authorize_joined_host(
     let presented = presented.ok_or("the host sent neither a token nor a certificate")?;
     let leaf = LeafCertificate::from_der(presented)?;
     let host = hosts.find_by_fingerprint(&fingerprint(presented));
-    let host =
-        host.filter(|host| host.name == request.host && leaf.common_name == PEER_COMMON_NAME);
+    let host = host.filter(|host| host.name == request.host && leaf.common_name == PEER_COMMON_NAME);
     let host = host.ok_or("no host has joined with this certificate; join again with a token")?;
     match names.iter().find(|name| !allows(&host.allowed, name)) {
         None => Ok(host.allowed.clone()),

@@ -76,12 +76,7 @@ impl CertificateStatus {
 }
 
 /// A row for each certificate that the host should have.
-pub(crate) fn certificate_statuses(
-    dir: &CertDir,
-    spec: &Spec,
-    host: &str,
-    now: u64,
-) -> Vec<CertificateStatus> {
+pub(crate) fn certificate_statuses(dir: &CertDir, spec: &Spec, host: &str, now: u64) -> Vec<CertificateStatus> {
     let mut rows = vec![bundle(dir, now)];
     let roles = spec.tls.roles().iter();
     rows.extend(roles.map(|role| row(dir, spec, *role, host, now)));
@@ -119,9 +114,7 @@ fn bundle(dir: &CertDir, now: u64) -> CertificateStatus {
 }
 
 fn row(dir: &CertDir, spec: &Spec, role: LeafRole, host: &str, now: u64) -> CertificateStatus {
-    let (leaf, problems) = examine(dir.leaf(role), |leaf| {
-        find_problems(dir, spec, role, host, leaf, now)
-    });
+    let (leaf, problems) = examine(dir.leaf(role), |leaf| find_problems(dir, spec, role, host, leaf, now));
     CertificateStatus {
         path: dir.certificate_path(role),
         role: role.name(),
@@ -137,10 +130,7 @@ fn renewal(spec: &Spec, leaf: Option<&LeafCertificate>) -> String {
         _ if !spec.tls.is_renewed() => "you".to_owned(),
         Some(leaf) => {
             let at = u64::try_from(leaf.time_at_fraction(spec.tls.renew_at)).unwrap_or(0);
-            format!(
-                "holdfast-cert-renew.timer from {}",
-                timespec::format_utc(at)
-            )
+            format!("holdfast-cert-renew.timer from {}", timespec::format_utc(at))
         }
         None => "provision pki renew".to_owned(),
     }
@@ -171,8 +161,7 @@ fn find_problems(
     let mut problems = Vec::new();
     if !dir.pair_matches(role) {
         let key = dir.key_path(role);
-        problems
-            .push(ProblemKind::File.with_reason(format!("{} does not match it", key.display())));
+        problems.push(ProblemKind::File.with_reason(format!("{} does not match it", key.display())));
     } else if let Err(why) = check_key_mode(dir, role, leaf) {
         problems.push(ProblemKind::KeyExposed.with_reason(why));
     }
@@ -202,9 +191,7 @@ fn validity_problem(leaf: &LeafCertificate, now: u64) -> Option<CertificateProbl
     }
     let at = timespec::format_utc(moment);
     Some(if moment > now {
-        ProblemKind::NotYetValid.with_reason(format!(
-            "it is valid only from {at}; is this host's clock behind?"
-        ))
+        ProblemKind::NotYetValid.with_reason(format!("it is valid only from {at}; is this host's clock behind?"))
     } else {
         ProblemKind::Expired.with_reason(format!("it expired at {at}"))
     })
@@ -247,10 +234,7 @@ mod tests {
         assert!(fresh.iter().all(|row| !row.is_urgent()), "{fresh:?}");
         let server = &fresh[1];
         assert_eq!((server.role, server.days_left), ("server", Some(90)));
-        assert_eq!(
-            server.renewal,
-            "holdfast-cert-renew.timer from 2027-03-15T17:34:18Z"
-        );
+        assert_eq!(server.renewal, "holdfast-cert-renew.timer from 2027-03-15T17:34:18Z");
         assert!(statuses_after(83).iter().all(|row| !row.is_urgent()));
         assert!(statuses_after(84)[1].is_urgent());
         let expired = statuses_after(91);
@@ -264,9 +248,7 @@ mod tests {
         std::fs::remove_file(dir.certificate_path(LeafRole::Peer)).expect("removed");
         let damaged = statuses_after(0);
         assert!(
-            damaged[3]
-                .problem()
-                .is_some_and(|why| why.contains("the P-256 key")),
+            damaged[3].problem().is_some_and(|why| why.contains("the P-256 key")),
             "{damaged:?}"
         );
         let roles: Vec<&str> = damaged
@@ -291,18 +273,12 @@ mod tests {
         };
         assert_eq!(kinds("n1", NOW), []);
         assert_eq!(kinds("n2", NOW), [ProblemKind::Name]);
-        assert_eq!(
-            kinds("n2", NOW + 91 * DAY),
-            [ProblemKind::Expired, ProblemKind::Name]
-        );
+        assert_eq!(kinds("n2", NOW + 91 * DAY), [ProblemKind::Expired, ProblemKind::Name]);
         assert_eq!(kinds("n1", NOW - DAY), [ProblemKind::NotYetValid]);
         let other_ca = CertificateAuthority::generate("other", NOW).expect("authority");
         dir.write_bundle(other_ca.pem()).expect("bundle");
         assert_eq!(kinds("n1", NOW), [ProblemKind::Chain]);
-        assert_eq!(
-            kinds("n1", NOW + 91 * DAY),
-            [ProblemKind::Chain, ProblemKind::Expired]
-        );
+        assert_eq!(kinds("n1", NOW + 91 * DAY), [ProblemKind::Chain, ProblemKind::Expired]);
         std::fs::write(dir.key_path(LeafRole::Server), "no key").expect("key");
         assert_eq!(kinds("n1", NOW), [ProblemKind::File, ProblemKind::Chain]);
     }
@@ -312,9 +288,7 @@ mod tests {
         let temporary = tempfile::tempdir().expect("temporary directory");
         let dir = CertDir::new(temporary.path(), FileOwner::current_user());
         let spec = |mode: &str, address: &str| {
-            let text = format!(
-                "[tls]\nmode = \"{mode}\"\n[listen]\nadvertise_client = [\"https://{address}:2379\"]\n"
-            );
+            let text = format!("[tls]\nmode = \"{mode}\"\n[listen]\nadvertise_client = [\"https://{address}:2379\"]\n");
             spec::parse(&text, None).expect("good")
         };
         let authority = CertificateAuthority::generate("elsewhere", NOW).expect("authority");

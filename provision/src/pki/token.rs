@@ -116,15 +116,15 @@ impl FromStr for Token {
 
     fn from_str(text: &str) -> Result<Token, String> {
         let refuse = || {
-            "this is not a token; it looks like NT1.<64 hex digits>.<id>.<secret>, as provision token create prints it".to_owned()
+            "this is not a token; it looks like NT1.<64 hex digits>.<id>.<secret>, as provision token create prints it"
+                .to_owned()
         };
         let parts: Vec<&str> = text.split('.').collect();
         let [prefix, pin, id, secret] = parts.as_slice() else {
             return Err(refuse());
         };
-        let is_hex = |text: &str, length| {
-            text.len() == length && text.bytes().all(|byte| b"0123456789abcdef".contains(&byte))
-        };
+        let is_hex =
+            |text: &str, length| text.len() == length && text.bytes().all(|byte| b"0123456789abcdef".contains(&byte));
         if *prefix != TOKEN_PREFIX || !is_hex(pin, 64) || !is_hex(id, 12) || !is_hex(secret, 64) {
             return Err(refuse());
         }
@@ -186,10 +186,7 @@ impl TokenSecret {
 
     /// Proves that the sender of `message` on the connection `binding` has the token.
     pub(super) fn proof(&self, binding: &[u8], message: &str) -> String {
-        let tag = hmac::sign(
-            &proof_key(&key(&self.secret)),
-            &proof_input(binding, message),
-        );
+        let tag = hmac::sign(&proof_key(&key(&self.secret)), &proof_input(binding, message));
         hex(tag.as_ref())
     }
 }
@@ -200,12 +197,7 @@ impl StoredToken {
         let Some(proof) = decode_hex(proof) else {
             return false;
         };
-        hmac::verify(
-            &proof_key(&self.key),
-            &proof_input(binding, message),
-            &proof,
-        )
-        .is_ok()
+        hmac::verify(&proof_key(&self.key), &proof_input(binding, message), &proof).is_ok()
     }
 
     pub(crate) fn is_valid(&self, now: u64) -> bool {
@@ -218,10 +210,7 @@ impl TokenStore {
     ///
     /// # Errors
     /// When the file cannot be read, locked or written.
-    pub(crate) fn update<T>(
-        dir: &CertDir,
-        change: impl FnOnce(&mut TokenStore) -> T,
-    ) -> Result<T, PkiError> {
+    pub(crate) fn update<T>(dir: &CertDir, change: impl FnOnce(&mut TokenStore) -> T) -> Result<T, PkiError> {
         dir.create(true)?;
         let _lock = lock_tokens(dir)?;
         let mut tokens = TokenStore::read(dir)?;
@@ -241,12 +230,7 @@ impl TokenStore {
     ///
     /// # Errors
     /// When there are too many tokens, or an allowed name is invalid.
-    pub(crate) fn create(
-        &mut self,
-        pin: String,
-        policy: TokenPolicy,
-        now: u64,
-    ) -> Result<Token, PkiError> {
+    pub(crate) fn create(&mut self, pin: String, policy: TokenPolicy, now: u64) -> Result<Token, PkiError> {
         self.tokens.retain(|token| token.is_valid(now));
         if self.tokens.len() >= TOKENS_MAX {
             return Err(PkiError::Refused(format!(
@@ -266,9 +250,9 @@ impl TokenStore {
 
     /// The position of the seed's token with which this host joined, if it is still stored.
     pub(super) fn seed_token_of(&self, host: &str, allowed: &[String]) -> Option<usize> {
-        self.tokens.iter().position(|token| {
-            token.seed.is_some() && token.hosts.contains(host) && token.allowed == allowed
-        })
+        self.tokens
+            .iter()
+            .position(|token| token.seed.is_some() && token.hosts.contains(host) && token.allowed == allowed)
     }
 
     /// Whether any token is still valid.
@@ -282,17 +266,10 @@ impl TokenStore {
     /// # Errors
     /// When the claim is rejected. The error is sent to the requesting host, so it has no details that would help an
     /// attacker.
-    pub(super) fn redeem(
-        &mut self,
-        claim: &TokenClaim<'_>,
-        names: &[String],
-        now: u64,
-    ) -> Result<Redeemed, String> {
+    pub(super) fn redeem(&mut self, claim: &TokenClaim<'_>, names: &[String], now: u64) -> Result<Redeemed, String> {
         let unknown = || "the token is unknown or expired, or its proof is wrong".to_owned();
         let token = self.tokens.iter_mut().find(|token| token.id == claim.id);
-        let token = token
-            .filter(|token| token.is_valid(now))
-            .ok_or_else(unknown)?;
+        let token = token.filter(|token| token.is_valid(now)).ok_or_else(unknown)?;
         if !token.verify_proof(claim.binding, claim.message, claim.proof) {
             token.failures += 1;
             return Err(unknown());
@@ -454,13 +431,7 @@ mod tests {
         }
     }
 
-    fn redeem(
-        tokens: &mut TokenStore,
-        token: &Token,
-        host: &str,
-        name: &str,
-        now: u64,
-    ) -> Result<(), String> {
+    fn redeem(tokens: &mut TokenStore, token: &Token, host: &str, name: &str, now: u64) -> Result<(), String> {
         let proof = token.without_pin().proof(b"binding", "message");
         let claim = claim(token, host, &proof);
         tokens.redeem(&claim, &[name.to_owned()], now).map(|_| ())
@@ -544,15 +515,9 @@ mod tests {
 
     #[test]
     fn only_allowed_names_are_signed() {
-        let allowed = [
-            "n2",
-            "*.example.org",
-            "10.0.0.0/24",
-            "fd00::/64",
-            "192.0.2.7",
-        ]
-        .map(str::to_owned)
-        .to_vec();
+        let allowed = ["n2", "*.example.org", "10.0.0.0/24", "fd00::/64", "192.0.2.7"]
+            .map(str::to_owned)
+            .to_vec();
         for good in [
             "N2",
             "a.example.org",

@@ -78,9 +78,9 @@ impl Plan {
     }
 
     fn has_server_action(&self, wanted: UnitAction) -> bool {
-        self.steps.iter().any(|step| {
-            matches!(step, Step::UnitCommand { unit, action, .. } if unit == SERVER_UNIT && *action == wanted)
-        })
+        self.steps.iter().any(
+            |step| matches!(step, Step::UnitCommand { unit, action, .. } if unit == SERVER_UNIT && *action == wanted),
+        )
     }
 
     /// Whether there is nothing to do.
@@ -127,11 +127,7 @@ struct PlanBuilder<'a> {
 
 impl PlanBuilder<'_> {
     fn accounts(&mut self, desired: &DesiredState) {
-        for file in desired
-            .files
-            .iter()
-            .filter(|file| file.role == FileRole::Accounts)
-        {
+        for file in desired.files.iter().filter(|file| file.role == FileRole::Accounts) {
             self.file(file);
         }
         if self.facts.service_ids.is_none() {
@@ -187,8 +183,7 @@ impl PlanBuilder<'_> {
                 FileRole::KernelSettings => {
                     self.file(file);
                     let unfinished = self.facts.state.unfinished.as_ref();
-                    let was_interrupted =
-                        unfinished.is_some_and(|run| run.files.contains_key(&file.path));
+                    let was_interrupted = unfinished.is_some_and(|run| run.files.contains_key(&file.path));
                     let writes = self.writes(|role| role == FileRole::KernelSettings);
                     if self.facts.is_live() && (writes || was_interrupted) {
                         self.steps.push(Step::SetKernelSettings);
@@ -293,15 +288,13 @@ impl PlanBuilder<'_> {
         let active = self.facts.unit(SERVER_UNIT).active;
         let inputs = server_inputs(desired);
         let started_with = self.facts.state.server_started_with.as_ref();
-        let stale = self.writes(is_server_input)
-            || started_with.is_some_and(|started_with| *started_with != inputs);
+        let stale = self.writes(is_server_input) || started_with.is_some_and(|started_with| *started_with != inputs);
         let action = match (active, self.options.goal) {
             (true, _) if stale => UnitAction::Restart,
             (false, Goal::Serving) => UnitAction::Start,
             _ => return,
         };
-        self.steps
-            .push(unit_command(Phase::Start, SERVER_UNIT, action));
+        self.steps.push(unit_command(Phase::Start, SERVER_UNIT, action));
         self.steps.push(Step::WaitUntilServing {
             client: self.options.client.clone(),
             timeout: SERVING_TIMEOUT,
@@ -322,8 +315,7 @@ impl PlanBuilder<'_> {
                 (false, true) => UnitAction::Stop,
                 _ => continue,
             };
-            self.steps
-                .push(unit_command(Phase::Timers, unit.name, action));
+            self.steps.push(unit_command(Phase::Timers, unit.name, action));
         }
     }
 
@@ -333,8 +325,7 @@ impl PlanBuilder<'_> {
             (false, true) => UnitAction::Disable,
             _ => return,
         };
-        self.steps
-            .push(unit_command(Phase::Units, unit.name, action));
+        self.steps.push(unit_command(Phase::Units, unit.name, action));
     }
 
     /// Verifies changed units before all other steps, so that a rejected unit leaves the host unchanged.
@@ -343,9 +334,7 @@ impl PlanBuilder<'_> {
             return;
         }
         let unit = |step: &Step| match step {
-            Step::WriteFile { file, .. } => {
-                unit_name(&file.path).map(|name| (name.to_owned(), file.content.clone()))
-            }
+            Step::WriteFile { file, .. } => unit_name(&file.path).map(|name| (name.to_owned(), file.content.clone())),
             _ => None,
         };
         let units = self.steps.iter().filter_map(unit).collect();
@@ -372,9 +361,7 @@ impl PlanBuilder<'_> {
             }
             FileState::Missing => WriteReason::Missing,
             FileState::Pending => WriteReason::Changed,
-            FileState::Conflict(ConflictKind::Drifted | ConflictKind::Foreign)
-                if self.options.overwrite_drift =>
-            {
+            FileState::Conflict(ConflictKind::Drifted | ConflictKind::Foreign) if self.options.overwrite_drift => {
                 WriteReason::Overwrite
             }
             FileState::Conflict(kind) => {
@@ -411,19 +398,12 @@ fn unit_command(phase: Phase, unit: &str, action: UnitAction) -> Step {
 }
 
 fn is_server_input(role: FileRole) -> bool {
-    matches!(
-        role,
-        FileRole::ServerInput | FileRole::Unit { server: true }
-    )
+    matches!(role, FileRole::ServerInput | FileRole::Unit { server: true })
 }
 
 fn server_inputs(desired: &DesiredState) -> Sha256Hex {
     let mut bytes = Vec::new();
-    for file in desired
-        .files
-        .iter()
-        .filter(|file| is_server_input(file.role))
-    {
+    for file in desired.files.iter().filter(|file| is_server_input(file.role)) {
         bytes.extend_from_slice(file.path.as_bytes());
         bytes.push(0);
         bytes.extend_from_slice(file.content.as_bytes());

@@ -57,11 +57,7 @@ impl fmt::Display for Conflict {
         match &self.kind {
             ConflictKind::Drifted => write!(formatter, "{} was edited by hand", self.path),
             ConflictKind::Foreign => {
-                write!(
-                    formatter,
-                    "{} exists and was not written by provision",
-                    self.path
-                )
+                write!(formatter, "{} exists and was not written by provision", self.path)
             }
             ConflictKind::WithoutData(old) => write!(
                 formatter,
@@ -90,10 +86,7 @@ pub(super) fn compare(file: &DesiredFile, facts: &Facts) -> FileState {
         Entry::Missing => FileState::Missing,
         Entry::Dir { .. } => FileState::Conflict(ConflictKind::NotAFile("a directory".to_owned())),
         Entry::Other { kind } => FileState::Conflict(ConflictKind::NotAFile(kind.clone())),
-        Entry::File {
-            content,
-            attributes,
-        } if content == file.content.as_bytes() => {
+        Entry::File { content, attributes } if content == file.content.as_bytes() => {
             if access_matches(*attributes, file.access, facts) {
                 FileState::InSync
             } else {
@@ -101,9 +94,7 @@ pub(super) fn compare(file: &DesiredFile, facts: &Facts) -> FileState {
             }
         }
         Entry::File { content, .. } => {
-            if facts.state.wrote(&file.path, &Sha256Hex::of(content))
-                || is_packaged_content(&file.path, content)
-            {
+            if facts.state.wrote(&file.path, &Sha256Hex::of(content)) || is_packaged_content(&file.path, content) {
                 FileState::Pending
             } else if facts.state.manages(&file.path) {
                 FileState::Conflict(ConflictKind::Drifted)

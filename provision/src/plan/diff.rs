@@ -106,11 +106,9 @@ pub(crate) fn redact(line: &str) -> String {
     let has = |words: &[&str]| words.iter().any(|word| lower.contains(word));
     let is_secret = has(&SECRET_WORDS) && !has(&NOT_SECRET);
     // A user name and password in a URL also count as a secret.
-    let has_login = value.split_once("://").is_some_and(|(_, rest)| {
-        rest.split(['/', ' ', '"'])
-            .next()
-            .is_some_and(|it| it.contains('@'))
-    });
+    let has_login = value
+        .split_once("://")
+        .is_some_and(|(_, rest)| rest.split(['/', ' ', '"']).next().is_some_and(|it| it.contains('@')));
     if is_secret || has_login {
         format!("{name}={REDACTED}")
     } else {

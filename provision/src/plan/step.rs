@@ -179,18 +179,10 @@ impl fmt::Display for Step {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Step::VerifyUnits { units } => {
-                write!(
-                    formatter,
-                    "verify {} rendered units with systemd",
-                    units.len()
-                )
+                write!(formatter, "verify {} rendered units with systemd", units.len())
             }
             Step::CreateAccounts => {
-                write!(
-                    formatter,
-                    "create the user and group {}",
-                    paths::SERVICE_ACCOUNT
-                )
+                write!(formatter, "create the user and group {}", paths::SERVICE_ACCOUNT)
             }
             Step::MakeDir { path, access } => write!(formatter, "create {path} ({access})"),
             Step::WriteFile { file, reason } => {
@@ -212,11 +204,7 @@ impl fmt::Display for Step {
                 write!(formatter, "set mode and owner of {path} to {access}")
             }
             Step::SetKernelSettings => {
-                write!(
-                    formatter,
-                    "apply the kernel settings in {}",
-                    paths::SYSCTL_FILE
-                )
+                write!(formatter, "apply the kernel settings in {}", paths::SYSCTL_FILE)
             }
             Step::MakeCertificates(wanted) => {
                 let roles: Vec<&str> = wanted.roles.iter().map(|role| role.name()).collect();

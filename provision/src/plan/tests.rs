@@ -66,13 +66,7 @@ fn edit(host: &mut FakeHost, path: &str, text: &str) {
 }
 
 /// The active units of a host with the default configuration.
-const UNITS: [&str; 5] = [
-    SERVER_UNIT,
-    DEFRAG_TIMER,
-    BACKUP_TIMER,
-    DRILL_TIMER,
-    CHECK_TIMER,
-];
+const UNITS: [&str; 5] = [SERVER_UNIT, DEFRAG_TIMER, BACKUP_TIMER, DRILL_TIMER, CHECK_TIMER];
 
 fn set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
@@ -126,10 +120,7 @@ fn steps_are_ordered_by_phase() {
 fn certificates_are_issued_after_dirs_and_before_start() {
     let config = "[tls]\nmode = \"cluster-ca\"\n";
     let spec = spec::parse(config, None).expect("good");
-    let nowhere = pki::CertDir::new(
-        std::path::Path::new("/missing"),
-        pki::FileOwner::current_user(),
-    );
+    let nowhere = pki::CertDir::new(std::path::Path::new("/missing"), pki::FileOwner::current_user());
     let certificates = pki::missing_certificates(&spec, &nowhere, "n1", 0);
     for (target, expected) in [(Target::Live, 1), (Target::Tree("/tree".into()), 0)] {
         let mut host = FakeHost::fresh(target);
@@ -259,14 +250,10 @@ fn changing_data_dir_without_moving_data_conflicts() {
     let conflicts = |host: &FakeHost| plan_for(host, elsewhere, Goal::Configured).conflicts;
     assert_eq!(conflicts(&host), [], "nothing is left behind");
     let member = |dir: &str| format!("{dir}/member");
-    host.entries
-        .insert(member("/var/lib/holdfast"), dir.clone());
+    host.entries.insert(member("/var/lib/holdfast"), dir.clone());
     let left = conflicts(&host).remove(0).to_string();
     assert!(left.contains("data is in /var/lib/holdfast"), "{left}");
-    assert_eq!(
-        plan_for(&host, DEFAULT_CONFIG, Goal::Configured).conflicts,
-        []
-    );
+    assert_eq!(plan_for(&host, DEFAULT_CONFIG, Goal::Configured).conflicts, []);
     // The operator has copied the data.
     host.entries.insert(member("/srv/kv"), dir);
     assert_eq!(conflicts(&host), []);
@@ -285,11 +272,7 @@ fn edited_file_is_a_conflict_unless_overwrite_drift_is_set_which_backs_it_up() {
     let mut host = serving(DEFAULT_CONFIG);
     edit(&mut host, paths::ENVIRONMENT_FILE, "ETCD_NAME=mine\n");
     let plan = plan_for(&host, DEFAULT_CONFIG, Goal::Configured);
-    let kinds: Vec<_> = plan
-        .conflicts
-        .iter()
-        .map(|conflict| &conflict.kind)
-        .collect();
+    let kinds: Vec<_> = plan.conflicts.iter().map(|conflict| &conflict.kind).collect();
     assert_eq!(kinds, [&ConflictKind::Drifted]);
 
     let desired = desired_for(DEFAULT_CONFIG);
@@ -322,10 +305,7 @@ fn unmanaged_file_and_masked_unit_are_conflicts() {
     let plan = plan_for(&host, DEFAULT_CONFIG, Goal::Serving);
     let texts: Vec<String> = plan.conflicts.iter().map(ToString::to_string).collect();
     assert_eq!(texts.len(), 2, "{texts:?}");
-    assert!(
-        texts[0].contains("was not written by provision"),
-        "{texts:?}"
-    );
+    assert!(texts[0].contains("was not written by provision"), "{texts:?}");
     assert!(texts[1].contains("/dev/null"), "{texts:?}");
 }
 
@@ -388,10 +368,7 @@ fn write_legacy_file(host: &mut FakeHost, path: &str, content: &[u8]) {
 
 #[test]
 fn next_run_recovers_from_power_cut_at_any_step() {
-    for (from, to) in [
-        (None, DEFAULT_CONFIG),
-        (Some(DEFAULT_CONFIG), CHANGED_CONFIG),
-    ] {
+    for (from, to) in [(None, DEFAULT_CONFIG), (Some(DEFAULT_CONFIG), CHANGED_CONFIG)] {
         let start = || from.map_or_else(|| FakeHost::fresh(Target::Live), serving);
         let mut uninterrupted = start();
         apply(&mut uninterrupted, to, Goal::Serving).expect("uninterrupted run");
@@ -405,16 +382,9 @@ fn next_run_recovers_from_power_cut_at_any_step() {
             let plan = apply(&mut host, to, Goal::Serving)
                 .unwrap_or_else(|error| panic!("after {cut} of {changes} changes: {error}"));
             assert_eq!(plan.conflicts, [], "after {cut} changes");
-            assert_eq!(
-                host.durable(),
-                uninterrupted.durable(),
-                "after {cut} changes"
-            );
+            assert_eq!(host.durable(), uninterrupted.durable(), "after {cut} changes");
             assert_eq!(host.active, uninterrupted.active, "after {cut} changes");
-            assert!(
-                plan_for(&host, to, Goal::Serving).is_empty(),
-                "after {cut} changes"
-            );
+            assert!(plan_for(&host, to, Goal::Serving).is_empty(), "after {cut} changes");
         }
     }
 }
@@ -425,8 +395,7 @@ fn next_run_with_new_config_recovers_from_power_cut() {
     apply(&mut uninterrupted, CHANGED_CONFIG, Goal::Serving).expect("uninterrupted run");
     let mut first = FakeHost::fresh(Target::Live);
     let plan = plan_for(&first, DEFAULT_CONFIG, Goal::Serving);
-    execute(&mut first, &desired_for(DEFAULT_CONFIG), &plan, &mut |_| {})
-        .expect("uninterrupted run");
+    execute(&mut first, &desired_for(DEFAULT_CONFIG), &plan, &mut |_| {}).expect("uninterrupted run");
     for cut in 0..first.calls.len() {
         let mut host = FakeHost::fresh(Target::Live);
         host.cut_power_after(cut);
@@ -434,11 +403,7 @@ fn next_run_with_new_config_recovers_from_power_cut() {
         host.boot();
         let plan = apply(&mut host, CHANGED_CONFIG, Goal::Serving).expect("next run");
         assert_eq!(plan.conflicts, [], "after {cut} changes");
-        assert_eq!(
-            host.durable(),
-            uninterrupted.durable(),
-            "after {cut} changes"
-        );
+        assert_eq!(host.durable(), uninterrupted.durable(), "after {cut} changes");
     }
 }
 

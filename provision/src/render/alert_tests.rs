@@ -69,10 +69,7 @@ fn rendered(config: &str, path: &str) -> String {
 fn rules(config: &str) -> Vec<Rule> {
     let text = rendered(config, paths::ALERTS_FILE);
     let file: RuleFile = serde_saphyr::from_str(&text).expect("rules in YAML");
-    file.groups
-        .into_iter()
-        .flat_map(|group| group.rules)
-        .collect()
+    file.groups.into_iter().flat_map(|group| group.rules).collect()
 }
 
 fn promtool(arguments: &[&str], files: &[std::path::PathBuf]) {
@@ -97,8 +94,7 @@ fn write_cases(dir: &Path, rule: &Rule, cases: &[&Case]) -> std::path::PathBuf {
         format!("{alert}-{severity}.rules"),
         json!({ "groups": [{ "name": "one", "rules": [rule] }] }),
     );
-    let selector =
-        format!("ALERTS{{alertname=\"{alert}\",severity=\"{severity}\",alertstate=\"firing\"}}");
+    let selector = format!("ALERTS{{alertname=\"{alert}\",severity=\"{severity}\",alertstate=\"firing\"}}");
     let tests: Vec<Value> = cases
         .iter()
         .flat_map(|case| {
@@ -138,11 +134,7 @@ fn with_target(series: &str) -> String {
     let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
     let mut labels: Vec<String> = vec![labels.trim_end_matches('}').to_owned()];
     labels.retain(|labels| !labels.is_empty());
-    let job = if name.starts_with("holdfast_") {
-        "node"
-    } else {
-        "etcd"
-    };
+    let job = if name.starts_with("holdfast_") { "node" } else { "etcd" };
     for (label, value) in [("job", job), ("instance", "a")] {
         if !series.contains(&format!("{label}=\"")) {
             labels.push(format!("{label}=\"{value}\""));
@@ -162,11 +154,7 @@ fn every_alert_fires_and_stays_silent_where_it_should() {
         cases.iter().filter(same).collect::<Vec<_>>()
     };
     let known: BTreeSet<RuleKey> = rules.iter().map(Rule::key).collect();
-    assert_eq!(
-        known.len(),
-        rules.len(),
-        "two rules have the same alert and severity"
-    );
+    assert_eq!(known.len(), rules.len(), "two rules have the same alert and severity");
     let tried = cases
         .iter()
         .map(|case| (case.alert.clone(), case.severity.clone()))
@@ -189,10 +177,7 @@ fn every_alert_has_summary_description_and_runbook() {
         let mut texts = rule.annotations.values();
         assert!(texts.all(|text| text.len() > 10), "{alert}");
         let severity = rule.labels["severity"].as_str();
-        assert!(
-            matches!(severity, "critical" | "warning" | "info"),
-            "{alert}"
-        );
+        assert!(matches!(severity, "critical" | "warning" | "info"), "{alert}");
     }
 }
 
@@ -227,11 +212,7 @@ fn thresholds_and_the_environment_come_from_the_configuration() {
         assert!(found.contains(part), "{alert}: {part} is not in {found}");
     }
     let unlabelled = self::rules("");
-    assert!(
-        unlabelled
-            .iter()
-            .all(|rule| !rule.labels.contains_key("env"))
-    );
+    assert!(unlabelled.iter().all(|rule| !rule.labels.contains_key("env")));
     let off = self::rules("[storage]\ncompaction = { mode = \"off\" }");
     assert!(!off.iter().any(|rule| rule.alert == "EtcdCompactionStalled"));
     let dir = tempfile::tempdir().expect("temporary directory");
@@ -260,9 +241,7 @@ fn dashboard_expressions() -> Vec<String> {
     let text = rendered("", paths::DASHBOARD_FILE);
     let dashboard: Value = serde_json::from_str(&text).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels");
-    let targets = panels
-        .iter()
-        .filter_map(|panel| panel["targets"].as_array());
+    let targets = panels.iter().filter_map(|panel| panel["targets"].as_array());
     targets
         .flatten()
         .map(|target| {
@@ -335,13 +314,8 @@ fn dashboard_panels_do_not_overlap() {
             }
         }
     }
-    let variables = dashboard["templating"]["list"]
-        .as_array()
-        .expect("variables");
-    let names: Vec<&str> = variables
-        .iter()
-        .filter_map(|v| v["name"].as_str())
-        .collect();
+    let variables = dashboard["templating"]["list"].as_array().expect("variables");
+    let names: Vec<&str> = variables.iter().filter_map(|v| v["name"].as_str()).collect();
     assert_eq!(names, ["datasource", "environment", "job"]);
     // Grafana would substitute `allValue` for "All" instead of the jobs that have members, and so select every target.
     assert_eq!(variables[2].get("allValue"), None);
@@ -354,10 +328,7 @@ fn known_metrics() -> BTreeSet<String> {
     let mut known: BTreeSet<String> = METRICS.iter().map(|(name, _)| (*name).to_owned()).collect();
     let listed = read("catalog.rs");
     for line in listed.lines() {
-        let row = line
-            .trim()
-            .strip_prefix("(\"")
-            .and_then(|row| row.strip_suffix("\"),"));
+        let row = line.trim().strip_prefix("(\"").and_then(|row| row.strip_suffix("\"),"));
         match row.and_then(|row| row.split_once("\", \"")) {
             Some((name, "histogram")) => {
                 known.extend(["bucket", "sum", "count"].map(|ending| format!("{name}_{ending}")));
@@ -368,10 +339,7 @@ fn known_metrics() -> BTreeSet<String> {
             _ => {}
         }
     }
-    assert!(
-        known.len() > METRICS.len() + 50,
-        "the server's list was not found"
-    );
+    assert!(known.len() > METRICS.len() + 50, "the server's list was not found");
     // Some metrics have no sample until there are other members or keys, so no list contains them. Their names are
     // taken from the server's source files.
     let others = read("peer.rs") + &read("prefixes.rs");
@@ -396,9 +364,7 @@ fn metrics_in(expression: &str) -> Vec<String> {
     let mut names = Vec::new();
     let mut rest = bare.as_str();
     while let Some(start) = rest.find(is_part) {
-        let length = rest[start..]
-            .find(|c| !is_part(c))
-            .unwrap_or(rest.len() - start);
+        let length = rest[start..].find(|c| !is_part(c)).unwrap_or(rest.len() - start);
         let (word, after) = rest[start..].split_at(length);
         let is_function = after.trim_start().starts_with('(');
         let is_name = word.starts_with(|c: char| c.is_ascii_alphabetic());

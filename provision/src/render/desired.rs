@@ -255,27 +255,18 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
         unit(DEFRAG_TIMER, templates::defrag_timer(spec)?),
         unit("holdfast-backup.service", backup::backup_service(spec)?),
         unit(BACKUP_TIMER, backup::backup_timer(spec)?),
-        unit(
-            "holdfast-backup-drill.service",
-            backup::drill_service(spec)?,
-        ),
+        unit("holdfast-backup-drill.service", backup::drill_service(spec)?),
         unit(DRILL_TIMER, backup::drill_timer(spec)?),
         unit("holdfast-check.service", monitoring::check_service()?),
         unit(CHECK_TIMER, monitoring::check_timer(spec)?),
-        unit(
-            "holdfast-metrics.service",
-            monitoring::metrics_service(spec)?,
-        ),
+        unit("holdfast-metrics.service", monitoring::metrics_service(spec)?),
         unit(METRICS_TIMER, monitoring::metrics_timer()?),
     ];
     if spec.backup.archive.enabled {
         files.push(unit(ARCHIVE_UNIT, backup::archive_service(spec)?));
     }
     if spec.os_updates.enabled {
-        files.push(unit(
-            "holdfast-os-update.service",
-            os_update::service(spec)?,
-        ));
+        files.push(unit("holdfast-os-update.service", os_update::service(spec)?));
         files.push(unit(OS_UPDATE_TIMER, os_update::timer(spec)?));
     }
     if let Some(disk) = &spec.data_disk {
@@ -286,10 +277,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
     }
     if spec.tls.is_renewed() {
         files.extend([
-            unit(
-                "holdfast-cert-renew.service",
-                templates::cert_renew_service(spec)?,
-            ),
+            unit("holdfast-cert-renew.service", templates::cert_renew_service(spec)?),
             unit(CERT_RENEW_TIMER, templates::cert_renew_timer()?),
         ]);
     }
@@ -355,13 +343,7 @@ fn dirs(spec: &Spec) -> Vec<DesiredDir> {
     let mut dirs = vec![
         dir(paths::CONFIG_DIR, SHARED_DIR),
         dir(paths::PROVISION_DIR, SHARED_DIR),
-        dir(
-            paths::MAINTENANCE_DIR,
-            Access {
-                mode: 0o750,
-                ..service
-            },
-        ),
+        dir(paths::MAINTENANCE_DIR, Access { mode: 0o750, ..service }),
         dir(spec.data_dir.as_str(), service),
     ];
     if spec.tls.is_on() {

@@ -62,12 +62,7 @@ fn check_golden(path: &Path, text: &str) {
         std::fs::write(path, text).expect("file");
     }
     let expected = std::fs::read_to_string(path).unwrap_or_default();
-    assert_eq!(
-        text,
-        expected,
-        "{}: UPDATE_GOLDEN=1 updates",
-        path.display()
-    );
+    assert_eq!(text, expected, "{}: UPDATE_GOLDEN=1 updates", path.display());
 }
 
 /// The contents of all files below `dir`, by path.
@@ -81,10 +76,7 @@ fn tree(dir: &Path) -> BTreeMap<String, String> {
                 dirs.push(path);
             } else {
                 let name = path.strip_prefix(dir).expect("below").display().to_string();
-                files.insert(
-                    format!("/{name}"),
-                    std::fs::read_to_string(&path).expect("text"),
-                );
+                files.insert(format!("/{name}"), std::fs::read_to_string(&path).expect("text"));
             }
         }
     }
@@ -120,16 +112,9 @@ fn rendered_trees_match_golden() {
         }
         let expected = tree(&dir);
         let names = |files: &BTreeMap<String, String>| files.keys().cloned().collect::<Vec<_>>();
-        assert_eq!(
-            names(&rendered),
-            names(&expected),
-            "{case}: UPDATE_GOLDEN=1 updates"
-        );
+        assert_eq!(names(&rendered), names(&expected), "{case}: UPDATE_GOLDEN=1 updates");
         for (path, content) in &rendered {
-            assert_eq!(
-                *content, expected[path],
-                "{case}{path}: UPDATE_GOLDEN=1 updates"
-            );
+            assert_eq!(*content, expected[path], "{case}{path}: UPDATE_GOLDEN=1 updates");
         }
     }
 }
@@ -204,10 +189,7 @@ fn every_template_is_rendered() {
         .map(|file| file.path)
         .collect();
     // `provision update-os` writes this unit for a single boot.
-    rendered.push(format!(
-        "{}/holdfast-reboot-unlock.service",
-        paths::UNIT_DIR
-    ));
+    rendered.push(format!("{}/holdfast-reboot-unlock.service", paths::UNIT_DIR));
     rendered.sort();
     rendered.dedup();
     // A mount unit is named after its directory, so only the unit for the default directory matches the template's
@@ -220,11 +202,7 @@ fn every_template_is_rendered() {
 fn generated_config_equals_defaults() {
     for profile in [Profile::Dev, Profile::Prod] {
         let text = init_config(profile).expect("rendered");
-        assert_eq!(
-            spec::parse(&text, None),
-            Ok(Spec::defaults(profile)),
-            "{text}"
-        );
+        assert_eq!(spec::parse(&text, None), Ok(Spec::defaults(profile)), "{text}");
         let outlined = commented_out_config(Some(profile)).expect("rendered");
         assert_eq!(spec::parse(&outlined, None), Ok(Spec::defaults(profile)));
         let values = outlined.lines().filter(|line| line.contains(" = "));
@@ -253,11 +231,7 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
         "kubeadm" => 2,
         _ => 0,
     };
-    let data_disk = if ["tls", "full", "fleet"].contains(&case) {
-        2
-    } else {
-        0
-    };
+    let data_disk = if ["tls", "full", "fleet"].contains(&case) { 2 } else { 0 };
     let archive = usize::from(case == "full");
     let os_update = 2 * usize::from(case == "full");
     let expected = 11 + renewal + data_disk + archive + os_update;
@@ -267,10 +241,7 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
 
 #[test]
 fn units_pass_systemd_analyze_verify() {
-    prerequisites::require!(prerequisites::Need::Flag(
-        "systemd-analyze",
-        "--recursive-errors"
-    ));
+    prerequisites::require!(prerequisites::Need::Flag("systemd-analyze", "--recursive-errors"));
     for case in all_cases() {
         let (_dir, paths) = units(case);
         let finished = ChildCommand::new("systemd-analyze")
@@ -278,11 +249,7 @@ fn units_pass_systemd_analyze_verify() {
             .args(paths)
             .run()
             .expect("systemd-analyze must be installed");
-        assert_eq!(
-            (finished.code, finished.message().as_str()),
-            (Some(0), ""),
-            "{case}"
-        );
+        assert_eq!((finished.code, finished.message().as_str()), (Some(0), ""), "{case}");
     }
 }
 
@@ -325,10 +292,7 @@ fn cluster_image_enables_no_unit_and_sets_no_initial_cluster() {
         cluster_env.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""),
         "{cluster_env}"
     );
-    assert!(
-        !cluster_env.contains("ETCD_INITIAL_CLUSTER="),
-        "{cluster_env}"
-    );
+    assert!(!cluster_env.contains("ETCD_INITIAL_CLUSTER="), "{cluster_env}");
 }
 
 /// Checks that values that need quoting are quoted.
@@ -341,10 +305,7 @@ fn spaces_and_percent_signs_are_quoted() {
         "{environment}"
     );
     let unit = content(&desired, "/etc/systemd/system/holdfast.service");
-    assert!(
-        unit.contains("ReadWritePaths=\"/srv/data 100%%/holdfast\"\n"),
-        "{unit}"
-    );
+    assert!(unit.contains("ReadWritePaths=\"/srv/data 100%%/holdfast\"\n"), "{unit}");
     assert!(
         unit.contains("ETCD_ADVERTISE_CLIENT_URLS=http://%H:12379,http://127.0.0.1:12378"),
         "{unit}"

@@ -178,8 +178,7 @@ fn skeleton(file: &super::DesiredFile) -> BTreeSet<String> {
 }
 
 /// The structures that valid configurations produce, by file.
-static KNOWN_SKELETONS: LazyLock<BTreeMap<String, BTreeSet<String>>> =
-    LazyLock::new(known_skeletons);
+static KNOWN_SKELETONS: LazyLock<BTreeMap<String, BTreeSet<String>>> = LazyLock::new(known_skeletons);
 
 fn known_skeletons() -> BTreeMap<String, BTreeSet<String>> {
     let mut known: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -188,10 +187,7 @@ fn known_skeletons() -> BTreeMap<String, BTreeSet<String>> {
         let path = case.expect("a case").path().join("config.toml");
         let text = std::fs::read_to_string(path).expect("a configuration");
         for file in desired_for(&text).files {
-            known
-                .entry(file.path.clone())
-                .or_default()
-                .extend(skeleton(&file));
+            known.entry(file.path.clone()).or_default().extend(skeleton(&file));
         }
     }
     known
@@ -199,28 +195,16 @@ fn known_skeletons() -> BTreeMap<String, BTreeSet<String>> {
 
 /// The string at `key_path` in the configuration.
 fn given<'a>(table: &'a Table, key_path: [&str; 2]) -> Option<&'a str> {
-    table
-        .get(key_path[0])?
-        .as_table()?
-        .get(key_path[1])?
-        .as_str()
+    table.get(key_path[0])?.as_table()?.get(key_path[1])?.as_str()
 }
 
 /// Checks that strings of the configuration arrive unchanged in the files that contain them as separate values.
 fn check_read_back(table: &Table, rendered: &DesiredState) {
     for (key_path, path, name) in [
         (["node", "name"], paths::ENVIRONMENT_FILE, "ETCD_NAME"),
-        (
-            ["node", "data_dir"],
-            paths::ENVIRONMENT_FILE,
-            "ETCD_DATA_DIR",
-        ),
+        (["node", "data_dir"], paths::ENVIRONMENT_FILE, "ETCD_DATA_DIR"),
         (["node", "wal_dir"], paths::ENVIRONMENT_FILE, "ETCD_WAL_DIR"),
-        (
-            ["cluster", "token"],
-            paths::CLUSTER_FILE,
-            "ETCD_INITIAL_CLUSTER_TOKEN",
-        ),
+        (["cluster", "token"], paths::CLUSTER_FILE, "ETCD_INITIAL_CLUSTER_TOKEN"),
     ] {
         let is_there = rendered.files.iter().any(|file| file.path == path);
         if let Some(given) = given(table, key_path).filter(|_| is_there) {
@@ -237,14 +221,8 @@ fn check_read_back(table: &Table, rendered: &DesiredState) {
 fn check_config_error(error: &spec::ConfigError, source: &str, text: &[u8]) {
     let message = error.to_string();
     assert!(!error.issues.is_empty(), "{message}");
-    assert!(
-        message.lines().all(|line| line.starts_with(source)),
-        "{message}"
-    );
-    assert!(
-        !message.replace('\n', "").contains(char::is_control),
-        "{message}"
-    );
+    assert!(message.lines().all(|line| line.starts_with(source)), "{message}");
+    assert!(!message.replace('\n', "").contains(char::is_control), "{message}");
     let lines = text.split(|byte| *byte == b'\n').count();
     for issue in &error.issues {
         assert!(issue.line.is_none_or(|line| (1..=lines).contains(&line)));

@@ -11,11 +11,7 @@ use crate::spec::{Compaction, Spec, TimeSpan};
 const DASHBOARD: &str = include_str!("../../../templates/usr/share/holdfast/dashboard.json");
 
 #[derive(Template)]
-#[template(
-    path = "usr/share/holdfast/alerts.yml",
-    escape = "alerts",
-    syntax = "prometheus"
-)]
+#[template(path = "usr/share/holdfast/alerts.yml", escape = "alerts", syntax = "prometheus")]
 struct AlertRules<'a> {
     job: &'a str,
     /// The text `, env: "NAME"`, which the template appends to another label. Empty if no environment is configured.

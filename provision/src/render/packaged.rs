@@ -33,10 +33,7 @@ mod tests {
             let file = defaults.files.iter().find(|file| file.path == path);
             let content = &file.expect("it is rendered").content;
             assert!(is_packaged_content(path, content.as_bytes()));
-            assert!(!is_packaged_content(
-                path,
-                format!("{content}# mine\n").as_bytes()
-            ));
+            assert!(!is_packaged_content(path, format!("{content}# mine\n").as_bytes()));
         }
         let unit = "/etc/systemd/system/holdfast.service";
         let file = defaults.files.iter().find(|file| file.path == unit);

@@ -74,8 +74,7 @@ impl Escaper for Toml {
 
 impl Escaper for BareWord {
     fn write_escaped_str<W: Write>(&self, mut dest: W, text: &str) -> fmt::Result {
-        let is_allowed =
-            |character: char| character.is_ascii_alphanumeric() || "._-/".contains(character);
+        let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-/".contains(character);
         if !text.chars().all(is_allowed) {
             return Err(fmt::Error);
         }

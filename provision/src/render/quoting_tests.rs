@@ -31,9 +31,7 @@ fn split_words(line: &str) -> Vec<String> {
                 quoted = !quoted;
                 word.get_or_insert_default();
             }
-            '\\' => word
-                .get_or_insert_default()
-                .push(characters.next().expect("an escape")),
+            '\\' => word.get_or_insert_default().push(characters.next().expect("an escape")),
             ' ' if !quoted => words.extend(word.take()),
             other => word.get_or_insert_default().push(other),
         }
@@ -72,10 +70,7 @@ pub(super) fn content<'a>(desired: &'a DesiredState, path: &str) -> &'a str {
 /// Renders a configuration with the given value. Returns `None` if the value is rejected, after checking that the error
 /// points to line 2, which holds the value.
 fn rendered(table: &str, key: &str, value: &str) -> Option<DesiredState> {
-    let config = format!(
-        "[{table}]\n{key} = {}\n",
-        toml::Value::String(value.to_owned())
-    );
+    let config = format!("[{table}]\n{key} = {}\n", toml::Value::String(value.to_owned()));
     match spec::parse(&config, None) {
         Ok(spec) => Some(desired(&spec, &config).expect("accepted values are rendered")),
         Err(issues) => {

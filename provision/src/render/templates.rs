@@ -5,9 +5,8 @@ use askama::Template;
 use super::desired::{DesiredDir, DesiredUnit, RenderError};
 use super::quote::HostNamedText;
 use crate::spec::{
-    AbsolutePath, AdvertisedUrl, Alerts, Backup, Checks, Cluster, Compaction, DataDisk, Defrag,
-    Drill, HttpUrl, LeafRole, NodeName, OsUpdates, Profile, Resources, Spec, StartMode, TimeSpan,
-    Tls, TlsMode,
+    AbsolutePath, AdvertisedUrl, Alerts, Backup, Checks, Cluster, Compaction, DataDisk, Defrag, Drill, HttpUrl,
+    LeafRole, NodeName, OsUpdates, Profile, Resources, Spec, StartMode, TimeSpan, Tls, TlsMode,
 };
 
 /// Kernel settings, the same for every configuration. Swappiness is low, so that the kernel drops page cache rather
@@ -291,10 +290,7 @@ fn host_named(spec: &Spec) -> Vec<HostNamedVariable> {
     variables
 }
 
-fn join_advertised_urls(
-    urls: &[AdvertisedUrl],
-    prefix: impl Fn(HostNamedText) -> HostNamedText,
-) -> HostNamedText {
+fn join_advertised_urls(urls: &[AdvertisedUrl], prefix: impl Fn(HostNamedText) -> HostNamedText) -> HostNamedText {
     urls.iter()
         .enumerate()
         .fold(HostNamedText::default(), |text, (index, url)| {
@@ -369,9 +365,7 @@ pub(super) fn cluster_environment(spec: &Spec) -> Result<String, RenderError> {
         StartMode::New => ("new", initial_cluster(spec)),
         StartMode::Bootstrapping { initial_cluster } => ("new", some(initial_cluster)),
         StartMode::Joining { initial_cluster } => ("existing", some(initial_cluster)),
-        StartMode::AwaitingBootstrap { others } | StartMode::AlreadyMember { others } => {
-            ("existing", some(others))
-        }
+        StartMode::AwaitingBootstrap { others } | StartMode::AlreadyMember { others } => ("existing", some(others)),
     };
     let template = ClusterEnvironment {
         token: spec.token.as_str(),
@@ -423,10 +417,7 @@ fn fixed(urls: &[AdvertisedUrl]) -> Option<String> {
 }
 
 fn comma_joined(urls: &[HttpUrl]) -> String {
-    urls.iter()
-        .map(HttpUrl::to_string)
-        .collect::<Vec<_>>()
-        .join(",")
+    urls.iter().map(HttpUrl::to_string).collect::<Vec<_>>().join(",")
 }
 
 fn compaction(compaction: &Compaction) -> (&'static str, String) {
@@ -461,10 +452,7 @@ pub(super) fn defrag_timer(spec: &Spec) -> Result<String, RenderError> {
 pub(super) fn cert_renew_service(spec: &Spec) -> Result<String, RenderError> {
     let dir = spec.tls.dir.as_str();
     let kubeadm_dir = spec.tls.kubeadm_dir.as_ref().map(|dir| dir.as_str());
-    render_template(
-        "holdfast-cert-renew.service",
-        &CertRenewService { dir, kubeadm_dir },
-    )
+    render_template("holdfast-cert-renew.service", &CertRenewService { dir, kubeadm_dir })
 }
 
 pub(super) fn pki_service(spec: &Spec) -> Result<String, RenderError> {
@@ -583,13 +571,8 @@ fn toml_list(urls: &[HttpUrl]) -> String {
 }
 
 /// Renders a template, with a single line break at the end. `name` identifies the template in errors.
-pub(super) fn render_template(
-    name: &'static str,
-    template: &impl Template,
-) -> Result<String, RenderError> {
-    let mut text = template
-        .render()
-        .map_err(|_| RenderError { template: name })?;
+pub(super) fn render_template(name: &'static str, template: &impl Template) -> Result<String, RenderError> {
+    let mut text = template.render().map_err(|_| RenderError { template: name })?;
     text.truncate(text.trim_end().len());
     text.push('\n');
     Ok(text)

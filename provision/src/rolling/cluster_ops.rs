@@ -108,8 +108,7 @@ impl ClusterOps for LiveCluster<'_> {
 
     fn move_leader(&mut self, view: &ClusterView, to: u64) -> Result<(), RollingError> {
         let leader = view.leader().map(|leader| leader.listed.id);
-        let leader = leader
-            .ok_or_else(|| RollingError::Deferred(vec!["the cluster has no leader".to_owned()]))?;
+        let leader = leader.ok_or_else(|| RollingError::Deferred(vec!["the cluster has no leader".to_owned()]))?;
         Ok(MemberClient::connect(&address(view, leader)?)?.move_leader(to)?)
     }
 
@@ -126,10 +125,7 @@ impl ClusterOps for LiveCluster<'_> {
             return;
         }
         let bar = self.output.bar("members");
-        bar.message(&format!(
-            "waiting {} s for the members to settle",
-            time.as_secs()
-        ));
+        bar.message(&format!("waiting {} s for the members to settle", time.as_secs()));
         std::thread::sleep(time);
     }
 
@@ -148,7 +144,5 @@ impl ClusterOps for LiveCluster<'_> {
 
 fn address(view: &ClusterView, member: u64) -> Result<MemberAddress, RollingError> {
     let address = view.member(member).and_then(|it| it.address.clone());
-    address.ok_or_else(|| {
-        RollingError::Deferred(vec![format!("member {member:x} has no client address")])
-    })
+    address.ok_or_else(|| RollingError::Deferred(vec![format!("member {member:x} has no client address")]))
 }

@@ -93,9 +93,7 @@ pub(crate) fn next_step(
             (done.contains(&it.listed.id), applied)
         });
     match target {
-        Some(target) => DefragStep::MoveLeader {
-            to: target.listed.id,
-        },
+        Some(target) => DefragStep::MoveLeader { to: target.listed.id },
         None => DefragStep::Defragment {
             member: leader.listed.id,
         },
@@ -152,9 +150,7 @@ pub(crate) fn run(
                 let elapsed = cluster
                     .defragment(&view, member)
                     .map_err(|error| failed(error.to_string()))?;
-                let after = cluster
-                    .inspect()
-                    .map_err(|error| failed(error.to_string()))?;
+                let after = cluster.inspect().map_err(|error| failed(error.to_string()))?;
                 let result = result(&view, &after, member, elapsed).map_err(failed)?;
                 on_result(&result);
                 done.push(result);
@@ -221,20 +217,13 @@ fn deferred_reasons(
     });
     pending
         .filter_map(|it| match decisions.get(&it.listed.id)? {
-            DefragDecision::Defer { why } | DefragDecision::Unhealthy { why } => {
-                Some(format!("{}: {why}", it.name()))
-            }
+            DefragDecision::Defer { why } | DefragDecision::Unhealthy { why } => Some(format!("{}: {why}", it.name())),
             DefragDecision::Run { .. } | DefragDecision::Skip { .. } => None,
         })
         .collect()
 }
 
-fn result(
-    before: &ClusterView,
-    after: &ClusterView,
-    member: u64,
-    elapsed: Duration,
-) -> Result<DefragResult, String> {
+fn result(before: &ClusterView, after: &ClusterView, member: u64, elapsed: Duration) -> Result<DefragResult, String> {
     let seen = |view: &ClusterView| {
         let member = view.member(member).ok_or("the member left the cluster")?;
         let status = member.status.clone()?;

@@ -38,8 +38,9 @@ impl RollingError {
             RollingError::Deferred(_) => Exit::Deferred,
             RollingError::RolledBack(_) => Exit::VerificationFailed,
             RollingError::LockLost(_) | RollingError::Stopped { .. } => Exit::PartlyDone,
-            RollingError::Member(MemberError::Unreachable { .. })
-            | RollingError::Host(HostError::NotServing(_)) => Exit::Unhealthy,
+            RollingError::Member(MemberError::Unreachable { .. }) | RollingError::Host(HostError::NotServing(_)) => {
+                Exit::Unhealthy
+            }
             RollingError::Maintenance(error) => error.exit_code(),
             RollingError::Member(_) | RollingError::Host(_) => Exit::Failed,
         }

@@ -31,10 +31,7 @@ pub(crate) fn find_blockers(view: &ClusterView, step: GateStep) -> Vec<String> {
         blockers.push("the CORRUPT alarm is raised".to_owned());
     }
     for member in view.members.iter().filter(|it| it.listed.is_learner) {
-        blockers.push(format!(
-            "{} is a learner; promote or remove it first",
-            member.name()
-        ));
+        blockers.push(format!("{} is a learner; promote or remove it first", member.name()));
     }
     if let GateStep::TakeOffline { member } = step {
         check_quorum(view, member, &mut blockers);
@@ -78,9 +75,7 @@ fn check_leadership(view: &ClusterView, blockers: &mut Vec<String>) {
     if let Some((leader, _)) = seen
         && view.member(leader).is_none()
     {
-        blockers.push(format!(
-            "the leader {leader:x} is not in the list of members"
-        ));
+        blockers.push(format!("the leader {leader:x} is not in the list of members"));
     }
 }
 

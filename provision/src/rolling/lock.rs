@@ -116,13 +116,9 @@ impl LockHolder {
     fn is_dead_local_process(&self) -> bool {
         let here = LockHolder::this_process("");
         let is_here = !self.boot.is_empty() && (&self.boot, &self.host) == (&here.boot, &here.host);
-        let process = i32::try_from(self.process)
-            .ok()
-            .filter(|process| *process > 0);
+        let process = i32::try_from(self.process).ok().filter(|process| *process > 0);
         // Check for the process with signal 0, because a sandbox may hide other processes in /proc.
-        is_here
-            && process
-                .is_some_and(|process| kill(Pid::from_raw(process), None) == Err(Errno::ESRCH))
+        is_here && process.is_some_and(|process| kill(Pid::from_raw(process), None) == Err(Errno::ESRCH))
     }
 
     /// Parses the value of the lock's key. A value in an unknown format is shown verbatim.
@@ -178,8 +174,7 @@ pub(crate) fn acquire_lock(
         };
         if let Some(lease) = lease {
             // If the revocation fails, the lease expires by itself.
-            let _ =
-                MemberClient::connect(endpoint).and_then(|mut client| client.revoke_lease(lease));
+            let _ = MemberClient::connect(endpoint).and_then(|mut client| client.revoke_lease(lease));
         }
         return result;
     }
@@ -376,8 +371,7 @@ impl Drop for LeaseKeeper {
         }
         for endpoint in &self.endpoints {
             // Errors are ignored, because a lease that is not revoked expires by itself.
-            let revoked = MemberClient::connect(endpoint)
-                .and_then(|mut client| client.revoke_lease(self.lease));
+            let revoked = MemberClient::connect(endpoint).and_then(|mut client| client.revoke_lease(self.lease));
             if revoked.is_ok() {
                 return;
             }

@@ -15,13 +15,9 @@ mod tests;
 mod view;
 
 pub(crate) use cluster_ops::{ClusterOps, LiveCluster, LocalOperation, ServiceRestart};
-pub(crate) use defrag::{
-    DefragOutcome, DefragResult, DefragRun, DefragStep, next_step, run as defragment,
-};
+pub(crate) use defrag::{DefragOutcome, DefragResult, DefragRun, DefragStep, next_step, run as defragment};
 pub(crate) use error::RollingError;
 pub(crate) use gate::{GateStep, find_blockers};
-pub(crate) use lock::{
-    AcquireResult, ClusterLock, LockHolder, REBOOT_TTL, acquire_lock, break_lock, holder,
-};
+pub(crate) use lock::{AcquireResult, ClusterLock, LockHolder, REBOOT_TTL, acquire_lock, break_lock, holder};
 pub(crate) use restart::{restart_or_roll_back, run as restart, shut_down};
 pub(crate) use view::{ClusterView, MemberView, inspect_cluster, no_space_advice};

@@ -17,14 +17,9 @@ pub(crate) struct RestartOutcome {
 ///
 /// # Errors
 /// When the restart cannot be done or completed. The [`RollingError`] variant says whether anything was changed.
-pub(crate) fn run(
-    cluster: &mut dyn ClusterOps,
-    time: Duration,
-) -> Result<RestartOutcome, RollingError> {
+pub(crate) fn run(cluster: &mut dyn ClusterOps, time: Duration) -> Result<RestartOutcome, RollingError> {
     let (view, new_leader) = prepare_stop(cluster)?;
-    cluster
-        .restart_local()
-        .map_err(|error| stopped(error.to_string()))?;
+    cluster.restart_local().map_err(|error| stopped(error.to_string()))?;
     settle(cluster, &view, time).map_err(stopped)?;
     Ok(RestartOutcome { new_leader })
 }
@@ -62,9 +57,7 @@ pub(crate) fn restart_or_roll_back(
         done: "an attempt that could not be rolled back".to_owned(),
         why: format!("{why}; then: {error}"),
     };
-    cluster
-        .roll_back_local()
-        .map_err(|error| failed(error.to_string()))?;
+    cluster.roll_back_local().map_err(|error| failed(error.to_string()))?;
     settle(cluster, &view, Duration::ZERO).map_err(failed)?;
     Err(RollingError::RolledBack(why))
 }
@@ -77,17 +70,12 @@ fn stopped(why: String) -> RollingError {
 }
 
 fn is_local_member_healthy(cluster: &mut dyn ClusterOps) -> bool {
-    let healthy = |view: ClusterView| {
-        view.member(view.local_id)
-            .is_some_and(|it| it.status.is_ok())
-    };
+    let healthy = |view: ClusterView| view.member(view.local_id).is_some_and(|it| it.status.is_ok());
     cluster.inspect().is_ok_and(healthy)
 }
 
 /// Prepares the stop of this host's member. Returns the new leader, if this member was the leader.
-fn prepare_stop(
-    cluster: &mut dyn ClusterOps,
-) -> Result<(ClusterView, Option<String>), RollingError> {
+fn prepare_stop(cluster: &mut dyn ClusterOps) -> Result<(ClusterView, Option<String>), RollingError> {
     let mut view = cluster.inspect()?;
     let own = view.local_id;
     let blockers = find_blockers(&view, GateStep::TakeOffline { member: own });

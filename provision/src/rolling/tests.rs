@@ -62,10 +62,9 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
         }
     }
     check(&[], |_| {});
-    check(
-        &["n3 is unavailable (gone)", "1 of 3 members would be left"],
-        |view| view.members[2].status = Err("gone".to_owned()),
-    );
+    check(&["n3 is unavailable (gone)", "1 of 3 members would be left"], |view| {
+        view.members[2].status = Err("gone".to_owned())
+    });
     check(&["n2 is unavailable"], |view| {
         view.members[1].status = Err("gone".to_owned());
     });
@@ -100,19 +99,17 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     check(&[], |view| status(view, 2).applied_index = 5000);
     check(&["CORRUPT"], |view| view.alarms = vec![(3, Alarm::Corrupt)]);
     check(&[], |view| view.alarms = vec![(3, Alarm::NoSpace)]);
-    check(
-        &["n3 is a learner", "1 of 2 members would be left"],
-        |view| view.members[2].listed.is_learner = true,
-    );
+    check(&["n3 is a learner", "1 of 2 members would be left"], |view| {
+        view.members[2].listed.is_learner = true
+    });
     check(&["different clusters"], |view| {
         status(view, 0).cluster_id = 8;
     });
     // With one of two members left there is no quorum. A single-member cluster passes the gate, because the length of
     // its pause is judged separately.
-    check(
-        &["1 of 2 members would be left, but 2 are needed"],
-        |view| view.members.truncate(2),
-    );
+    check(&["1 of 2 members would be left, but 2 are needed"], |view| {
+        view.members.truncate(2)
+    });
     check(&[], |view| {
         view.members.truncate(1);
         view.local_id = 1;
@@ -309,10 +306,7 @@ fn defrag_without_cluster_lock_does_not_transfer_leadership() {
         ..RUN
     };
     defragment(&mut cluster, &run, &mut |_, _| {}, &mut |_| {}).expect("done");
-    assert_eq!(
-        cluster.calls,
-        ["defragment 3", "defragment 2", "defragment 1"]
-    );
+    assert_eq!(cluster.calls, ["defragment 3", "defragment 2", "defragment 1"]);
 }
 
 #[test]
@@ -397,9 +391,7 @@ fn unhealthy_upgrade_is_rolled_back_locally() {
         let mut cluster = FakeCluster::new();
         change(&mut cluster);
         let outcome = restart_or_roll_back(&mut cluster, Duration::ZERO);
-        let code = outcome
-            .as_ref()
-            .map_or_else(RollingError::exit_code, |_| Exit::Done);
+        let code = outcome.as_ref().map_or_else(RollingError::exit_code, |_| Exit::Done);
         assert_eq!(cluster.calls, expected, "{outcome:?}");
         assert_eq!(code, exit, "{outcome:?}");
     }
@@ -408,11 +400,9 @@ fn unhealthy_upgrade_is_rolled_back_locally() {
     check(&["roll back"], Exit::VerificationFailed, |cluster| {
         cluster.broken = &["restart"];
     });
-    check(
-        &["restart", "roll back"],
-        Exit::VerificationFailed,
-        |cluster| cluster.exits_after_restart = true,
-    );
+    check(&["restart", "roll back"], Exit::VerificationFailed, |cluster| {
+        cluster.exits_after_restart = true
+    });
     check(&[], Exit::PartlyDone, |cluster| {
         cluster.broken = &["restart", "roll back"];
     });
@@ -440,8 +430,7 @@ mod real {
 
     use super::super::lock::LOCK_KEY;
     use super::super::{
-        AcquireResult, ClusterView, LockHolder, acquire_lock, break_lock, holder, inspect_cluster,
-        no_space_advice,
+        AcquireResult, ClusterView, LockHolder, acquire_lock, break_lock, holder, inspect_cluster, no_space_advice,
     };
     use crate::cli;
     use crate::clock;
@@ -462,8 +451,7 @@ mod real {
             let dir = tempfile::tempdir().expect("temporary directory");
             let etcd = Product::Etcd(EtcdVersion::V3_5);
             let flags = [&["--election-timeout=3000"], flags].concat();
-            let members =
-                block_on(PRODUCTION.cluster(&[etcd, etcd, Product::Holdfast], &flags)).members;
+            let members = block_on(PRODUCTION.cluster(&[etcd, etcd, Product::Holdfast], &flags)).members;
             let spec = spec_of(&members[0]);
             std::fs::create_dir(dir.path().join("state")).expect("directory");
             Cluster { dir, spec, members }
@@ -513,8 +501,7 @@ mod real {
             let text = settings_of(&self.members[0]) + settings;
             std::fs::write(&config, text).expect("configuration");
             let state = self.dir.path().join("state");
-            let mut line: Vec<OsString> =
-                vec!["provision".into(), "--config".into(), config.into()];
+            let mut line: Vec<OsString> = vec!["provision".into(), "--config".into(), config.into()];
             line.push(holdfast_tests::pki::provision_flag().into());
             line.extend(arguments.iter().map(OsString::from));
             if arguments[0] == "defrag" {
@@ -559,22 +546,16 @@ mod real {
         let is_large = |it: &super::MemberView| size(it) > 16 << 20;
         assert_eq!(etcds.filter(|it| is_large(it)).count(), 2, "{untouched:?}");
         // After `lock break`, the holder notices that it has lost the lock, and stops before the next member.
-        assert_eq!(
-            cluster.provision(&["lock", "break"]),
-            Exit::BadConfiguration
-        );
+        assert_eq!(cluster.provision(&["lock", "break"]), Exit::BadConfiguration);
         assert_eq!(cluster.provision(&["lock", "break", "--yes"]), Exit::Done);
         assert!(lock.still_held().is_err());
         drop(lock);
         assert_eq!(cluster.provision(&["lock", "show"]), Exit::Done);
 
         // The lock of an interrupted run on this host does not block a new run.
-        let mut dead_process = std::process::Command::new("true")
-            .spawn()
-            .expect("a process");
+        let mut dead_process = std::process::Command::new("true").spawn().expect("a process");
         dead_process.wait().expect("it ends");
-        let mut stale_holder =
-            serde_json::to_value(LockHolder::this_process("restart")).expect("JSON");
+        let mut stale_holder = serde_json::to_value(LockHolder::this_process("restart")).expect("JSON");
         stale_holder["process"] = dead_process.id().into();
         let mut client = cluster.client();
         let minute = Duration::from_secs(60);
@@ -590,10 +571,7 @@ mod real {
         });
         let after = small.unwrap_or_else(|| panic!("{:?}", cluster.inspect()));
         let mut client = cluster.client();
-        assert_eq!(
-            client.get("kept").expect("a get").as_deref(),
-            Some(&b"value"[..])
-        );
+        assert_eq!(client.get("kept").expect("a get").as_deref(), Some(&b"value"[..]));
         assert_eq!(holder(&mut client).expect("a response"), None);
         for member in after.members.iter().filter(|it| it.name() != "n3") {
             let key = format!("/provision/history/defrag/{:x}", member.listed.id);
@@ -618,8 +596,7 @@ mod real {
         let index = index.expect("its name");
         cluster.members[index].signal(nix::sys::signal::Signal::SIGSTOP);
         // Requests forwarded to the frozen leader are now lost.
-        let outcome =
-            acquire_lock(&view, &cluster.endpoint((index + 1) % 3), "restart").expect("a response");
+        let outcome = acquire_lock(&view, &cluster.endpoint((index + 1) % 3), "restart").expect("a response");
         let AcquireResult::Acquired(lock) = outcome else {
             panic!("{outcome:?}")
         };
@@ -637,9 +614,7 @@ mod real {
         let health = health(&cluster.endpoint(0)).expect("a response");
         assert!(!health.is_healthy() && health.is_serving(), "{health:?}");
         assert!(
-            health
-                .problem()
-                .contains("provision defrag --recover-space"),
+            health.problem().contains("provision defrag --recover-space"),
             "{health:?}"
         );
         assert_eq!(cluster.provision(&["members"]), Exit::Unhealthy);
@@ -650,17 +625,11 @@ mod real {
         assert!(view.has_alarm(Alarm::NoSpace));
         let advice = no_space_advice(&view);
         let name = view.leader().expect("a leader").name();
-        assert!(
-            advice.contains(&format!("on the host of {name}")),
-            "{advice}"
-        );
+        assert!(advice.contains(&format!("on the host of {name}")), "{advice}");
         let (leader, first) = (view.leader().expect("a leader"), view.local_id);
         if leader.listed.id != first {
             let endpoint = leader.address.clone().expect("an address");
-            assert_eq!(
-                cluster.provision(&["defrag", "--recover-space"]),
-                Exit::Deferred
-            );
+            assert_eq!(cluster.provision(&["defrag", "--recover-space"]), Exit::Deferred);
             let mut leader = MemberClient::connect(&endpoint).expect("the leader");
             leader.move_leader(first).expect("moved");
         }

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::member::{
-    Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, SlowDisk,
-    parallel_map, slow_disk,
+    Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, SlowDisk, parallel_map, slow_disk,
 };
 use crate::spec::Spec;
 
@@ -53,8 +52,7 @@ impl ClusterView {
     }
 
     pub(crate) fn is_local_leader(&self) -> bool {
-        self.leader()
-            .is_some_and(|it| it.listed.id == self.local_id)
+        self.leader().is_some_and(|it| it.listed.id == self.local_id)
     }
 
     pub(crate) fn voters(&self) -> usize {
@@ -83,10 +81,7 @@ impl ClusterView {
     /// The highest index that any member has applied.
     pub(crate) fn applied_max(&self) -> u64 {
         let statuses = self.members.iter().flat_map(|member| &member.status);
-        statuses
-            .map(|status| status.applied_index)
-            .max()
-            .unwrap_or(0)
+        statuses.map(|status| status.applied_index).max().unwrap_or(0)
     }
 
     /// The ids of all reported clusters; more than one if members of different clusters respond.
@@ -118,10 +113,7 @@ pub(crate) fn no_space_advice(view: &ClusterView) -> String {
 ///
 /// # Errors
 /// When that member does not respond, or there is no quorum.
-pub(crate) fn inspect_cluster(
-    spec: &Spec,
-    endpoint: &MemberAddress,
-) -> Result<ClusterView, MemberError> {
+pub(crate) fn inspect_cluster(spec: &Spec, endpoint: &MemberAddress) -> Result<ClusterView, MemberError> {
     let mut client = MemberClient::connect(endpoint)?;
     let own = client.status()?;
     let listed = client.members_linearizable()?;
@@ -166,9 +158,6 @@ fn status(address: Option<&MemberAddress>, listed: &PeerMember) -> Result<Member
     if status.member_id == listed.id {
         Ok(status)
     } else {
-        Err(format!(
-            "another member responds at {address}: {:x}",
-            status.member_id
-        ))
+        Err(format!("another member responds at {address}: {:x}", status.member_id))
     }
 }

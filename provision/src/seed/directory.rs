@@ -64,8 +64,7 @@ pub(crate) fn write_seeds(
     let mut texts = render_all(&hosts, &mut secrets)?;
     let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.map_err(file_error("create", dir.display()))?;
-    let _lock =
-        lock::try_lock_dir(dir)?.ok_or_else(|| SeedError::Locked(dir.display().to_string()))?;
+    let _lock = lock::try_lock_dir(dir)?.ok_or_else(|| SeedError::Locked(dir.display().to_string()))?;
 
     // 2. Continue the recorded set, or record a new one after removing the files of the old.
     let is_new = match read_record(dir) {
@@ -77,22 +76,12 @@ pub(crate) fn write_seeds(
         }
         Err(error) if !replace => return Err(error),
         earlier => {
-            let mut old_names = earlier
-                .ok()
-                .flatten()
-                .map_or_else(Vec::new, |record| record.hosts);
+            let mut old_names = earlier.ok().flatten().map_or_else(Vec::new, |record| record.hosts);
             // The names become paths.
             old_names.retain(|name| MemberName::try_from(name.clone()).is_ok());
-            for path in old_names
-                .iter()
-                .chain(&names)
-                .flat_map(|name| paths(dir, name))
-            {
+            for path in old_names.iter().chain(&names).flat_map(|name| paths(dir, name)) {
                 if !replace && path.exists() {
-                    let why = format!(
-                        "{} exists, but is not recorded in {RECORD_FILE}",
-                        path.display()
-                    );
+                    let why = format!("{} exists, but is not recorded in {RECORD_FILE}", path.display());
                     return Err(SeedError::Conflict(why));
                 }
                 remove_if_present(&path)?;
@@ -149,10 +138,7 @@ fn refuse_other_set(
     } else {
         return Ok(());
     };
-    Err(SeedError::Conflict(format!(
-        "the seeds in {} {why}",
-        dir.display()
-    )))
+    Err(SeedError::Conflict(format!("the seeds in {} {why}", dir.display())))
 }
 
 fn first_expiry(hosts: &[SeededHost<'_>], secrets: &Secrets) -> u64 {

@@ -31,9 +31,7 @@ fn format_and_fill(dir: &Path, name: &str, user_data: &str) -> Result<Vec<u8>, H
         .args(GEOMETRY)
         .args(["-C", "-v", "CIDATA", "::"])
         .run_checked()?;
-    mtools("mcopy")
-        .args(["user-data", "meta-data", "::"])
-        .run_checked()?;
+    mtools("mcopy").args(["user-data", "meta-data", "::"]).run_checked()?;
     let disk = dir.join("disk");
     std::fs::read(&disk).map_err(file_error("read", disk.display()))
 }

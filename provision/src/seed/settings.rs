@@ -60,9 +60,7 @@ impl SeedSettings {
         })?;
         let lifetime = raw.lifetime.unwrap_or(LIFETIME_DEFAULT);
         if !(LIFETIME_MIN..=LIFETIME_MAX).contains(&lifetime) {
-            return Err(format!(
-                "lifetime must be between {LIFETIME_MIN} and {LIFETIME_MAX}"
-            ));
+            return Err(format!("lifetime must be between {LIFETIME_MIN} and {LIFETIME_MAX}"));
         }
         let mut ssh_keys = Vec::new();
         for (index, entry) in raw.ssh_keys.iter().enumerate() {
@@ -77,9 +75,7 @@ impl SeedSettings {
 }
 
 fn private_key_error(what: &str) -> String {
-    format!(
-        "{what} is a private key, which must not be in a seed; use the public key, whose file name ends in .pub"
-    )
+    format!("{what} is a private key, which must not be in a seed; use the public key, whose file name ends in .pub")
 }
 
 /// The keys in entry `number` of `ssh_keys`: a key, or a file of keys. Errors never quote a key.
@@ -125,10 +121,7 @@ fn public_keys(entry: &str, number: usize, base: &Path) -> Result<Vec<String>, S
 /// (RFC 4253, section 6.6). This also detects a key that was cut off.
 fn is_public_key(line: &str) -> bool {
     let mut words = line.split_whitespace();
-    let (Some(kind), Some(Ok(data))) = (
-        words.next(),
-        words.next().map(|it| BASE64_STANDARD.decode(it)),
-    ) else {
+    let (Some(kind), Some(Ok(data))) = (words.next(), words.next().map(|it| BASE64_STANDARD.decode(it))) else {
         return false;
     };
     let (mut fields, mut rest) = (Vec::new(), data.as_slice());
@@ -138,10 +131,7 @@ fn is_public_key(line: &str) -> bool {
         fields.push(field);
         rest = tail;
     }
-    rest.is_empty()
-        && fields.len() > 1
-        && fields[0] == kind.as_bytes()
-        && !line.contains(char::is_control)
+    rest.is_empty() && fields.len() > 1 && fields[0] == kind.as_bytes() && !line.contains(char::is_control)
 }
 
 fn network_config(raw: &RawSettings, address: &Host) -> Result<Option<Value>, String> {
@@ -166,9 +156,7 @@ fn network_config(raw: &RawSettings, address: &Host) -> Result<Option<Value>, St
     };
     let bits = if ip.is_ipv4() { 32 } else { 128 };
     if !(1..=bits).contains(&prefix_length) {
-        return Err(format!(
-            "prefix_length must be between 1 and {bits} for {ip}"
-        ));
+        return Err(format!("prefix_length must be between 1 and {bits} for {ip}"));
     }
     let matches = match (&raw.interface, &raw.mac) {
         (Some(_), Some(_)) => return Err("set either interface or mac, not both".to_owned()),
@@ -176,9 +164,7 @@ fn network_config(raw: &RawSettings, address: &Host) -> Result<Option<Value>, St
         (Some(name), None) => return Err(format!("interface {name:?} is not a name such as ens3")),
         (None, Some(mac)) if is_mac_address(mac) => json!({ "macaddress": mac.to_lowercase() }),
         (None, Some(mac)) => {
-            return Err(format!(
-                "mac {mac:?} is not an address such as 52:54:00:12:34:56"
-            ));
+            return Err(format!("mac {mac:?} is not an address such as 52:54:00:12:34:56"));
         }
         (None, None) => json!({ "name": ANY_INTERFACE }),
     };
@@ -195,9 +181,7 @@ fn network_config(raw: &RawSettings, address: &Host) -> Result<Option<Value>, St
         }
         interface["routes"] = json!([{ "to": "default", "via": gateway }]);
     }
-    Ok(Some(
-        json!({ "version": 2, "ethernets": { "cluster": interface } }),
-    ))
+    Ok(Some(json!({ "version": 2, "ethernets": { "cluster": interface } })))
 }
 
 /// Whether `gateway` is on the link of the address `ip` with this prefix length, which is at least 1.
@@ -218,7 +202,6 @@ fn is_interface_name(name: &str) -> bool {
 }
 
 fn is_mac_address(text: &str) -> bool {
-    let is_octet =
-        |part: &str| part.len() == 2 && part.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_octet = |part: &str| part.len() == 2 && part.bytes().all(|byte| byte.is_ascii_hexdigit());
     text.split(':').count() == 6 && text.split(':').all(is_octet)
 }

@@ -52,10 +52,7 @@ impl Secrets {
 }
 
 /// Checks that these hosts can form a cluster from seeds. Paths are relative to `base`.
-pub(super) fn check_hosts<'a>(
-    entries: &'a [HostEntry],
-    base: &Path,
-) -> Result<Vec<SeededHost<'a>>, SeedError> {
+pub(super) fn check_hosts<'a>(entries: &'a [HostEntry], base: &Path) -> Result<Vec<SeededHost<'a>>, SeedError> {
     if entries.len() < 2 {
         return Err(SeedError::Invalid(
             "seeds need at least two hosts, because a single host cannot tell its first boot from a rebuild, and would serve an empty store; use provision deploy, or the single-node image".to_owned(),
@@ -63,13 +60,11 @@ pub(super) fn check_hosts<'a>(
     }
     let mut hosts: Vec<SeededHost<'_>> = Vec::new();
     for entry in entries {
-        let invalid =
-            |why: String| SeedError::Invalid(format!("the seed of {}: {why}", entry.name));
+        let invalid = |why: String| SeedError::Invalid(format!("the seed of {}: {why}", entry.name));
         let name = entry.name.as_str();
         if !is_certificate_name(name) || name.starts_with('*') {
             return Err(invalid(
-                "the name becomes the host name, so use only letters, digits, dashes and dots"
-                    .to_owned(),
+                "the name becomes the host name, so use only letters, digits, dashes and dots".to_owned(),
             ));
         }
         let settings = SeedSettings::parse(&entry.seed, &entry.address, base).map_err(invalid)?;
@@ -79,10 +74,7 @@ pub(super) fn check_hosts<'a>(
 }
 
 /// The user data of all hosts, in their order. Adds the tokens that `secrets` lacks.
-pub(super) fn render_all(
-    hosts: &[SeededHost<'_>],
-    secrets: &mut Secrets,
-) -> Result<Vec<String>, SeedError> {
+pub(super) fn render_all(hosts: &[SeededHost<'_>], secrets: &mut Secrets) -> Result<Vec<String>, SeedError> {
     let signer = format!("https://{}:{SIGNER_PORT}", hosts[0].entry.address);
     let mut texts = Vec::new();
     for (index, host) in hosts.iter().enumerate() {
@@ -92,8 +84,7 @@ pub(super) fn render_all(
             let mut tokens = Vec::new();
             for other in &hosts[1..] {
                 let token = secrets.token(other)?;
-                tokens
-                    .push(token.seed_record(certificate_names(other.entry), secrets.expiry(other)));
+                tokens.push(token.seed_record(certificate_names(other.entry), secrets.expiry(other)));
             }
             Some(Enrollment::CreateCa { tokens })
         } else {
@@ -149,14 +140,10 @@ fn render(host: &SeededHost<'_>, document: &SeedDocument) -> Result<String, Seed
     }
     let invalid = |why: &str| SeedError::Invalid(format!("the seed of {}: {why}", host.entry.name));
     // YAML would read these as line breaks, or reject them.
-    let is_unsafe = |c: char| {
-        (c.is_control() && !"\n\t".contains(c))
-            || "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(c)
-    };
+    let is_unsafe =
+        |c: char| (c.is_control() && !"\n\t".contains(c)) || "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(c);
     if text.contains(is_unsafe) {
-        return Err(invalid(
-            "a setting or SSH key has a control character; remove it",
-        ));
+        return Err(invalid("a setting or SSH key has a control character; remove it"));
     }
     if text.len() > USER_DATA_BYTES_MAX {
         return Err(invalid("it is longer than 256 KiB; list fewer SSH keys"));

@@ -85,11 +85,7 @@ pub(super) fn check_alerts(raw: &RawAlerts, validator: &mut Validator<'_>) -> Al
         certificate_critical: span("certificate_critical", &raw.certificate_critical, days(7)),
         environment: check_environment(raw, validator),
         job: check_job(raw, validator),
-        textfile_dir: check_service_dir(
-            "alerts.textfile_dir",
-            raw.textfile_dir.as_ref(),
-            validator,
-        ),
+        textfile_dir: check_service_dir("alerts.textfile_dir", raw.textfile_dir.as_ref(), validator),
         certificates: check_certificates(raw, validator),
         database_warning: raw.database_warning.as_ref().map(|size| *size.get_ref()),
         database_critical: raw.database_critical.as_ref().map(|size| *size.get_ref()),
@@ -124,10 +120,7 @@ fn check_job(raw: &RawAlerts, validator: &mut Validator<'_>) -> String {
     text.clone()
 }
 
-fn check_certificates(
-    raw: &RawAlerts,
-    validator: &mut Validator<'_>,
-) -> BTreeMap<String, AbsolutePath> {
+fn check_certificates(raw: &RawAlerts, validator: &mut Validator<'_>) -> BTreeMap<String, AbsolutePath> {
     let mut certificates = BTreeMap::new();
     for (role, path) in &raw.certificates {
         if !is_word(role) {
@@ -156,10 +149,7 @@ fn check_order(raw: &RawAlerts, alerts: &Alerts, validator: &mut Validator<'_>) 
             "alerts.certificate_critical = \"{}\" must not be above alerts.certificate_warning = \"{}\"",
             alerts.certificate_critical, alerts.certificate_warning
         );
-        let at = raw
-            .certificate_critical
-            .as_ref()
-            .or(raw.certificate_warning.as_ref());
+        let at = raw.certificate_critical.as_ref().or(raw.certificate_warning.as_ref());
         validator.reject(at.map(Spanned::span), message);
     }
     if let (Some(warning), Some(critical)) = (alerts.database_warning, alerts.database_critical)
@@ -213,16 +203,10 @@ mod tests {
             ("job = \"a|*\"\n", "alerts.job"),
             ("job = \"a**\"\n", "alerts.job"),
             ("textfile_dir = \"/tmp/x\"\n", "alerts.textfile_dir"),
-            (
-                "certificates = { \"a b\" = \"/etc/x.crt\" }\n",
-                "alerts.certificates",
-            ),
+            ("certificates = { \"a b\" = \"/etc/x.crt\" }\n", "alerts.certificates"),
             ("fsync_p99 = \"0s\"\n", "alerts.fsync_p99"),
             ("backup_critical = \"48h\"\n", "alerts.backup_critical"),
-            (
-                "certificate_critical = \"31d\"\n",
-                "alerts.certificate_critical",
-            ),
+            ("certificate_critical = \"31d\"\n", "alerts.certificate_critical"),
             (
                 "enviroment = \"prod\"\n",
                 "\"enviroment\"; did you mean \"environment\"?",

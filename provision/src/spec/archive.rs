@@ -40,11 +40,6 @@ pub(super) fn check_archive(raw: &RawArchive, validator: &mut Validator<'_>) -> 
             INTERVAL_SECONDS,
             validator,
         ),
-        keep: at_least_a_second(
-            "backup.archive.keep",
-            raw.keep.as_ref(),
-            KEEP_SECONDS,
-            validator,
-        ),
+        keep: at_least_a_second("backup.archive.keep", raw.keep.as_ref(), KEEP_SECONDS, validator),
     }
 }

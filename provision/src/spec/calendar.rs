@@ -95,10 +95,7 @@ mod tests {
             assert!(text.contains("such as \"Sun 03:00\""), "{input:?}: {text}");
         }
         let known = Calendar::try_from(" Mon..Fri *-*-* 02:00:00 Europe/Berlin ".to_owned());
-        assert_eq!(
-            known.expect("good").as_str(),
-            "Mon..Fri *-*-* 02:00:00 Europe/Berlin"
-        );
+        assert_eq!(known.expect("good").as_str(), "Mon..Fri *-*-* 02:00:00 Europe/Berlin");
         assert!(error_for("Sun 03:00 Europe/Berlinn").contains("systemd"));
     }
 
@@ -119,11 +116,7 @@ mod tests {
     fn validation_matches_systemd_analyze() {
         prerequisites::require!("systemd-analyze");
         let number = || prop_oneof![0..70u32, Just(1999), Just(2199), Just(2200)];
-        let part = (
-            number(),
-            prop::option::of(number()),
-            prop::option::of(0..32u32),
-        );
+        let part = (number(), prop::option::of(number()), prop::option::of(0..32u32));
         let part = part.prop_map(|(start, end, every)| {
             let end = end.map(|end| format!("..{end}")).unwrap_or_default();
             let every = every.map(|every| format!("/{every}")).unwrap_or_default();
@@ -144,13 +137,7 @@ mod tests {
             0..=2 => format!("{month}{one}{day} "),
             _ => format!("{year}{one}{month}{two}{day} "),
         });
-        let time = (
-            field.clone(),
-            field.clone(),
-            field,
-            "(\\.[0-9]{0,8})?",
-            0..3u8,
-        );
+        let time = (field.clone(), field.clone(), field, "(\\.[0-9]{0,8})?", 0..3u8);
         let time = time.prop_map(|(hour, minute, second, fraction, parts)| match parts {
             0 => hour,
             1 => format!("{hour}:{minute}"),
@@ -182,20 +169,10 @@ mod tests {
             Ok(())
         });
         agreed.expect("the same");
-        let samples = [
-            "daily",
-            "Sun 03:00",
-            "*-*-* 02:00",
-            "Mon 25:00",
-            "every day",
-        ];
+        let samples = ["daily", "Sun 03:00", "*-*-* 02:00", "Mon 25:00", "every day"];
         for theirs in systemd_accepts(&samples.map(str::to_owned)) {
             counts[usize::from(theirs)] += 1;
         }
-        assert_eq!(
-            counts,
-            [2, 3],
-            "the output of systemd-analyze is misinterpreted"
-        );
+        assert_eq!(counts, [2, 3], "the output of systemd-analyze is misinterpreted");
     }
 }

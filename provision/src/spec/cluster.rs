@@ -75,10 +75,7 @@ pub(crate) enum Cluster {
         expect: usize,
     },
     /// The members in DNS, and their number if it is configured.
-    Srv {
-        domain: DomainName,
-        size: Option<usize>,
-    },
+    Srv { domain: DomainName, size: Option<usize> },
     /// This host joins a running cluster. `known` lists some of that cluster's members.
     Join { known: Vec<ListedMember> },
     /// The members are not decided yet, so no server starts.
@@ -127,8 +124,7 @@ pub(crate) fn size_warning(members: usize) -> Option<String> {
     }
     let why = match members % 2 {
         0 => format!("it tolerates no more failures than one of {}", members - 1),
-        _ => "every write waits for more members, and tolerating so many failures is rarely necessary"
-            .to_owned(),
+        _ => "every write waits for more members, and tolerating so many failures is rarely necessary".to_owned(),
     };
     let mut text = format!("a cluster of {members} members is not recommended: {why}");
     text.push_str("\n  members  quorum  may fail");
@@ -140,10 +136,7 @@ pub(crate) fn size_warning(members: usize) -> Option<String> {
     for size in shown {
         let may_fail = size - quorum(size);
         let mark = if size == members { "  <" } else { "" };
-        text.push_str(&format!(
-            "\n  {size:>7}  {:>6}  {may_fail:>8}{mark}",
-            quorum(size)
-        ));
+        text.push_str(&format!("\n  {size:>7}  {:>6}  {may_fail:>8}{mark}", quorum(size)));
     }
     Some(text)
 }
@@ -172,17 +165,13 @@ impl StartMode {
                     }
                 }
                 // The members are looked up in DNS only when the cluster is created, so no other members are known yet.
-                Cluster::Srv { .. } => StartMode::AwaitingBootstrap {
-                    others: String::new(),
-                },
+                Cluster::Srv { .. } => StartMode::AwaitingBootstrap { others: String::new() },
                 _ => StartMode::New,
             };
         };
         let list = |keep: &dyn Fn(&str) -> bool| {
             let kept = record.members.iter().filter(|member| keep(&member.name));
-            let entries: Vec<String> = kept
-                .map(|member| format!("{}={}", member.name, member.peer))
-                .collect();
+            let entries: Vec<String> = kept.map(|member| format!("{}={}", member.name, member.peer)).collect();
             entries.join(",")
         };
         match record.stage {
@@ -212,9 +201,7 @@ pub(super) fn check_cluster(
     check_keys_for_mode(cluster, mode, validator);
     let is_member = !matches!(mode, ClusterMode::Single | ClusterMode::Unset);
     if is_member && raw.node.name.is_none() {
-        let message = format!(
-            "cluster.mode = \"{mode}\" needs node.name, the name of this member in the cluster"
-        );
+        let message = format!("cluster.mode = \"{mode}\" needs node.name, the name of this member in the cluster");
         validator.reject(None, message);
     }
     let members = check_members(cluster, tls, validator);
@@ -272,8 +259,7 @@ pub(super) fn check_cluster(
 fn check_keys_for_mode(cluster: &RawCluster, mode: ClusterMode, validator: &mut Validator<'_>) {
     let mut only_with = |span: Option<std::ops::Range<usize>>, key: &str, modes: &str| {
         if let Some(span) = span {
-            let message =
-                format!("cluster.{key} needs cluster.mode = {modes}; the mode is \"{mode}\"");
+            let message = format!("cluster.{key} needs cluster.mode = {modes}; the mode is \"{mode}\"");
             validator.reject(Some(span), message);
         }
     };
@@ -292,19 +278,11 @@ fn check_keys_for_mode(cluster: &RawCluster, mode: ClusterMode, validator: &mut 
     }
     if matches!(mode, Single | Unset) {
         let size = cluster.size.as_ref().filter(|size| *size.get_ref() != 1);
-        only_with(
-            size.map(Spanned::span),
-            "size",
-            "\"static\", \"srv\" or \"join\"",
-        );
+        only_with(size.map(Spanned::span), "size", "\"static\", \"srv\" or \"join\"");
     }
 }
 
-fn check_members(
-    cluster: &RawCluster,
-    tls: &Tls,
-    validator: &mut Validator<'_>,
-) -> Vec<ListedMember> {
+fn check_members(cluster: &RawCluster, tls: &Tls, validator: &mut Validator<'_>) -> Vec<ListedMember> {
     let raw = cluster
         .members
         .as_ref()
@@ -317,28 +295,19 @@ fn check_members(
     for member in raw {
         let (name, peer) = (member.name.get_ref(), member.peer.get_ref());
         if members.iter().any(|other| other.name == *name) {
-            let message =
-                format!("cluster.members lists {name} twice; each member needs its own name");
+            let message = format!("cluster.members lists {name} twice; each member needs its own name");
             validator.reject(Some(member.name.span()), message);
         }
         if let Some(other) = members.iter().find(|other| other.peer == *peer) {
-            let message = format!(
-                "cluster.members has {peer} for {} and for {name}",
-                other.name
-            );
+            let message = format!("cluster.members has {peer} for {} and for {name}", other.name);
             validator.reject(Some(member.peer.span()), message);
         }
         if peer.is_wildcard() {
-            let message =
-                format!("cluster.members has {peer}, which other hosts cannot connect to");
+            let message = format!("cluster.members has {peer}, which other hosts cannot connect to");
             validator.reject(Some(member.peer.span()), message);
         }
         if !tls.allows(UrlKind::Peer, peer) {
-            let (is, wanted) = if tls.is_on() {
-                ("on", "https")
-            } else {
-                ("off", "http")
-            };
+            let (is, wanted) = if tls.is_on() { ("on", "https") } else { ("off", "http") };
             let message = format!(
                 "cluster.members has {peer}, but TLS is {is}: write {wanted}://{}, or change tls.mode",
                 peer.authority()
@@ -414,10 +383,7 @@ fn check_expect(cluster: &RawCluster, members: usize, validator: &mut Validator<
     if let Some(size) = &cluster.size
         && *size.get_ref() != members
     {
-        let message = format!(
-            "cluster.size = {} but cluster.members lists {members}",
-            size.get_ref()
-        );
+        let message = format!("cluster.size = {} but cluster.members lists {members}", size.get_ref());
         validator.reject(Some(size.span()), message);
     }
     let Some(expect) = &cluster.expect else {
@@ -476,8 +442,7 @@ mod tests {
     use crate::spec::parse;
 
     const THREE: &str = "[cluster]\nmode = \"static\"\nmembers = [\n  { name = \"a\", peer = \"http://10.0.0.1:2380\" },\n  { name = \"b\", peer = \"http://10.0.0.2:2380\" },\n  { name = \"c\", peer = \"http://10.0.0.3:2380\" },\n]\n";
-    const LISTEN: &str =
-        "[listen]\nclient = [\"http://0.0.0.0:2379\"]\npeer = [\"http://0.0.0.0:2380\"]\n";
+    const LISTEN: &str = "[listen]\nclient = [\"http://0.0.0.0:2379\"]\npeer = [\"http://0.0.0.0:2380\"]\n";
 
     #[test]
     fn listed_member_advertises_its_listed_address() {
@@ -485,13 +450,8 @@ mod tests {
         let spec = parse(&text, None).expect("good");
         let fixed = |text: &str| AdvertisedUrl::Fixed(text.parse().expect("url"));
         assert_eq!(spec.listen.advertise_peer, [fixed("http://10.0.0.2:2380")]);
-        assert_eq!(
-            spec.listen.advertise_client,
-            [fixed("http://10.0.0.2:2379")]
-        );
-        assert!(
-            matches!(&spec.cluster, Cluster::Static { members, expect: 2, .. } if members.len() == 3)
-        );
+        assert_eq!(spec.listen.advertise_client, [fixed("http://10.0.0.2:2379")]);
+        assert!(matches!(&spec.cluster, Cluster::Static { members, expect: 2, .. } if members.len() == 3));
         assert_eq!(spec.notes, Vec::<String>::new());
     }
 
@@ -529,11 +489,7 @@ mod tests {
 
     #[test]
     fn cluster_mode_requires_its_own_keys_and_rejects_other_keys() {
-        assert_single_issue(
-            "[cluster]\nmembers = []\n",
-            Some(2),
-            "the mode is \"single\"",
-        );
+        assert_single_issue("[cluster]\nmembers = []\n", Some(2), "the mode is \"single\"");
         assert_single_issue(
             "[node]\nname = \"a\"\n[cluster]\nmode = \"join\"\nsrv_domain = \"x.example\"\n",
             Some(5),
@@ -561,10 +517,7 @@ mod tests {
             assert_eq!(size_warning(good), None);
         }
         let four = size_warning(4).expect("a note");
-        assert!(
-            four.contains("it tolerates no more failures than one of 3"),
-            "{four}"
-        );
+        assert!(four.contains("it tolerates no more failures than one of 3"), "{four}");
         assert!(four.contains("\n        4       3         1  <"), "{four}");
         let nine = size_warning(9).expect("a note");
         assert!(nine.contains("\n        9       5         4  <"), "{nine}");

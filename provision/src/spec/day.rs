@@ -23,9 +23,7 @@ impl TryFrom<toml::value::Datetime> for Day {
     fn try_from(moment: toml::value::Datetime) -> Result<Day, String> {
         match (moment.date, moment.time) {
             (Some(date), None) => Ok(Day(date.to_string())),
-            _ => Err(format!(
-                "{moment} is not a date; write one such as 2027-06-30"
-            )),
+            _ => Err(format!("{moment} is not a date; write one such as 2027-06-30")),
         }
     }
 }
@@ -41,9 +39,7 @@ mod tests {
     #[test]
     fn preflight_skip_lasts_through_the_end_of_its_until_date() {
         let skip = |until: &str| {
-            let text = format!(
-                "[preflight]\nskip = [{{ name = \"quota\", reason = \"r\", until = {until} }}]\n"
-            );
+            let text = format!("[preflight]\nskip = [{{ name = \"quota\", reason = \"r\", until = {until} }}]\n");
             crate::spec::parse(&text, None).map(|spec| spec.skipped_checks[0].until.clone())
         };
         let day = skip("1970-01-02").expect("a day").expect("until");

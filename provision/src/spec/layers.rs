@@ -52,22 +52,13 @@ pub(crate) fn parse_layers(
         source_name: names.join(" + "),
         issues: issues
             .into_iter()
-            .map(|issue| ConfigIssue {
-                line: None,
-                ..issue
-            })
+            .map(|issue| ConfigIssue { line: None, ..issue })
             .collect(),
     })?;
     Ok((spec, origins))
 }
 
-fn merge(
-    into: &mut Table,
-    from: Table,
-    above: &str,
-    layer: &str,
-    origins: &mut BTreeMap<String, Origin>,
-) {
+fn merge(into: &mut Table, from: Table, above: &str, layer: &str, origins: &mut BTreeMap<String, Origin>) {
     for (key, value) in from {
         let path = match above {
             "" => key.clone(),
@@ -158,19 +149,10 @@ mod tests {
 
     #[test]
     fn error_names_one_file_and_line_or_all_files_for_a_conflict() {
-        let good = layer(
-            "base",
-            "[timing]\nheartbeat = \"300ms\"\nelection = \"3s\"\n",
-        );
-        let error = parse_layers(
-            &[good.clone(), layer("top", "\n[timing]\nelektion = 1\n")],
-            None,
-        );
+        let good = layer("base", "[timing]\nheartbeat = \"300ms\"\nelection = \"3s\"\n");
+        let error = parse_layers(&[good.clone(), layer("top", "\n[timing]\nelektion = 1\n")], None);
         let text = error.expect_err("an unknown key").to_string();
-        assert!(
-            text.starts_with("top:3: unknown key \"elektion\""),
-            "{text}"
-        );
+        assert!(text.starts_with("top:3: unknown key \"elektion\""), "{text}");
         let error = parse_layers(&[good, layer("top", "[timing]\nelection = \"1s\"\n")], None);
         let text = error.expect_err("too short").to_string();
         assert!(text.starts_with("base + top: timing.election"), "{text}");

@@ -82,11 +82,7 @@ impl fmt::Display for ConfigSource {
 ///
 /// # Errors
 /// When the configuration is invalid. The error lists all issues with their line numbers.
-pub(crate) fn load(
-    source: &ConfigSource,
-    bytes: &[u8],
-    profile: Option<Profile>,
-) -> Result<Spec, ConfigError> {
+pub(crate) fn load(source: &ConfigSource, bytes: &[u8], profile: Option<Profile>) -> Result<Spec, ConfigError> {
     let text = text(source, bytes)?;
     parse(text, profile).map_err(|issues| ConfigError {
         source_name: source.to_string(),
@@ -122,10 +118,7 @@ fn not_utf8(bytes: &[u8], valid_up_to: usize) -> String {
         "the file is UTF-16 text; save it as UTF-8 (iconv -f UTF-16 -t UTF-8)".to_owned()
     } else {
         let before = bytes[..valid_up_to].iter().filter(|byte| **byte == b'\n');
-        format!(
-            "line {} is not valid UTF-8; save the file as UTF-8",
-            before.count() + 1
-        )
+        format!("line {} is not valid UTF-8; save the file as UTF-8", before.count() + 1)
     }
 }
 
@@ -238,10 +231,7 @@ mod tests {
             error.to_string()
         };
         let text = error_for("profile = \"a\\n\\u001B[2J\"\n");
-        assert!(
-            text.contains("a\\n\\u{1b}[2J") && !text.contains('\n'),
-            "{text}"
-        );
+        assert!(text.contains("a\\n\\u{1b}[2J") && !text.contains('\n'), "{text}");
         let text = error_for(&format!("profile = \"{}\"\n", "x".repeat(100_000)));
         assert!(text.len() < 1100 && text.ends_with('…'), "{text}");
     }
@@ -261,22 +251,10 @@ mod tests {
                 "[defrag]\nenabled = \"no\"",
                 "enabled needs true or false, without quotes; it has the text \"no\"",
             ),
-            (
-                "[node]\nname = n1",
-                "name = n1 is not TOML; write: name = \"n1\"",
-            ),
-            (
-                "[node]\nname = “n1”",
-                "name = “n1” is not TOML; write: name = \"n1\"",
-            ),
-            (
-                "[node]\nname: n1",
-                "name: n1 is not TOML; write: name = \"n1\"",
-            ),
-            (
-                "[node]\nname = \"n1",
-                "name = \"n1 is not TOML; write: name = \"n1\"",
-            ),
+            ("[node]\nname = n1", "name = n1 is not TOML; write: name = \"n1\""),
+            ("[node]\nname = “n1”", "name = “n1” is not TOML; write: name = \"n1\""),
+            ("[node]\nname: n1", "name: n1 is not TOML; write: name = \"n1\""),
+            ("[node]\nname = \"n1", "name = \"n1 is not TOML; write: name = \"n1\""),
             (
                 "[storage]\nquota = 2GiB",
                 "quota = 2GiB is not TOML; write: quota = \"2GiB\"",
@@ -305,10 +283,7 @@ mod tests {
                 "\nprofile = \"Produktion\"",
                 "unknown value \"Produktion\"; known here: dev, prod",
             ),
-            (
-                "\nprofile = \"PROD\"",
-                "unknown value \"PROD\"; did you mean \"prod\"?",
-            ),
+            ("\nprofile = \"PROD\"", "unknown value \"PROD\"; did you mean \"prod\"?"),
         ] {
             assert_eq!(issues(raw), [(Some(2), expected.to_owned())]);
         }
@@ -319,10 +294,7 @@ mod tests {
         let source = ConfigSource::File("x.toml".to_owned());
         let error_for = |bytes: &[u8]| text(&source, bytes).expect_err("no UTF-8").to_string();
         let wide = error_for(b"\xff\xfes\0c\0h\0");
-        assert!(
-            wide.contains("UTF-16") && wide.contains("save it as UTF-8"),
-            "{wide}"
-        );
+        assert!(wide.contains("UTF-16") && wide.contains("save it as UTF-8"), "{wide}");
         let old = error_for(b"schema = 1\n# gr\xf6\xdfer\n");
         assert!(
             old.contains("line 2") && old.contains("save the file as UTF-8"),
@@ -339,9 +311,8 @@ mod tests {
 
     #[test]
     fn all_semantic_errors_are_reported_together() {
-        let found = issues(
-            "schema = 2\n[timing]\nheartbeat = \"300ms\"\nelection = \"1s\"\n[node]\ndata_dir = \"/home/x\"\n",
-        );
+        let found =
+            issues("schema = 2\n[timing]\nheartbeat = \"300ms\"\nelection = \"1s\"\n[node]\ndata_dir = \"/home/x\"\n");
         let lines: Vec<Option<usize>> = found.iter().map(|(line, _)| *line).collect();
         assert_eq!(lines, [Some(1), Some(6), Some(4)], "{found:?}");
     }

@@ -31,9 +31,7 @@ pub(crate) use cluster::{Cluster, ListedMember, MEMBERS_MAX, StartMode, quorum, 
 pub(crate) use day::Day;
 pub(crate) use drill::Drill;
 pub(crate) use layers::{Layer, Origin, parse_layers};
-pub(crate) use load::{
-    ConfigError, ConfigIssue, ConfigSource, line_of, load, parse, syntax_issue, text,
-};
+pub(crate) use load::{ConfigError, ConfigIssue, ConfigSource, line_of, load, parse, syntax_issue, text};
 pub(crate) use names::{ClusterToken, DiskLabel, MemberName};
 pub(crate) use nearest::nearest;
 pub(crate) use os_updates::{OsUpdates, RebootPolicy};
@@ -47,6 +45,5 @@ pub(crate) use time_span::TimeSpan;
 pub(crate) use tls::{API_SERVER_CLIENT, LeafRole, Tls, TlsMode, is_certificate_name};
 pub(crate) use url::{Host, HttpUrl};
 pub(crate) use validated::{
-    AdvertisedUrl, Backup, Compaction, DataDisk, Defrag, NodeName, Resources, Retention,
-    SkippedCheck, Spec,
+    AdvertisedUrl, Backup, Compaction, DataDisk, Defrag, NodeName, Resources, Retention, SkippedCheck, Spec,
 };

@@ -111,10 +111,7 @@ mod tests {
     fn member_names_reject_separators() {
         assert!(MemberName::try_from("node-1.example".to_owned()).is_ok());
         for bad in ["", "a=b", "a,b", "a b", "a\nb", "ü", &"a".repeat(65)] {
-            assert!(
-                MemberName::try_from(bad.to_owned()).is_err(),
-                "{bad:?} was accepted"
-            );
+            assert!(MemberName::try_from(bad.to_owned()).is_err(), "{bad:?} was accepted");
         }
     }
 }

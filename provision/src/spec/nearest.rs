@@ -4,16 +4,11 @@
 const DISTANCE_DIVISOR: usize = 3;
 
 /// The candidate with the smallest edit distance to `word`, if it is close enough for a typing error.
-pub(crate) fn nearest<'a>(
-    word: &str,
-    candidates: impl IntoIterator<Item = &'a str>,
-) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     candidates
         .into_iter()
         .map(|candidate| (distance(word, candidate), candidate))
-        .filter(|(distance, candidate)| {
-            *distance <= (candidate.len().max(word.len()) / DISTANCE_DIVISOR).max(1)
-        })
+        .filter(|(distance, candidate)| *distance <= (candidate.len().max(word.len()) / DISTANCE_DIVISOR).max(1))
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
 }

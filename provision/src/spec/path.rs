@@ -46,11 +46,7 @@ impl TryFrom<String> for AbsolutePath {
         if text.len() > PATH_BYTES_MAX {
             return refuse("it is longer than 1024 bytes");
         }
-        if text
-            .split('/')
-            .skip(1)
-            .any(|part| matches!(part, "" | "." | ".."))
-        {
+        if text.split('/').skip(1).any(|part| matches!(part, "" | "." | "..")) {
             return refuse("it contains '.', '..' or '//', or ends with '/'; write the full path");
         }
         if text
@@ -76,18 +72,12 @@ mod tests {
     #[test]
     fn paths_must_be_absolute_normalized_and_free_of_characters_that_need_escaping() {
         for good in ["/data", "/srv/100% sure/x", "/a b/ü"] {
-            assert!(
-                AbsolutePath::try_from(good.to_owned()).is_ok(),
-                "{good:?} was rejected"
-            );
+            assert!(AbsolutePath::try_from(good.to_owned()).is_ok(), "{good:?} was rejected");
         }
         for bad in [
             "", "/", "data", "/a/../b", "/a//b", "/a/", "/a\"b", "/a\nb", "/a$b", "/a\\b",
         ] {
-            assert!(
-                AbsolutePath::try_from(bad.to_owned()).is_err(),
-                "{bad:?} was accepted"
-            );
+            assert!(AbsolutePath::try_from(bad.to_owned()).is_err(), "{bad:?} was accepted");
         }
     }
 }

@@ -209,8 +209,7 @@ fn check_endpoint(raw: &RawRemote, validator: &mut Validator<'_>) -> Option<Url>
         if raw.kind == RemoteKind::Google {
             return Url::parse(GOOGLE_ENDPOINT).ok();
         }
-        let message =
-            "backup.remote.endpoint is missing; write \"https://HOST\" or \"https://HOST:PORT\"";
+        let message = "backup.remote.endpoint is missing; write \"https://HOST\" or \"https://HOST:PORT\"";
         validator.reject(Some(raw.bucket.span()), message.to_owned());
         return None;
     };
@@ -236,9 +235,7 @@ fn endpoint(text: &str) -> Result<Url, String> {
         return Err("must not contain a secret; use backup.remote.credentials for that".to_owned());
     }
     if !matches!(url.path(), "" | "/") || url.query().is_some() || url.fragment().is_some() {
-        return Err(
-            "must end after host and port; set the keys bucket and prefix instead".to_owned(),
-        );
+        return Err("must end after host and port; set the keys bucket and prefix instead".to_owned());
     }
     Ok(url)
 }
@@ -294,10 +291,7 @@ mod tests {
         let remote = spec.backup.remote.expect("a remote");
         assert_eq!(remote.profile.as_deref(), Some("backups"));
         assert!(parse(&with("profile = \"[backups]\""), None).is_err());
-        let spec = parse(
-            &with("proxy = \"http://proxy:3128\"\nvirtual_host = true"),
-            None,
-        );
+        let spec = parse(&with("proxy = \"http://proxy:3128\"\nvirtual_host = true"), None);
         let remote = spec.expect("good").backup.remote.expect("a remote");
         assert!(remote.virtual_host && remote.proxy.is_some());
         let role = GOOD.replace("credential:s3", "instance");
@@ -322,11 +316,7 @@ mod tests {
         let cases = [
             ("https://s3.example.net", "ftp://s3.example.net", 3),
             ("https://s3.example.net", "s3.example.net", 3),
-            (
-                "https://s3.example.net",
-                "https://key:secret@s3.example.net",
-                3,
-            ),
+            ("https://s3.example.net", "https://key:secret@s3.example.net", 3),
             ("https://s3.example.net", "https://s3.example.net/bucket", 3),
             ("\"b\"", "\"a/b\"", 4),
             ("\"b\"", "\"\"", 4),
@@ -334,11 +324,7 @@ mod tests {
             ("a/b/", "../b", 5),
             ("a/b/", "a b", 5),
             ("credential:s3", "AKIA", 6),
-            (
-                "\"credential:s3\"",
-                "\"credential:s3\"\nproxy = \"proxy:3128\"",
-                7,
-            ),
+            ("\"credential:s3\"", "\"credential:s3\"\nproxy = \"proxy:3128\"", 7),
         ];
         for (good, bad, line) in cases {
             let issues = parse(&GOOD.replace(good, bad), None).expect_err(bad);

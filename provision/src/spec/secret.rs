@@ -67,13 +67,7 @@ mod tests {
             let source = SecretSource::try_from(good.to_owned()).expect(good);
             assert_eq!(source.to_string(), good);
         }
-        for bad in [
-            "AKIA123",
-            "credential:",
-            "credential:a/b",
-            "credential:a:b",
-            "etc/x",
-        ] {
+        for bad in ["AKIA123", "credential:", "credential:a/b", "credential:a:b", "etc/x"] {
             assert!(SecretSource::try_from(bad.to_owned()).is_err(), "{bad:?}");
         }
     }

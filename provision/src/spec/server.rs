@@ -91,9 +91,7 @@ pub(super) fn check_server(raw: &RawServer, tls: &Tls, validator: &mut Validator
         } else if name == "peer-cert-allowed-cn" && tls.mode == TlsMode::ClusterCa {
             "server.flags has peer-cert-allowed-cn, which tls.mode = \"cluster-ca\" sets".to_owned()
         } else if value.len() > VALUE_BYTES_MAX || value.chars().any(char::is_control) {
-            format!(
-                "server.flags has a value for {name} that is too long or has control characters"
-            )
+            format!("server.flags has a value for {name} that is too long or has control characters")
         } else {
             continue;
         };

@@ -118,16 +118,7 @@ mod tests {
     fn sizes_require_binary_unit() {
         assert_eq!("2GiB".parse(), Ok(ByteSize::from_gib(2)));
         assert_eq!("512 KiB".parse(), Ok(ByteSize::from_bytes(512 << 10)));
-        for bad in [
-            "",
-            "2",
-            "2GB",
-            "2 gib",
-            "-1GiB",
-            "1.5GiB",
-            "GiB",
-            "99999999999TiB",
-        ] {
+        for bad in ["", "2", "2GB", "2 gib", "-1GiB", "1.5GiB", "GiB", "99999999999TiB"] {
             assert!(bad.parse::<ByteSize>().is_err(), "{bad:?} was accepted");
         }
     }

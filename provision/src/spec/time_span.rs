@@ -166,10 +166,7 @@ mod tests {
             "1w",
             "999999999999999999d",
         ] {
-            assert!(
-                TimeSpan::try_from(bad.to_owned()).is_err(),
-                "{bad:?} was accepted"
-            );
+            assert!(TimeSpan::try_from(bad.to_owned()).is_err(), "{bad:?} was accepted");
         }
     }
 

@@ -87,9 +87,7 @@ pub(crate) struct Tls {
 }
 
 /// The purpose of a host's certificate.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Deserialize, Serialize,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LeafRole {
     /// Presented to clients.
@@ -103,12 +101,7 @@ pub(crate) enum LeafRole {
 }
 
 impl LeafRole {
-    pub(crate) const ALL: [LeafRole; 4] = [
-        LeafRole::Server,
-        LeafRole::Peer,
-        LeafRole::Client,
-        LeafRole::Metrics,
-    ];
+    pub(crate) const ALL: [LeafRole; 4] = [LeafRole::Server, LeafRole::Peer, LeafRole::Client, LeafRole::Metrics];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -203,8 +196,7 @@ impl Tls {
 pub(super) fn check_tls(raw: &RawTls, validator: &mut Validator<'_>) -> Tls {
     let validity = spanned_or(raw.validity.as_ref(), TimeSpan::from_hours(24 * 90));
     if !(VALIDITY_MIN..=VALIDITY_MAX).contains(&validity) {
-        let message =
-            format!("tls.validity = \"{validity}\" must be {VALIDITY_MIN} to {VALIDITY_MAX}");
+        let message = format!("tls.validity = \"{validity}\" must be {VALIDITY_MIN} to {VALIDITY_MAX}");
         validator.reject(raw.validity.as_ref().map(Spanned::span), message);
     }
     let renew_at = spanned_or(raw.renew_at.as_ref(), 0.66);
@@ -262,9 +254,7 @@ fn check_peer_ca(raw: &RawTls, validator: &mut Validator<'_>) -> Option<String> 
     let name = files_mode_only(raw, "peer_ca", Some(given), validator)?;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if name.starts_with('.') || name.is_empty() || !name.bytes().all(is_allowed) {
-        let message = format!(
-            "tls.peer_ca = {name:?} must be the name of a file in tls.dir, such as \"peer-ca.crt\""
-        );
+        let message = format!("tls.peer_ca = {name:?} must be the name of a file in tls.dir, such as \"peer-ca.crt\"");
         validator.reject(Some(given.span()), message);
         return None;
     }
@@ -276,10 +266,7 @@ fn check_dir(raw: &RawTls, validator: &mut Validator<'_>) -> AbsolutePath {
         return AbsolutePath::from_static(paths::PKI_DIR);
     };
     let dir = given.get_ref();
-    if let Some(forbidden) = FORBIDDEN_DIRS
-        .iter()
-        .find(|forbidden| dir.is_within(forbidden))
-    {
+    if let Some(forbidden) = FORBIDDEN_DIRS.iter().find(|forbidden| dir.is_within(forbidden)) {
         let message = format!(
             "tls.dir = \"{dir}\" cannot be used: the service's sandbox hides {forbidden}, or its contents are lost at a reboot; omit tls.dir to use {}",
             paths::PKI_DIR
@@ -318,9 +305,7 @@ pub(crate) fn is_certificate_name(text: &str) -> bool {
             && label.len() <= 63
             && !label.starts_with('-')
             && !label.ends_with('-')
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
     text.len() <= 253
         && name.split('.').all(is_label)
@@ -334,11 +319,7 @@ pub(super) fn check_schemes(raw: &RawListen, tls: &Tls, validator: &mut Validato
     for (key, kind, urls) in [
         ("listen.client", UrlKind::Client, &raw.client),
         ("listen.peer", UrlKind::Peer, &raw.peer),
-        (
-            "listen.advertise_client",
-            UrlKind::Client,
-            &raw.advertise_client,
-        ),
+        ("listen.advertise_client", UrlKind::Client, &raw.advertise_client),
         ("listen.advertise_peer", UrlKind::Peer, &raw.advertise_peer),
         ("listen.metrics", UrlKind::Client, &raw.metrics),
     ] {
@@ -351,13 +332,7 @@ pub(super) fn check_schemes(raw: &RawListen, tls: &Tls, validator: &mut Validato
 }
 
 /// Rejects http URLs if TLS is on, and https URLs if it is off.
-fn check_scheme(
-    key: &str,
-    kind: UrlKind,
-    urls: &Spanned<Vec<HttpUrl>>,
-    tls: &Tls,
-    validator: &mut Validator<'_>,
-) {
+fn check_scheme(key: &str, kind: UrlKind, urls: &Spanned<Vec<HttpUrl>>, tls: &Tls, validator: &mut Validator<'_>) {
     for url in urls.get_ref().iter().filter(|url| !tls.allows(kind, url)) {
         let message = if tls.is_on() {
             format!(
@@ -399,8 +374,7 @@ mod tests {
 
     #[test]
     fn configured_alert_certificate_overrides_default() {
-        let text =
-            "[alerts]\ncertificates = { server = \"/srv/x.crt\" }\n[tls]\nmode = \"files\"\n";
+        let text = "[alerts]\ncertificates = { server = \"/srv/x.crt\" }\n[tls]\nmode = \"files\"\n";
         let watched = parse(text, None).expect("good").alerts.certificates;
         assert_eq!(watched["server"].as_str(), "/srv/x.crt");
         assert_eq!(watched["peer"].as_str(), "/etc/holdfast/pki/peer.crt");
@@ -419,11 +393,7 @@ mod tests {
     #[test]
     fn url_scheme_must_match_tls_mode() {
         let secure = "[listen]\nclient = [\"https://10.0.0.1:2379\"]\n";
-        for part in [
-            "listen.client",
-            "tls.mode = \"cluster-ca\"",
-            "http://10.0.0.1:2379",
-        ] {
+        for part in ["listen.client", "tls.mode = \"cluster-ca\"", "http://10.0.0.1:2379"] {
             assert_single_issue(secure, Some(2), part);
         }
         let plain = "[listen]\npeer = [\"http://10.0.0.1:2380\"]\nmetrics = [\"http://10.0.0.1:2381\"]\n[tls]\nmode = \"files\"\n";
@@ -435,9 +405,7 @@ mod tests {
     #[test]
     fn tls_plain_setting_allows_http_urls() {
         let text = |more: &str| {
-            format!(
-                "[listen]\nclient = [\"https://10.0.0.1:2379\"]\npeer = [\"http://0.0.0.0:2380\"]\n[tls]\n{more}\n"
-            )
+            format!("[listen]\nclient = [\"https://10.0.0.1:2379\"]\npeer = [\"http://0.0.0.0:2380\"]\n[tls]\n{more}\n")
         };
         let spec = parse(&text("mode = \"files\"\nplain = [\"peer\"]"), None).expect("good");
         let advertised = &spec.listen.advertise_peer[0];
@@ -478,18 +446,7 @@ mod tests {
         for good in ["10.0.0.1", "::1", "localhost", "a.example", "*.a.example"] {
             assert!(is_certificate_name(good), "{good}");
         }
-        for bad in [
-            "",
-            "*",
-            "*.",
-            "a..b",
-            "-a",
-            "a-",
-            "a_b",
-            "1.2.3",
-            "a.*.b",
-            "ä.example",
-        ] {
+        for bad in ["", "*", "*.", "a..b", "-a", "a-", "a_b", "1.2.3", "a.*.b", "ä.example"] {
             assert!(!is_certificate_name(bad), "{bad}");
         }
     }

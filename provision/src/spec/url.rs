@@ -77,10 +77,7 @@ impl HttpUrl {
 
     /// The same host with another port.
     pub(crate) fn with_port(&self, port: u16) -> HttpUrl {
-        HttpUrl {
-            port,
-            ..self.clone()
-        }
+        HttpUrl { port, ..self.clone() }
     }
 
     /// The same port on every address of the host, to listen on.
@@ -94,12 +91,8 @@ impl HttpUrl {
     /// The URL for connections from the same host.
     pub(crate) fn for_local_connect(&self) -> HttpUrl {
         let host = match &self.host {
-            Host::Ip(IpAddr::V4(ip)) if ip.is_unspecified() => {
-                Host::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST))
-            }
-            Host::Ip(IpAddr::V6(ip)) if ip.is_unspecified() => {
-                Host::Ip(IpAddr::V6(Ipv6Addr::LOCALHOST))
-            }
+            Host::Ip(IpAddr::V4(ip)) if ip.is_unspecified() => Host::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST)),
+            Host::Ip(IpAddr::V6(ip)) if ip.is_unspecified() => Host::Ip(IpAddr::V6(Ipv6Addr::LOCALHOST)),
             other => other.clone(),
         };
         HttpUrl {
@@ -121,9 +114,7 @@ impl FromStr for Host {
     /// Accepts an IPv6 address with or without brackets.
     fn from_str(text: &str) -> Result<Host, String> {
         let host = text.parse().map(Host::Ip).ok().or_else(|| parse_host(text));
-        host.ok_or_else(|| {
-            format!("{text:?} is not an IP address or a host name; give it without a user or port")
-        })
+        host.ok_or_else(|| format!("{text:?} is not an IP address or a host name; give it without a user or port"))
     }
 }
 
@@ -157,8 +148,7 @@ impl FromStr for HttpUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<HttpUrl, String> {
-        let refuse =
-            |why: &str| format!("{text:?} is not a URL of the form \"http://HOST:PORT\": {why}");
+        let refuse = |why: &str| format!("{text:?} is not a URL of the form \"http://HOST:PORT\": {why}");
         let (secure, authority) = match text.split_once("://") {
             Some(("http", authority)) => (false, authority),
             Some(("https", authority)) => (true, authority),
@@ -175,9 +165,8 @@ impl FromStr for HttpUrl {
             Ok(port) if port > 0 => port,
             _ => return Err(refuse("the port must be 1 to 65535")),
         };
-        let host = parse_host(host).ok_or_else(|| {
-            refuse("the host must be an IP address (IPv6 in brackets) or a host name")
-        })?;
+        let host = parse_host(host)
+            .ok_or_else(|| refuse("the host must be an IP address (IPv6 in brackets) or a host name"))?;
         Ok(HttpUrl { secure, host, port })
     }
 }

@@ -13,17 +13,15 @@ use super::load::Validator;
 use super::nearest::nearest;
 use super::os_updates::{OsUpdates, check_os_updates};
 use super::raw::{
-    CompactionMode, LoadClass, LogFormat, LogLevel, Profile, RawBackup, RawCompaction, RawDefrag,
-    RawLimits, RawListen, RawNode, RawPreflight, RawResources, RawSpec, RawStorage, RawTiming,
-    spanned_or,
+    CompactionMode, LoadClass, LogFormat, LogLevel, Profile, RawBackup, RawCompaction, RawDefrag, RawLimits, RawListen,
+    RawNode, RawPreflight, RawResources, RawSpec, RawStorage, RawTiming, spanned_or,
 };
 use super::remote::{Remote, check_remote};
 use super::server::{Flags, check_server};
 use super::tls::{Tls, TlsMode, check_schemes, check_tls};
 use super::url::Host;
 use super::{
-    AbsolutePath, ByteSize, Calendar, CheckId, Checks, ClusterToken, DiskLabel, HttpUrl,
-    MemberName, TimeSpan,
+    AbsolutePath, ByteSize, Calendar, CheckId, Checks, ClusterToken, DiskLabel, HttpUrl, MemberName, TimeSpan,
 };
 use crate::paths;
 
@@ -66,8 +64,7 @@ const RETENTION_DEFAULT: Retention = Retention {
 /// Directories that must not be configured, because the units' sandbox hides or replaces them, or because their
 /// contents are lost at a reboot.
 const FORBIDDEN_DIRS: [&str; 13] = [
-    "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/proc", "/sys", "/dev", "/boot",
-    "/etc", "/usr", "/bin",
+    "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/proc", "/sys", "/dev", "/boot", "/etc", "/usr", "/bin",
 ];
 
 /// A validated configuration.
@@ -230,8 +227,7 @@ impl SkippedCheck {
     /// When the check is unknown, or the reason is missing.
     pub(crate) fn from_argument(text: &str) -> Result<SkippedCheck, String> {
         let (name, reason) = text.split_once('=').unwrap_or((text, ""));
-        let id = CheckId::by_name(name)
-            .ok_or_else(|| format!("unknown check {name:?}; {}", hint_for_check(name)))?;
+        let id = CheckId::by_name(name).ok_or_else(|| format!("unknown check {name:?}; {}", hint_for_check(name)))?;
         if reason.trim().is_empty() {
             return Err(format!(
                 "the reason is missing; write {name}=REASON, which the report shows"
@@ -286,11 +282,7 @@ impl Spec {
         first.for_local_connect()
     }
 
-    pub(super) fn check(
-        raw: &RawSpec,
-        profile: Option<Profile>,
-        validator: &mut Validator<'_>,
-    ) -> Spec {
+    pub(super) fn check(raw: &RawSpec, profile: Option<Profile>, validator: &mut Validator<'_>) -> Spec {
         check_schema(raw, validator);
         let profile = profile.or(raw.profile).unwrap_or(Profile::Prod);
         let (data_dir, wal_dir) = check_dirs(&raw.node, validator);
@@ -310,11 +302,7 @@ impl Spec {
         let (fsync_p99_warn, fsync_p99_fail) = check_fsync(&raw.preflight, validator);
         let mut spec = Spec {
             profile,
-            name: raw
-                .node
-                .name
-                .clone()
-                .map_or(NodeName::HostName, NodeName::Fixed),
+            name: raw.node.name.clone().map_or(NodeName::HostName, NodeName::Fixed),
             data_dir,
             wal_dir,
             data_disk: check_data_disk(&raw.node, validator),
@@ -373,10 +361,7 @@ fn check_schema(raw: &RawSpec, validator: &mut Validator<'_>) {
     }
 }
 
-fn check_dirs(
-    node: &RawNode,
-    validator: &mut Validator<'_>,
-) -> (AbsolutePath, Option<AbsolutePath>) {
+fn check_dirs(node: &RawNode, validator: &mut Validator<'_>) -> (AbsolutePath, Option<AbsolutePath>) {
     let data_dir = check_service_dir("node.data_dir", node.data_dir.as_ref(), validator)
         .unwrap_or_else(|| AbsolutePath::from_static(paths::DATA_DIR));
     let wal_dir = check_service_dir("node.wal_dir", node.wal_dir.as_ref(), validator);
@@ -395,12 +380,8 @@ fn check_data_disk(node: &RawNode, validator: &mut Validator<'_>) -> Option<Data
     if let Some(device) = &node.format_blank {
         let message = match (device.get_ref().is_within("/dev"), &node.data_disk) {
             (true, Some(_)) => None,
-            (false, _) => {
-                Some("node.format_blank must be a device, such as \"/dev/disk/by-id/virtio-data\"")
-            }
-            (true, None) => {
-                Some("node.format_blank needs node.data_disk, the label for the new file system")
-            }
+            (false, _) => Some("node.format_blank must be a device, such as \"/dev/disk/by-id/virtio-data\""),
+            (true, None) => Some("node.format_blank needs node.data_disk, the label for the new file system"),
         };
         if let Some(message) = message {
             validator.reject(Some(device.span()), message.to_owned());
@@ -408,10 +389,7 @@ fn check_data_disk(node: &RawNode, validator: &mut Validator<'_>) -> Option<Data
     }
     Some(DataDisk {
         label: node.data_disk.clone()?,
-        format_blank: node
-            .format_blank
-            .as_ref()
-            .map(|device| device.get_ref().clone()),
+        format_blank: node.format_blank.as_ref().map(|device| device.get_ref().clone()),
     })
 }
 
@@ -422,10 +400,7 @@ pub(super) fn check_service_dir(
 ) -> Option<AbsolutePath> {
     let dir = dir?;
     let path = dir.get_ref();
-    if let Some(forbidden) = FORBIDDEN_DIRS
-        .iter()
-        .find(|forbidden| path.is_within(forbidden))
-    {
+    if let Some(forbidden) = FORBIDDEN_DIRS.iter().find(|forbidden| path.is_within(forbidden)) {
         let message = format!(
             "{key} = \"{path}\" cannot be used: the service's sandbox hides or protects {forbidden}; use a directory below /var/lib, /srv or a mounted data disk"
         );
@@ -473,12 +448,7 @@ fn check_listen(raw: &RawListen, secure: bool, validator: &mut Validator<'_>) ->
         &client,
         validator,
     );
-    let advertise_peer = advertised_urls(
-        "listen.advertise_peer",
-        raw.advertise_peer.as_ref(),
-        &peer,
-        validator,
-    );
+    let advertise_peer = advertised_urls("listen.advertise_peer", raw.advertise_peer.as_ref(), &peer, validator);
     Listen {
         client,
         peer,
@@ -489,8 +459,7 @@ fn check_listen(raw: &RawListen, secure: bool, validator: &mut Validator<'_>) ->
 }
 
 fn ports_collide(left: &HttpUrl, right: &HttpUrl) -> bool {
-    left.port() == right.port()
-        && (left.host() == right.host() || left.is_wildcard() || right.is_wildcard())
+    left.port() == right.port() && (left.host() == right.host() || left.is_wildcard() || right.is_wildcard())
 }
 
 fn check_url_count(key: &str, urls: &Spanned<Vec<HttpUrl>>, validator: &mut Validator<'_>) {
@@ -575,10 +544,7 @@ fn check_storage(raw: &RawStorage, validator: &mut Validator<'_>) -> (ByteSize, 
     (quota, compaction, snapshot_count)
 }
 
-fn check_compaction(
-    raw: Option<&Spanned<RawCompaction>>,
-    validator: &mut Validator<'_>,
-) -> Compaction {
+fn check_compaction(raw: Option<&Spanned<RawCompaction>>, validator: &mut Validator<'_>) -> Compaction {
     let default = Compaction::Periodic(TimeSpan::from_hours(1));
     let Some(raw) = raw else { return default };
     let span = Some(raw.span());
@@ -592,15 +558,11 @@ fn check_compaction(
         (CompactionMode::Periodic, retention, None) => {
             let retention = retention.unwrap_or(TimeSpan::from_hours(1));
             if retention.as_millis() == 0 {
-                return refuse(
-                    "retention must not be zero; to keep all history write mode = \"off\"",
-                );
+                return refuse("retention must not be zero; to keep all history write mode = \"off\"");
             }
             Compaction::Periodic(retention)
         }
-        (CompactionMode::Revision, None, Some(revisions)) if revisions > 0 => {
-            Compaction::Revisions(revisions)
-        }
+        (CompactionMode::Revision, None, Some(revisions)) if revisions > 0 => Compaction::Revisions(revisions),
         (CompactionMode::Revision, _, _) => {
             refuse("mode = \"revision\" needs revisions = N, at least 1, and no retention")
         }
@@ -608,9 +570,7 @@ fn check_compaction(
             refuse("revisions needs mode = \"revision\"; mode = \"periodic\" uses retention")
         }
         (CompactionMode::Off, None, None) => Compaction::Off,
-        (CompactionMode::Off, _, _) => {
-            refuse("mode = \"off\" allows neither retention nor revisions")
-        }
+        (CompactionMode::Off, _, _) => refuse("mode = \"off\" allows neither retention nor revisions"),
     }
 }
 
@@ -621,11 +581,7 @@ fn check_timing(raw: &RawTiming, validator: &mut Validator<'_>) -> (TimeSpan, Ti
         let message = "timing.heartbeat must be at least 1ms".to_owned();
         validator.reject(span_of(raw.heartbeat.as_ref()), message);
     }
-    if election.as_millis()
-        < heartbeat
-            .as_millis()
-            .saturating_mul(HEARTBEATS_PER_ELECTION)
-    {
+    if election.as_millis() < heartbeat.as_millis().saturating_mul(HEARTBEATS_PER_ELECTION) {
         let message = format!(
             "timing.election = \"{election}\" must be at least {HEARTBEATS_PER_ELECTION} times timing.heartbeat = \"{heartbeat}\""
         );
@@ -633,8 +589,7 @@ fn check_timing(raw: &RawTiming, validator: &mut Validator<'_>) -> (TimeSpan, Ti
         validator.reject(at, message);
     }
     if election > ELECTION_MAX {
-        let message =
-            format!("timing.election = \"{election}\" is too long; at most {ELECTION_MAX}");
+        let message = format!("timing.election = \"{election}\" is too long; at most {ELECTION_MAX}");
         validator.reject(span_of(raw.election.as_ref()), message);
     }
     (heartbeat, election)
@@ -677,23 +632,17 @@ fn check_backup(raw: &RawBackup, data_dir: &AbsolutePath, validator: &mut Valida
     let dir = check_service_dir("backup.dir", raw.dir.as_ref(), validator)
         .unwrap_or_else(|| AbsolutePath::from_static(paths::BACKUP_DIR));
     if dir.is_within(data_dir.as_str()) || data_dir.is_within(dir.as_str()) {
-        let message =
-            format!("backup.dir {dir} and node.data_dir {data_dir} must not contain each other");
+        let message = format!("backup.dir {dir} and node.data_dir {data_dir} must not contain each other");
         validator.reject(raw.dir.as_ref().map(Spanned::span), message);
     }
-    let retention = raw
-        .retention
-        .as_ref()
-        .map_or(RETENTION_DEFAULT, |given| Retention {
-            hourly: given.get_ref().hourly.unwrap_or(0),
-            daily: given.get_ref().daily.unwrap_or(0),
-            weekly: given.get_ref().weekly.unwrap_or(0),
-        });
+    let retention = raw.retention.as_ref().map_or(RETENTION_DEFAULT, |given| Retention {
+        hourly: given.get_ref().hourly.unwrap_or(0),
+        daily: given.get_ref().daily.unwrap_or(0),
+        weekly: given.get_ref().weekly.unwrap_or(0),
+    });
     let classes = [retention.hourly, retention.daily, retention.weekly];
     if classes.iter().all(|kept| *kept == 0) || classes.iter().any(|kept| *kept > RETENTION_MAX) {
-        let message = format!(
-            "backup.retention must keep at least one backup, and at most {RETENTION_MAX} per class"
-        );
+        let message = format!("backup.retention must keep at least one backup, and at most {RETENTION_MAX} per class");
         validator.reject(raw.retention.as_ref().map(Spanned::span), message);
     }
     Backup {
@@ -702,10 +651,7 @@ fn check_backup(raw: &RawBackup, data_dir: &AbsolutePath, validator: &mut Valida
         jitter: raw.jitter.unwrap_or(TimeSpan::from_secs(1800)),
         dir,
         retention,
-        remote: raw
-            .remote
-            .as_ref()
-            .and_then(|remote| check_remote(remote, validator)),
+        remote: raw.remote.as_ref().and_then(|remote| check_remote(remote, validator)),
         archive: check_archive(&raw.archive, validator),
         timeout: at_least_a_second("backup.timeout", raw.timeout.as_ref(), 3600, validator),
     }
@@ -719,10 +665,7 @@ pub(super) fn at_least_a_second(
 ) -> TimeSpan {
     let span = spanned_or(given, TimeSpan::from_secs(default_seconds));
     if span < TimeSpan::from_secs(1) {
-        validator.reject(
-            span_of(given),
-            format!("{key} = \"{span}\" must be at least 1s"),
-        );
+        validator.reject(span_of(given), format!("{key} = \"{span}\" must be at least 1s"));
     }
     span
 }
@@ -735,8 +678,7 @@ fn check_resources(raw: &RawResources, validator: &mut Validator<'_>) -> Resourc
     }
     let oom_score_adjust = spanned_or(raw.oom_score_adjust.as_ref(), -900);
     if !(-1000..=1000).contains(&oom_score_adjust) {
-        let message =
-            format!("resources.oom_score_adjust = {oom_score_adjust} must be -1000 to 1000");
+        let message = format!("resources.oom_score_adjust = {oom_score_adjust} must be -1000 to 1000");
         validator.reject(span_of(raw.oom_score_adjust.as_ref()), message);
     }
     let nice = spanned_or(raw.nice.as_ref(), -10);
@@ -756,9 +698,8 @@ fn check_fsync(raw: &RawPreflight, validator: &mut Validator<'_>) -> (TimeSpan, 
     let warn = spanned_or(raw.fsync_p99_warn.as_ref(), TimeSpan::from_millis(10));
     let fail = spanned_or(raw.fsync_p99_fail.as_ref(), TimeSpan::from_millis(150));
     if warn > fail {
-        let message = format!(
-            "preflight.fsync_p99_warn = \"{warn}\" must not be above preflight.fsync_p99_fail = \"{fail}\""
-        );
+        let message =
+            format!("preflight.fsync_p99_warn = \"{warn}\" must not be above preflight.fsync_p99_fail = \"{fail}\"");
         let at = span_of(raw.fsync_p99_warn.as_ref()).or(span_of(raw.fsync_p99_fail.as_ref()));
         validator.reject(at, message);
     }

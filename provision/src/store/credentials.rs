@@ -40,9 +40,7 @@ pub(super) fn parse_azure(text: &str, source: &str) -> Result<AzureKeys, StoreEr
         found.map(|(_, value)| unquoted(value).to_owned())
     };
     let signature = || value("SharedAccessSignature").map(AzureKey::Signature);
-    let key = value("AccountKey")
-        .map(AzureKey::Account)
-        .or_else(signature);
+    let key = value("AccountKey").map(AzureKey::Account).or_else(signature);
     Ok(AzureKeys {
         account: value("AccountName"),
         key: key.ok_or_else(|| StoreError::NoCredentials {
@@ -72,11 +70,7 @@ struct Profile<'a> {
 
 /// Returns the keys of the given profile. If no profile is given, uses `[default]`, or, if `[default]` has no keys, the
 /// first profile that has keys. `source` is the name of the file.
-pub(super) fn parse_amazon(
-    text: &str,
-    profile: Option<&str>,
-    source: &str,
-) -> Result<AmazonKeys, StoreError> {
+pub(super) fn parse_amazon(text: &str, profile: Option<&str>, source: &str) -> Result<AmazonKeys, StoreError> {
     let profiles = profiles(text);
     let named = |name: &str| profiles.iter().find(|it| it.name == name);
     let found = match profile {
@@ -128,8 +122,7 @@ fn profiles(text: &str) -> Vec<Profile<'_>> {
                 name: name.strip_prefix("profile ").unwrap_or(name).trim(),
                 lines: Vec::new(),
             });
-        } else if let (Some((key, value)), Some(last)) = (line.split_once('='), profiles.last_mut())
-        {
+        } else if let (Some((key, value)), Some(last)) = (line.split_once('='), profiles.last_mut()) {
             last.lines.push((key.trim(), unquoted(value)));
         }
     }
@@ -140,8 +133,7 @@ impl Profile<'_> {
     fn credentials(&self) -> Option<AmazonKeys> {
         let value = |name: &str| {
             let mut lines = self.lines.iter();
-            let found =
-                lines.find(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_empty());
+            let found = lines.find(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_empty());
             found.map(|(_, value)| (*value).to_owned())
         };
         Some(AmazonKeys {
@@ -175,10 +167,7 @@ mod tests {
         let missing = key(MANY, Some("backup")).expect_err("it is not there");
         assert!(missing.contains("archive, default, empty"), "{missing}");
         let empty = key(MANY, Some("empty")).expect_err("it has no keys");
-        assert!(
-            empty.starts_with("[empty] of /k has no credentials"),
-            "{empty}"
-        );
+        assert!(empty.starts_with("[empty] of /k has no credentials"), "{empty}");
     }
 
     #[test]
@@ -200,8 +189,7 @@ mod tests {
 
     #[test]
     fn quotation_marks_are_not_part_of_a_key() {
-        let text =
-            "aws_access_key_id = \"AK\"\naws_secret_access_key='s/+='\naws_session_token = \"\"\n";
+        let text = "aws_access_key_id = \"AK\"\naws_secret_access_key='s/+='\naws_session_token = \"\"\n";
         let expected = AmazonKeys {
             id: "AK".to_owned(),
             secret: "s/+=".to_owned(),
@@ -222,7 +210,8 @@ mod tests {
 
     #[test]
     fn azure_connection_string_needs_key_or_signature() {
-        let text = "DefaultEndpointsProtocol=https;AccountName=fleet;AccountKey=a+/b==;EndpointSuffix=core.windows.net\n";
+        let text =
+            "DefaultEndpointsProtocol=https;AccountName=fleet;AccountKey=a+/b==;EndpointSuffix=core.windows.net\n";
         let expected = AzureKeys {
             account: Some("fleet".to_owned()),
             key: AzureKey::Account("a+/b==".to_owned()),

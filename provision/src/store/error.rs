@@ -4,9 +4,7 @@
 pub(crate) enum StoreError {
     #[error("{place} has no credentials for backup.remote; it needs {needed}")]
     NoCredentials { place: String, needed: &'static str },
-    #[error(
-        "{place} has no profile {profile:?}, which is set in backup.remote.profile; it has: {known}"
-    )]
+    #[error("{place} has no profile {profile:?}, which is set in backup.remote.profile; it has: {known}")]
     NoProfile {
         place: String,
         profile: String,
@@ -20,14 +18,8 @@ pub(crate) enum StoreError {
         "{server} has no credentials for backup.remote: {cause}; give this machine a role that may use the bucket, or name a file with keys in backup.remote.credentials"
     )]
     NoKeys { server: String, cause: String },
-    #[error(
-        "the connection to {store} broke during the transfer of {key}: {cause}; run the command again"
-    )]
-    Interrupted {
-        store: String,
-        key: String,
-        cause: String,
-    },
+    #[error("the connection to {store} broke during the transfer of {key}: {cause}; run the command again")]
+    Interrupted { store: String, key: String, cause: String },
     #[error("{key} was replaced in {store} during its download; run the command again")]
     Replaced { store: String, key: String },
     #[error("{store} rejected {key}: {message} ({code}, {status}){advice}")]
@@ -42,11 +34,7 @@ pub(crate) enum StoreError {
     #[error(
         "unexpected response from {store} for {key}: {what}; check that backup.remote.endpoint is a store of this kind"
     )]
-    UnexpectedResponse {
-        store: String,
-        key: String,
-        what: String,
-    },
+    UnexpectedResponse { store: String, key: String, what: String },
     #[error("{0}")]
     Sink(#[from] std::io::Error),
 }
@@ -87,11 +75,7 @@ impl RequestFailure {
             RequestFailure::Unreachable { cause } => StoreError::Unreachable { store, cause },
             RequestFailure::Interrupted { cause } => StoreError::Interrupted { store, key, cause },
             RequestFailure::NoKeys { server, cause } => StoreError::NoKeys { server, cause },
-            RequestFailure::Refused {
-                status,
-                code,
-                message,
-            } => StoreError::Refused {
+            RequestFailure::Refused { status, code, message } => StoreError::Refused {
                 advice: advice_for(status, &code, &message),
                 store,
                 key,
@@ -160,16 +144,12 @@ pub(super) fn advice_for(status: u16, code: &str, message: &str) -> &'static str
             "; check backup.remote.credentials and backup.remote.region"
         }
         (_, "RequestTimeTooSkewed" | "RequestExpired") => "; set this host's clock",
-        (_, "NoSuchBucket" | "ContainerNotFound") => {
-            "; create the bucket, or correct backup.remote.bucket"
-        }
+        (_, "NoSuchBucket" | "ContainerNotFound") => "; create the bucket, or correct backup.remote.bucket",
         (_, "SlowDown" | "ServiceUnavailable" | "ServerBusy") => "; run the command again later",
         (_, "PermanentRedirect" | "AuthorizationHeaderMalformed") | (301 | 307, _) => {
             "; the bucket is in another region: correct backup.remote.region and endpoint"
         }
-        (403, _) => {
-            "; the key needs permission to put, get, list and delete objects with the prefix"
-        }
+        (403, _) => "; the key needs permission to put, get, list and delete objects with the prefix",
         _ => "",
     }
 }
@@ -180,8 +160,7 @@ mod tests {
 
     #[test]
     fn error_body_is_parsed_without_control_characters() {
-        let body =
-            "<?xml?><Error><Code>NoSuchBucket</Code><Message>not\x1b[31m there</Message></Error>";
+        let body = "<?xml?><Error><Code>NoSuchBucket</Code><Message>not\x1b[31m there</Message></Error>";
         assert_eq!(
             parse_error_body(body),
             ("NoSuchBucket".to_owned(), "not[31m there".to_owned())

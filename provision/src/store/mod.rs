@@ -73,11 +73,7 @@ impl Store {
             runtime,
             bucket: open::bucket(remote, credentials, &transport)?,
             transport,
-            display_url: format!(
-                "{}/{}",
-                remote.endpoint.as_str().trim_end_matches('/'),
-                remote.bucket
-            ),
+            display_url: format!("{}/{}", remote.endpoint.as_str().trim_end_matches('/'), remote.bucket),
         })
     }
 
@@ -227,8 +223,7 @@ impl Store {
             })?,
             found => found.map_err(|error| self.to_store_error(prefix, &error))?,
         };
-        let is_number =
-            |text: &str| !text.is_empty() && text.chars().all(|c| HEX_DIGITS.contains(c));
+        let is_number = |text: &str| !text.is_empty() && text.chars().all(|c| HEX_DIGITS.contains(c));
         names.retain(|name| name.splitn(2, '-').all(is_number));
         Ok(names)
     }
@@ -258,9 +253,7 @@ impl Store {
         let removed = self.runtime.block_on(self.bucket.delete(&self.path(key)?));
         match removed {
             Err(Error::NotFound { .. }) => match self.transport.last_failure() {
-                Some(failure) if failure.is_absent_bucket() => {
-                    Err(failure.into_store_error(&self.display_url, key))
-                }
+                Some(failure) if failure.is_absent_bucket() => Err(failure.into_store_error(&self.display_url, key)),
                 _ => Ok(()),
             },
             removed => removed.map_err(|error| self.to_store_error(key, &error)),
@@ -275,11 +268,7 @@ impl Store {
         Path::parse(key).map_err(|error| self.unexpected_response(key, &error.to_string()))
     }
 
-    fn execute<T>(
-        &self,
-        key: &str,
-        request: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, StoreError> {
+    fn execute<T>(&self, key: &str, request: impl Future<Output = Result<T, Error>>) -> Result<T, StoreError> {
         let response = self.runtime.block_on(request);
         response.map_err(|error| self.to_store_error(key, &error))
     }

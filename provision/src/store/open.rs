@@ -50,11 +50,7 @@ fn setup_error(error: &object_store::Error) -> StoreError {
     StoreError::Setup(crate::net::root_cause(error))
 }
 
-fn amazon(
-    remote: &Remote,
-    keys: Option<&str>,
-    transport: &HttpTransport,
-) -> Result<Box<dyn Bucket>, StoreError> {
+fn amazon(remote: &Remote, keys: Option<&str>, transport: &HttpTransport) -> Result<Box<dyn Bucket>, StoreError> {
     let mut builder = AmazonS3Builder::new()
         .with_endpoint(transport.base())
         .with_virtual_hosted_style_request(remote.virtual_host)
@@ -68,9 +64,7 @@ fn amazon(
     if let Some(text) = keys {
         let source = remote.credentials.to_string();
         let keys = credentials::parse_amazon(text, remote.profile.as_deref(), &source)?;
-        builder = builder
-            .with_access_key_id(keys.id)
-            .with_secret_access_key(keys.secret);
+        builder = builder.with_access_key_id(keys.id).with_secret_access_key(keys.secret);
         if let Some(token) = keys.token {
             builder = builder.with_token(token);
         }
@@ -82,11 +76,7 @@ fn amazon(
     Ok(Box::new(bucket))
 }
 
-fn azure(
-    remote: &Remote,
-    keys: Option<&str>,
-    transport: &HttpTransport,
-) -> Result<Box<dyn Bucket>, StoreError> {
+fn azure(remote: &Remote, keys: Option<&str>, transport: &HttpTransport) -> Result<Box<dyn Bucket>, StoreError> {
     let mut builder = MicrosoftAzureBuilder::new()
         .with_endpoint(transport.base().to_owned())
         .with_container_name(&remote.bucket)
@@ -108,11 +98,7 @@ fn azure(
     Ok(Box::new(bucket.map_err(|error| setup_error(&error))?))
 }
 
-fn google(
-    remote: &Remote,
-    keys: Option<&str>,
-    transport: &HttpTransport,
-) -> Result<Box<dyn Bucket>, StoreError> {
+fn google(remote: &Remote, keys: Option<&str>, transport: &HttpTransport) -> Result<Box<dyn Bucket>, StoreError> {
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_base_url(transport.base())
         .with_bucket_name(&remote.bucket)

@@ -36,10 +36,7 @@ impl Md5Signer {
     ///
     /// # Errors
     /// When the credentials have expired and cannot be renewed.
-    pub(super) async fn with_content_md5(
-        &self,
-        request: HttpRequest,
-    ) -> Result<HttpRequest, HttpError> {
+    pub(super) async fn with_content_md5(&self, request: HttpRequest) -> Result<HttpRequest, HttpError> {
         let is_upload = (request.method() == Method::PUT || !request.body().is_empty())
             && request.headers().contains_key(header::AUTHORIZATION);
         let Some(provider) = self.credentials.upgrade().filter(|_| is_upload) else {

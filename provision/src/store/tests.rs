@@ -91,10 +91,7 @@ fn download_does_not_mix_two_versions_of_an_object() {
         store.put("a", vec![2; 150].into()).expect("replaced");
         received.write_all(chunk)
     });
-    assert!(
-        matches!(result, Err(StoreError::Replaced { .. })),
-        "{result:?}"
-    );
+    assert!(matches!(result, Err(StoreError::Replaced { .. })), "{result:?}");
     assert_eq!(received, [1; 100]);
 }
 
@@ -131,16 +128,10 @@ fn test_s3_server_enforces_amazon_signing_and_checksum_rules() {
         assert!(response.contains(expected), "{expected}: {response}");
     }
     let path = Path::from("a");
-    let mut upload = store
-        .execute("a", store.bucket.put_multipart(&path))
-        .expect("begun");
+    let mut upload = store.execute("a", store.bucket.put_multipart(&path)).expect("begun");
     for _ in 0..2 {
-        store
-            .execute("a", upload.put_part("x".into()))
-            .expect("a part");
+        store.execute("a", upload.put_part("x".into())).expect("a part");
     }
-    let error = store
-        .execute("a", upload.complete())
-        .expect_err("small parts");
+    let error = store.execute("a", upload.complete()).expect_err("small parts");
     assert!(error.to_string().contains("EntityTooSmall"), "{error}");
 }

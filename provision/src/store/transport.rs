@@ -13,8 +13,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::{Method, Response, StatusCode, Uri, header};
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
-    HttpResponseBody, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -129,10 +128,7 @@ impl HttpTransport {
         })
     }
 
-    async fn exchange(
-        &self,
-        request: HttpRequest,
-    ) -> Result<Response<Incoming>, (HttpErrorKind, String)> {
+    async fn exchange(&self, request: HttpRequest) -> Result<Response<Incoming>, (HttpErrorKind, String)> {
         let (head, body) = request.into_parts();
         let endpoint = self.endpoint(&head.uri);
         let endpoint = endpoint.map_err(|why| (HttpErrorKind::Unknown, why))?;
@@ -151,9 +147,7 @@ impl HttpTransport {
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let mut request = endpoint.request(&head.method, path);
         let body = body.collect().await;
-        let body = body
-            .map_err(|error| connect_error(error.to_string()))?
-            .to_bytes();
+        let body = body.map_err(|error| connect_error(error.to_string()))?.to_bytes();
         if let Some(headers) = request.headers_mut() {
             headers.extend(head.headers);
             if body.is_empty() && matches!(head.method, Method::POST | Method::PUT) {
@@ -168,12 +162,7 @@ impl HttpTransport {
     }
 
     /// Records an error response, and rewrites its status so that the library retries transient errors.
-    fn classify_response(
-        &self,
-        server: &str,
-        mut head: hyper::http::response::Parts,
-        body: Bytes,
-    ) -> HttpResponse {
+    fn classify_response(&self, server: &str, mut head: hyper::http::response::Parts, body: Bytes) -> HttpResponse {
         let text = String::from_utf8_lossy(&body);
         let is_refused = !head.status.is_success();
         if is_refused || is_error(&text) {
@@ -185,11 +174,7 @@ impl HttpTransport {
                 head.status = StatusCode::BAD_REQUEST;
             }
             self.record_failure(Some(if server == self.0.authority {
-                RequestFailure::Refused {
-                    status,
-                    code,
-                    message,
-                }
+                RequestFailure::Refused { status, code, message }
             } else {
                 RequestFailure::NoKeys {
                     server: server.to_owned(),
@@ -201,9 +186,7 @@ impl HttpTransport {
     }
 
     fn interrupted(&self, cause: String) -> HttpError {
-        self.record_failure(Some(RequestFailure::Interrupted {
-            cause: cause.clone(),
-        }));
+        self.record_failure(Some(RequestFailure::Interrupted { cause: cause.clone() }));
         HttpError::new(HttpErrorKind::Interrupted, std::io::Error::other(cause))
     }
 }
@@ -264,8 +247,7 @@ fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, StoreError
             let setup = |error: &dyn std::fmt::Display| {
                 StoreError::Setup(format!("backup.remote.ca_file {}: {error}", path.display()))
             };
-            let certificates =
-                CertificateDer::pem_file_iter(path).map_err(|error| setup(&error))?;
+            let certificates = CertificateDer::pem_file_iter(path).map_err(|error| setup(&error))?;
             for certificate in certificates {
                 let certificate = certificate.map_err(|error| setup(&error))?;
                 roots.add(certificate).map_err(|error| setup(&error))?;
@@ -288,7 +270,5 @@ fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, StoreError
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| StoreError::Setup(error.to_string()))?;
-    Ok(Arc::new(
-        config.with_root_certificates(roots).with_no_client_auth(),
-    ))
+    Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
 }

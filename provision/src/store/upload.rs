@@ -66,9 +66,7 @@ impl<'a> Upload<'a> {
             Some((parts, _)) => match self.store.execute(self.key, parts.complete()) {
                 Ok(_) => {}
                 // An earlier attempt completed the upload, but its response was lost.
-                Err(failure)
-                    if failure.is_absent_upload()
-                        && self.store.size(self.key)? == Some(self.size) => {}
+                Err(failure) if failure.is_absent_upload() && self.store.size(self.key)? == Some(self.size) => {}
                 Err(failure) => return Err(failure),
             },
         }
@@ -95,9 +93,7 @@ impl<'a> Upload<'a> {
             }
         };
         if *sent == PARTS_MAX {
-            return Err(self
-                .store
-                .unexpected_response(self.key, "the object is too large"));
+            return Err(self.store.unexpected_response(self.key, "the object is too large"));
         }
         *sent += 1;
         let part = PutPayload::from(std::mem::take(&mut self.buffer));

@@ -25,9 +25,7 @@ pub(crate) fn now() -> u64 {
 /// Waits until the clock reaches the next second, and returns that Unix time.
 pub(crate) fn next_second() -> u64 {
     let before = now();
-    wait_for("the next second", || {
-        Some(now()).filter(|now| *now > before)
-    })
+    wait_for("the next second", || Some(now()).filter(|now| *now > before))
 }
 
 /// `provision backup archive`, as the unit runs it.
@@ -84,9 +82,7 @@ fn restore(host: &Host, member: &mut Member, second: u64) {
 #[track_caller]
 fn restore_error(host: &Host, member: &Member, second: u64) -> String {
     let at = format!("--at=@{second}");
-    run(host, "restore", &member.data, &[&at, "--plan"])
-        .expect(8)
-        .text()
+    run(host, "restore", &member.data, &[&at, "--plan"]).expect(8).text()
 }
 
 /// The length of the value that [`Member::fill`] has written last.
@@ -122,10 +118,7 @@ fn archive_works_with_an_append_only_bucket() {
     archive(&host);
 
     let until = format!("@{second}");
-    for (arguments, changes) in [
-        (vec!["key-0"], 2),
-        (vec!["key-", "--prefix", "--until", &until], 20),
-    ] {
+    for (arguments, changes) in [(vec!["key-0"], 2), (vec!["key-", "--prefix", "--until", &until], 20)] {
         let history = host.backup("history", &arguments).expect(0);
         let found = history.result()["changes"].as_array().map(Vec::len);
         assert_eq!(found, Some(changes), "{history:?}");
@@ -146,8 +139,7 @@ fn archive_works_with_an_append_only_bucket() {
         "the command to execute it: {plan:?}"
     );
     assert_eq!(value_length(&member), Some(200));
-    host.backup("undo", &[&undo[..], &["--yes"]].concat())
-        .expect(0);
+    host.backup("undo", &[&undo[..], &["--yes"]].concat()).expect(0);
     assert_eq!(value_length(&member), Some(100));
 
     // Retention keeps the only base backup, and continues when the bucket refuses to delete another backup.
@@ -194,10 +186,7 @@ fn restore_rejects_times_after_a_missing_segment() {
     };
     let all = segments(&host);
     std::fs::remove_file(all.iter().filter(has_entries).nth(1).expect("three")).expect("removed");
-    assert_eq!(
-        host.spans(&[]).last().map(|span| *span.end()),
-        Some(seconds[0])
-    );
+    assert_eq!(host.spans(&[]).last().map(|span| *span.end()), Some(seconds[0]));
     for second in [seconds[1], seconds[2], seconds[0] - 1_000] {
         let why = restore_error(&host, &member, second);
         assert!(why.contains("the nearest restorable time is"), "{why}");
@@ -231,9 +220,7 @@ fn clean_shutdown_flushes_the_archive() {
     member.fill(1, 2);
     let second = now() + 1;
     member.stop(Signal::SIGTERM);
-    wait_for("the rest", || {
-        host.spans(&[])[0].contains(&second).then_some(())
-    });
+    wait_for("the rest", || host.spans(&[])[0].contains(&second).then_some(()));
     restore(&host, &mut member, second);
     assert_eq!(value_length(&member), Some(2));
 }

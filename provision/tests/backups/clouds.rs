@@ -36,10 +36,7 @@ fn metadata_service() -> String {
                 line if line.contains("/security-credentials/backup ") => &keys,
                 _ => "backup",
             };
-            let response = format!(
-                "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
-                body.len()
-            );
+            let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
             client.write_all(response.as_bytes()).expect("a client");
         }
     });
@@ -59,9 +56,7 @@ fn proxy(clients: Arc<AtomicU64>, server: Option<SocketAddr>) -> String {
             let server = server.map_or(named, |server| server.to_string());
             clients.fetch_add(1, Ordering::SeqCst);
             let server = TcpStream::connect(server).expect("the store");
-            client
-                .write_all(b"HTTP/1.1 200 OK\r\n\r\n")
-                .expect("a client");
+            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").expect("a client");
             for (mut from, mut to) in [
                 (client.try_clone(), server.try_clone()),
                 (server.try_clone(), client.try_clone()),
@@ -131,8 +126,8 @@ const ACCOUNT_KEY: &[u8] = b"a key of a test, and of nothing else";
 
 impl Azurite {
     fn start() -> Azurite {
-        let program = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../target/clients/node/node_modules/.bin/azurite-blob");
+        let program =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/clients/node/node_modules/.bin/azurite-blob");
         let dir = tempfile::tempdir().expect("temporary directory");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let process = Command::new(program)
@@ -165,10 +160,7 @@ impl Azurite {
     }
 
     /// Creates a container, or an empty object in it, with an optional header and query.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "requests are signed with the time"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "requests are signed with the time")]
     fn create(&self, path: &str, (header, query): (&str, Option<(&str, &str)>)) {
         let date = httpdate::fmt_http_date(SystemTime::now());
         let headers = format!("{header}x-ms-date:{date}\nx-ms-version:2021-12-02");

@@ -104,10 +104,7 @@ fn restore_requires_confirmation_keeps_old_data_and_bumps_revision() {
     again.leader();
     assert!(again.revision() >= saved + BUMP, "{}", again.revision());
     assert!(again.get("key-9").is_some() && again.get("key-11").is_none());
-    assert!(
-        again.is_compacted_at(saved),
-        "revisions in the gap are compacted"
-    );
+    assert!(again.is_compacted_at(saved), "revisions in the gap are compacted");
     // The data that was set aside is still valid.
     let old = dir.path().join("old");
     std::fs::create_dir(&old).expect("a directory");
@@ -138,9 +135,7 @@ fn three_members_restore_with_separate_wal_dirs() {
     member.kill();
 
     let names = ["n1", "n2", "n3"];
-    let peers: Vec<String> = names
-        .map(|_| format!("https://127.0.0.1:{}", free_port()))
-        .into();
+    let peers: Vec<String> = names.map(|_| format!("https://127.0.0.1:{}", free_port())).into();
     let list: Vec<String> = names
         .iter()
         .zip(&peers)
@@ -149,10 +144,7 @@ fn three_members_restore_with_separate_wal_dirs() {
     let mut members: Vec<Member> = Vec::new();
     for (name, peer) in names.iter().zip(&peers) {
         let port = free_port();
-        let (data, wal) = (
-            dir.path().join(name),
-            dir.path().join(format!("{name}-wal")),
-        );
+        let (data, wal) = (dir.path().join(name), dir.path().join(format!("{name}-wal")));
         let flags = [
             ("wal-dir", wal.display().to_string()),
             ("listen-peer-urls", peer.clone()),
@@ -172,10 +164,7 @@ fn three_members_restore_with_separate_wal_dirs() {
         members.push(start(&data, name, port, &flags));
     }
     let leaders: Vec<u64> = members.iter().map(Member::leader).collect();
-    assert!(
-        leaders.iter().all(|leader| *leader == leaders[0]),
-        "{leaders:?}"
-    );
+    assert!(leaders.iter().all(|leader| *leader == leaders[0]), "{leaders:?}");
     for member in &members {
         wait_for("the data", || member.get("key-9"));
     }
@@ -213,10 +202,7 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     let revision = members[0].revision();
     members.pop().expect("a member").kill();
     wait_for("no leader", || {
-        members[0]
-            .status()
-            .filter(|status| status.leader == 0)
-            .map(drop)
+        members[0].status().filter(|status| status.leader == 0).map(drop)
     });
     let inspected = run(&host, "recover-quorum", &data, &["--look"]).expect(0);
     assert_eq!(inspected.result()["revision"], revision);

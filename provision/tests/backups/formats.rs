@@ -17,10 +17,7 @@ use crate::member::{start, tool};
 #[test]
 fn format_v2_data_dir_opens_and_its_backup_and_archive_restore() {
     let directory = tempfile::tempdir().expect("a directory");
-    let archive = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/formats/version-2.tar.gz"
-    );
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats/version-2.tar.gz");
     let mut tar = Command::new("tar");
     tar.args(["--no-same-owner", "-xzf", archive, "-C"])
         .arg(directory.path());
@@ -30,8 +27,7 @@ fn format_v2_data_dir_opens_and_its_backup_and_archive_restore() {
     // The second start reads the data that the first start migrated.
     for _ in 0..2 {
         let member = start(&data, "n1", port, &[]);
-        let as_root =
-            |arguments: &[&str]| tool(&member, &[arguments, &["--user=root:root"]].concat());
+        let as_root = |arguments: &[&str]| tool(&member, &[arguments, &["--user=root:root"]].concat());
         let history = wait_for("the member", || as_root(&["history", "signed"]).ok());
         let change = &history["changes"][0];
         assert_eq!(
@@ -61,10 +57,6 @@ fn format_v2_data_dir_opens_and_its_backup_and_archive_restore() {
         let member = start(&data, "n1", port, &[]);
         member.leader();
         assert_eq!(member.get("base"), Some(b"0".to_vec()));
-        assert_eq!(
-            member.get("key").as_deref(),
-            value.map(str::as_bytes),
-            "{at}"
-        );
+        assert_eq!(member.get("key").as_deref(), value.map(str::as_bytes), "{at}");
     }
 }

@@ -86,8 +86,7 @@ impl Host {
             std::fs::create_dir(dir.path().join(name)).expect("a directory");
         }
         let tls = pki::PROVISION_SETTINGS;
-        let base_config =
-            format!("schema = 1\n{tls}[node]\nname = \"{name}\"\n[listen]\nclient = [\"{url}\"]\n");
+        let base_config = format!("schema = 1\n{tls}[node]\nname = \"{name}\"\n[listen]\nclient = [\"{url}\"]\n");
         let host = Host { dir, base_config };
         host.configure(more);
         host
@@ -102,9 +101,7 @@ impl Host {
     /// The restorable time spans that `backup list` reports with these arguments.
     pub(crate) fn spans(&self, arguments: &[&str]) -> Vec<RangeInclusive<u64>> {
         let listed = self.backup("list", arguments).expect(0);
-        let second = |time: &Value| {
-            timespec::parse(time.as_str().expect("a time"), u64::MAX).expect("a time")
-        };
+        let second = |time: &Value| timespec::parse(time.as_str().expect("a time"), u64::MAX).expect("a time");
         let spans = listed.result()["spans"].as_array().expect("a list").iter();
         spans
             .map(|span| second(&span["from"])..=second(&span["until"]))
@@ -208,10 +205,7 @@ pub(crate) fn flip_bit(path: &Path) {
 /// Runs `provision backup SUBCOMMAND` successfully, and returns its peak memory in bytes.
 pub(crate) fn peak_memory(host: &Host, subcommand: &str) -> u64 {
     let mut command = host.backup_command(subcommand);
-    let mut process = command
-        .stdout(Stdio::null())
-        .spawn()
-        .expect("provision runs");
+    let mut process = command.stdout(Stdio::null()).spawn().expect("provision runs");
     let status = format!("/proc/{}/status", process.id());
     let mut peak = 0;
     let exit_status = wait_for("the end of provision", || {

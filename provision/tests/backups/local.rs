@@ -100,17 +100,10 @@ fn backup_prefers_a_follower_and_falls_back_to_leader() {
         let created = host.backup("create", arguments).expect(0);
         created.result()["backup"]["member_id"].clone()
     };
-    let ids: Vec<String> = members
-        .iter()
-        .map(|member| format!("{:x}", member.id()))
-        .collect();
+    let ids: Vec<String> = members.iter().map(|member| format!("{:x}", member.id())).collect();
     let own = format!("{leader:x}");
     assert!(ids.iter().any(|id| from(&[]) == **id), "from a follower");
-    assert_eq!(
-        from(&["--endpoint", &leading.url]),
-        *own,
-        "from the given endpoint"
-    );
+    assert_eq!(from(&["--endpoint", &leading.url]), *own, "from the given endpoint");
 
     // The remaining follower provides the snapshot.
     members.remove(0).kill();
@@ -180,15 +173,9 @@ fn progress_bar_is_shown_only_on_a_terminal() {
             .env_remove("JOURNAL_STREAM");
         run_command(&mut command).expect(0).text()
     };
-    let seen = run(
-        "script",
-        &["--quiet", "--return", "--command", script, "/dev/null"],
-    );
+    let seen = run("script", &["--quiet", "--return", "--command", script, "/dev/null"]);
     assert!(seen.contains("saving  [="), "{seen}");
     assert!(seen.contains(" % of "), "{seen}");
     let logged = run("sh", &["-c", script]);
-    assert!(
-        logged.contains("saved ") && !logged.contains("saving"),
-        "{logged}"
-    );
+    assert!(logged.contains("saved ") && !logged.contains("saving"), "{logged}");
 }

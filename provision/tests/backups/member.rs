@@ -20,8 +20,7 @@ use tonic::transport::Channel;
 
 use crate::host::{run_command, wait_for};
 
-const SINGLE: Fixture =
-    PRODUCTION.single_member("the test restores on one host, or needs a large database");
+const SINGLE: Fixture = PRODUCTION.single_member("the test restores on one host, or needs a large database");
 /// After this time, a call to a paused member is repeated on another.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -77,8 +76,7 @@ pub(crate) fn call<T>(
     url: &str,
     request: impl AsyncFnOnce(Channel) -> Result<tonic::Response<T>, Status>,
 ) -> Result<T, Status> {
-    block_on(async { request(Client::with_timeout(url, CALL_TIMEOUT).channel).await })
-        .map(tonic::Response::into_inner)
+    block_on(async { request(Client::with_timeout(url, CALL_TIMEOUT).channel).await }).map(tonic::Response::into_inner)
 }
 
 /// Runs a `holdfast` subcommand against a member, and returns its JSON output or its error.
@@ -86,11 +84,7 @@ pub(crate) fn tool(member: &Member, arguments: &[&str]) -> Result<Value, String>
     let flags = ["-w", "json", "--endpoints", &member.url];
     let mut command = offline_tool::command([arguments, &flags].concat());
     let mut output = run_command(command.stdin(Stdio::null()));
-    output
-        .lines
-        .pop()
-        .filter(|_| output.code == 0)
-        .ok_or(output.errors)
+    output.lines.pop().filter(|_| output.code == 0).ok_or(output.errors)
 }
 
 impl Member {
@@ -139,9 +133,7 @@ impl Member {
     /// Waits until there is a leader, and returns its ID.
     pub(crate) fn leader(&self) -> u64 {
         wait_for("a leader", || {
-            self.status()
-                .map(|status| status.leader)
-                .filter(|leader| *leader != 0)
+            self.status().map(|status| status.leader).filter(|leader| *leader != 0)
         })
     }
 
@@ -162,10 +154,7 @@ impl Member {
             for number in 0..count {
                 let mut value = vec![0; bytes];
                 rng.fill(&mut value);
-                client
-                    .put(format!("key-{number}"), value)
-                    .await
-                    .expect("a put");
+                client.put(format!("key-{number}"), value).await.expect("a put");
             }
         });
     }
@@ -195,8 +184,7 @@ impl Member {
     /// The value of a key.
     pub(crate) fn get(&self, key: &str) -> Option<Vec<u8>> {
         let request = requests::get(key.to_owned());
-        let response = self
-            .with_client(async |client| retry(async || client.range(request.clone()).await).await);
+        let response = self.with_client(async |client| retry(async || client.range(request.clone()).await).await);
         response.kvs.first().map(|pair| pair.value.to_vec())
     }
 }

@@ -16,8 +16,8 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, MemberAddRequest, MemberListRequest, MemberRemoveRequest,
-    MoveLeaderRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, MemberAddRequest, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest,
+    PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 use crate::archive::{Archiver, next_second, now};
@@ -51,11 +51,7 @@ fn wall_clock() -> Duration {
 impl Model {
     /// Sends a write to any member, and retries until a member acknowledges it.
     fn write(&mut self, urls: &[String], rng: &mut Rng) {
-        let mut keys = self
-            .0
-            .last()
-            .map(|last| last.keys.clone())
-            .unwrap_or_default();
+        let mut keys = self.0.last().map(|last| last.keys.clone()).unwrap_or_default();
         let (key, number) = (format!("/model/{}", rng.usize(..12)), self.0.len() + 1);
         let put = |key: &str| {
             Request::RequestPut(PutRequest {
@@ -80,23 +76,16 @@ impl Model {
                 key: COUNTER.into(),
                 result: CompareResult::Equal.into(),
                 target: CompareTarget::Version.into(),
-                target_union: Some(TargetUnion::Version(
-                    i64::try_from(number - 1).expect("few"),
-                )),
+                target_union: Some(TargetUnion::Version(i64::try_from(number - 1).expect("few"))),
                 ..Default::default()
             }],
-            success: [put(COUNTER), change]
-                .map(|it| RequestOp { request: Some(it) })
-                .into(),
+            success: [put(COUNTER), change].map(|it| RequestOp { request: Some(it) }).into(),
             failure: Vec::new(),
         };
         let sent = wall_clock();
         wait_for("a write", || {
             let url = &urls[rng.usize(..urls.len())];
-            call(url, async |channel| {
-                KvClient::new(channel).txn(request.clone()).await
-            })
-            .ok()
+            call(url, async |channel| KvClient::new(channel).txn(request.clone()).await).ok()
         });
         let acknowledged = wall_clock();
         self.0.push(AckedWrite {
@@ -113,9 +102,7 @@ impl Model {
         let time = Duration::from_secs(second);
         let least = self.0.iter().filter(|it| it.acknowledged < time).count();
         let most = self.0.iter().filter(|it| it.sent < time).count();
-        let number: usize = found
-            .get(COUNTER)
-            .map_or(0, |it| it.parse().expect("a number"));
+        let number: usize = found.get(COUNTER).map_or(0, |it| it.parse().expect("a number"));
         assert!(
             (least..=most).contains(&number),
             "{what} at {second}: write {number}, not {least} to {most}"
@@ -140,9 +127,7 @@ fn keys_at(member: &Member, revision: i64) -> Keys {
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let pairs = wait_for("a read", read).kvs.into_iter();
-    pairs
-        .map(|pair| (text(&pair.key), text(&pair.value)))
-        .collect()
+    pairs.map(|pair| (text(&pair.key), text(&pair.value))).collect()
 }
 
 /// A host with its member and its archiver.
@@ -211,23 +196,17 @@ impl Fixture {
         let peer = format!("https://127.0.0.1:{}", free_port());
         let members = wait_for("the change of the members", || {
             let list = MemberListRequest { linearizable: true };
-            let listed = call(url, async |it| {
-                ClusterClient::new(it).member_list(list).await
-            });
+            let listed = call(url, async |it| ClusterClient::new(it).member_list(list).await);
             let members = listed.ok()?.members;
             if members.iter().any(|member| member.id == id) {
                 let remove = MemberRemoveRequest { id };
-                drop(call(url, async |it| {
-                    ClusterClient::new(it).member_remove(remove).await
-                }));
+                drop(call(url, async |it| ClusterClient::new(it).member_remove(remove).await));
             } else if members.len() == 2 {
                 let add = MemberAddRequest {
                     peer_urls: vec![peer.clone()],
                     is_learner: false,
                 };
-                drop(call(url, async |it| {
-                    ClusterClient::new(it).member_add(add).await
-                }));
+                drop(call(url, async |it| ClusterClient::new(it).member_add(add).await));
             } else {
                 return Some(members);
             }
@@ -248,10 +227,7 @@ impl Fixture {
     /// Injects one fault, then waits until all three members serve again.
     fn inject(&mut self, kind: usize, rng: &mut Rng) {
         let leader = self.nodes[0].member.leader();
-        let leader_index = self
-            .nodes
-            .iter()
-            .position(|node| node.member.id() == leader);
+        let leader_index = self.nodes.iter().position(|node| node.member.id() == leader);
         let index = leader_index
             .filter(|_| rng.usize(..2) == 0)
             .unwrap_or_else(|| rng.usize(..3));
@@ -304,15 +280,9 @@ fn number_from(variable: &str, default: u64) -> u64 {
 /// Runs the client's writes while faults are injected. Returns the earliest Unix time that the archive lists as
 /// restorable.
 fn write_with_faults(fixture: &mut Fixture, model: &mut Model, rng: &mut Rng) -> u64 {
-    wait_for("the archive", || {
-        fixture.nodes[0].host.spans(&["--remote"]).pop()
-    });
+    wait_for("the archive", || fixture.nodes[0].host.spans(&["--remote"]).pop());
     let first = next_second();
-    let urls: Vec<String> = fixture
-        .nodes
-        .iter()
-        .map(|it| it.member.url.clone())
-        .collect();
+    let urls: Vec<String> = fixture.nodes.iter().map(|it| it.member.url.clone()).collect();
     let mut own = rng.fork();
     let has_ended = AtomicBool::new(false);
     // Each of the seven fault kinds occurs once per seven faults, in random order.
@@ -329,11 +299,7 @@ fn write_with_faults(fixture: &mut Fixture, model: &mut Model, rng: &mut Rng) ->
         });
         while !has_ended.load(Ordering::Relaxed) && !faults.is_finished() {
             model.write(&urls, &mut own);
-            let pause = if own.usize(..60) == 0 {
-                1_500
-            } else {
-                own.usize(..40)
-            };
+            let pause = if own.usize(..60) == 0 { 1_500 } else { own.usize(..40) };
             std::thread::sleep(Duration::from_millis(pause as u64));
         }
     });
@@ -348,9 +314,8 @@ fn undo_and_point_in_time_restore_match_acknowledged_writes() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = S3Server::plain();
     let section = store.section(&credentials(directory.path(), SECRET), "");
-    let settings = format!(
-        "[backup]\narchive = {{ enabled = true, interval = \"1s\", keep = \"{KEEP}s\" }}\n{section}"
-    );
+    let settings =
+        format!("[backup]\narchive = {{ enabled = true, interval = \"1s\", keep = \"{KEEP}s\" }}\n{section}");
     let mut fixture = Fixture {
         directory: directory.path().to_owned(),
         settings: settings.clone(),
@@ -358,9 +323,7 @@ fn undo_and_point_in_time_restore_match_acknowledged_writes() {
         replaced: 0,
     };
     fixture.start();
-    wait_for("the archive", || {
-        fixture.nodes[0].host.spans(&["--remote"]).pop()
-    });
+    wait_for("the archive", || fixture.nodes[0].host.spans(&["--remote"]).pop());
     let (_neighbour_directory, neighbour) = single_member(3, 10);
     let neighbour_host = Host::for_member(&neighbour, &settings);
     let _neighbour_archiver = Archiver::start(&neighbour_host);
@@ -378,9 +341,7 @@ fn undo_and_point_in_time_restore_match_acknowledged_writes() {
         let at = format!("@{second}");
         for node in &fixture.nodes {
             let plan = tool(&node.member, &["undo", "/model/", "--prefix", "--to", &at]);
-            let revision = plan.expect("no refusal")["to_revision"]
-                .as_i64()
-                .expect("a revision");
+            let revision = plan.expect("no refusal")["to_revision"].as_i64().expect("a revision");
             let keys = keys_at(&node.member, revision);
             model.check(second, &keys, &format!("undo through {}", node.name));
         }
@@ -391,9 +352,7 @@ fn undo_and_point_in_time_restore_match_acknowledged_writes() {
             plan.expect_text("nearest restorable time");
             continue;
         }
-        let revision = plan.expect(4).result()["revision"]
-            .as_i64()
-            .expect("a revision");
+        let revision = plan.expect(4).result()["revision"].as_i64().expect("a revision");
         let keys = keys_at(&node.member, revision);
         model.check(second, &keys, &format!("restore on {}", node.name));
     }
@@ -406,9 +365,7 @@ fn undo_and_point_in_time_restore_match_acknowledged_writes() {
 
     // Restore the original cluster twice to the same time, with different writes after each restore. Then restore a
     // point in time from each of the two resulting incarnations.
-    let Node {
-        host, mut member, ..
-    } = fixture.nodes.swap_remove(0);
+    let Node { host, mut member, .. } = fixture.nodes.swap_remove(0);
     drop(fixture);
     host.configure(&settings.replace(&format!("{KEEP}s"), "1d"));
     let mut attempts = Vec::new();

@@ -43,10 +43,7 @@ fn remote_backup_can_be_uploaded_verified_drilled_and_pruned() {
     let verdict = host.drill_verdict();
     assert_eq!(verdict["passed"], true);
     assert_eq!(verdict["backup"], newest);
-    assert!(
-        verdict["origin"].to_string().contains("http://127.0.0.1"),
-        "{verdict}"
-    );
+    assert!(verdict["origin"].to_string().contains("http://127.0.0.1"), "{verdict}");
     assert!(host.names().is_empty(), "the drill leaves nothing behind");
 
     // Pruning needs a local backup to know the id of this cluster.
@@ -80,10 +77,7 @@ fn upload_with_wrong_secret_key_or_bucket_fails_but_keeps_local_backup() {
         }
         let failed = host.backup("create", &[]).expect(1);
         failed.expect_text(expected);
-        assert!(
-            !failed.text().contains(SECRET),
-            "the secret is in the output"
-        );
+        assert!(!failed.text().contains(SECRET), "the secret is in the output");
         assert_eq!(host.names().len(), 1);
         host.backup("prune", &[]).expect(8);
         host.backup("create", &["--local"]).expect(0);
@@ -124,10 +118,7 @@ fn truncated_or_modified_remote_backups_are_invalid() {
     let [_, changed, cut] = &store.objects("snapshot.db")[..] else {
         panic!("three snapshots")
     };
-    let file = std::fs::OpenOptions::new()
-        .write(true)
-        .open(cut)
-        .expect("an object");
+    let file = std::fs::OpenOptions::new().write(true).open(cut).expect("an object");
     file.set_len(1000).expect("cut");
     let listed = host.backup("list", &["--remote"]).expect(0).text();
     assert_eq!(listed.matches("\"verified\":true").count(), 2, "{listed}");

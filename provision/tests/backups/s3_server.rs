@@ -80,19 +80,13 @@ impl S3Server {
             }
             let service = builder.build();
             ready.send(()).expect("a test");
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build();
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime
                 .expect("a runtime")
                 .block_on(serve(listener, service, options, shared));
         });
         wait.recv().expect("a store");
-        S3Server {
-            address,
-            dir,
-            state,
-        }
+        S3Server { address, dir, state }
     }
 
     pub(crate) fn plain() -> S3Server {
@@ -181,18 +175,10 @@ async fn serve(listener: TcpListener, service: S3Service, options: S3Options, st
             // A disconnecting client is not an error.
             let _ = match acceptor {
                 Some(acceptor) => match acceptor.accept(stream).await {
-                    Ok(stream) => {
-                        builder
-                            .serve_connection(TokioIo::new(stream), service)
-                            .await
-                    }
+                    Ok(stream) => builder.serve_connection(TokioIo::new(stream), service).await,
                     Err(_) => return,
                 },
-                None => {
-                    builder
-                        .serve_connection(TokioIo::new(stream), service)
-                        .await
-                }
+                None => builder.serve_connection(TokioIo::new(stream), service).await,
             };
         });
     }
@@ -208,9 +194,7 @@ async fn respond(
     let logged = (head.method.clone(), head.uri.to_string());
     state.requests.lock().expect("no panic").push(logged);
     let body = body.collect().await;
-    let body = body
-        .map_err(|error| HttpError::new(error.into()))?
-        .to_bytes();
+    let body = body.map_err(|error| HttpError::new(error.into()))?.to_bytes();
     if let Some(account) = &options.account {
         let token = head.headers.remove(header::AUTHORIZATION);
         assert!(is_signed(token.as_ref(), account), "{token:?}");
@@ -236,10 +220,8 @@ fn violation(head: &Parts, body: &[u8]) -> Option<Response<s3s::Body>> {
     let signed = value("authorization")
         .and_then(|it| it.split_once("SignedHeaders=")?.1.split(',').next())
         .unwrap_or_default();
-    let is_unsigned = |name: &str| {
-        (name == "content-md5" || name.starts_with("x-amz-"))
-            && !signed.split(';').any(|it| it == name)
-    };
+    let is_unsigned =
+        |name: &str| (name == "content-md5" || name.starts_with("x-amz-")) && !signed.split(';').any(|it| it == name);
     if head.headers.keys().any(|name| is_unsigned(name.as_str())) {
         let message = "There were headers present in the request which were not signed";
         return Some(access_denied(message));

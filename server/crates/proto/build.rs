@@ -31,10 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     compiler.include_source_info(true).include_imports(true);
     let descriptors = compiler.open_files(FILES)?.file_descriptor_set();
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
-    std::fs::write(
-        out.join("rules.rs"),
-        generate_rules(&compiler.descriptor_pool())?,
-    )?;
+    std::fs::write(out.join("rules.rs"), generate_rules(&compiler.descriptor_pool())?)?;
     std::fs::write(
         out.join("descriptors"),
         with_etcd_field_names(descriptors.clone()).encode_to_vec(),
@@ -58,8 +55,8 @@ fn generate_rules(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     {
         let name = method.full_name().to_owned();
         let rules = method_rules(pool, &method);
-        let (access, learner, paths) = rules
-            .ok_or_else(|| format!("{name} has no option (holdfastpb.rules) with an access"))?;
+        let (access, learner, paths) =
+            rules.ok_or_else(|| format!("{name} has no option (holdfastpb.rules) with an access"))?;
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         writeln!(
             text,
@@ -71,10 +68,7 @@ fn generate_rules(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
 }
 
 /// The access level of a method, whether learners serve it, and its gateway paths.
-fn method_rules(
-    pool: &DescriptorPool,
-    method: &MethodDescriptor,
-) -> Option<(&'static str, bool, Vec<String>)> {
+fn method_rules(pool: &DescriptorPool, method: &MethodDescriptor) -> Option<(&'static str, bool, Vec<String>)> {
     let extension = pool.get_extension_by_name("holdfastpb.rules")?;
     let options = method.options();
     let rules = options.get_extension(&extension);
@@ -96,11 +90,7 @@ fn method_rules(
 /// the generated Rust names would be unreadable.
 fn with_etcd_field_names(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
     const NAMES: [(&str, &str); 2] = [("peer_urls", "peerURLs"), ("client_urls", "clientURLs")];
-    for message in descriptors
-        .file
-        .iter_mut()
-        .flat_map(|file| &mut file.message_type)
-    {
+    for message in descriptors.file.iter_mut().flat_map(|file| &mut file.message_type) {
         for field in &mut message.field {
             for (own, etcds) in NAMES {
                 if field.name() == own {

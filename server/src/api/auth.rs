@@ -6,17 +6,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use proto::etcdserverpb::auth_server;
 use proto::etcdserverpb::{
-    AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
-    AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse,
-    AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
-    AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse,
-    AuthRoleRevokePermissionRequest, AuthRoleRevokePermissionResponse, AuthStatusRequest,
-    AuthStatusResponse, AuthUserAddRequest, AuthUserAddResponse, AuthUserChangePasswordRequest,
-    AuthUserChangePasswordResponse, AuthUserDeleteRequest, AuthUserDeleteResponse,
-    AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse,
-    AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
-    AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse,
-    InternalAuthenticateRequest, InternalRaftRequest, ResponseHeader,
+    AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest,
+    AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse, AuthRoleGetRequest, AuthRoleGetResponse,
+    AuthRoleGrantPermissionRequest, AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse,
+    AuthRoleRevokePermissionRequest, AuthRoleRevokePermissionResponse, AuthStatusRequest, AuthStatusResponse,
+    AuthUserAddRequest, AuthUserAddResponse, AuthUserChangePasswordRequest, AuthUserChangePasswordResponse,
+    AuthUserDeleteRequest, AuthUserDeleteResponse, AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest,
+    AuthUserGrantRoleResponse, AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
+    AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, InternalAuthenticateRequest,
+    InternalRaftRequest, ResponseHeader,
 };
 use state_machine::{PasswordCheck, ROOT, RequestError};
 use tokio::sync::Semaphore;
@@ -77,10 +75,7 @@ impl AuthService {
     }
 
     /// Runs CPU-heavy work on a blocking thread, so that it does not delay other requests.
-    async fn run_hashing<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Status> {
+    async fn run_hashing<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
         let stopped = |_| Status::from(SubmitError::Stopped);
         let _permit = self.hashes.acquire().await.map_err(stopped)?;
         run_blocking(work).await
@@ -99,31 +94,20 @@ impl AuthService {
 
     /// Hashes a user's new password into the form stored in the raft log. Only callers with the role `root` may trigger
     /// the hashing.
-    async fn hash_password<T>(
-        &self,
-        request: &Request<T>,
-        user: &str,
-        password: String,
-    ) -> Result<String, Status> {
+    async fn hash_password<T>(&self, request: &Request<T>, user: &str, password: String) -> Result<String, Status> {
         let (caller, state) = self.read(request).await?;
         caller.require_root(&state)?;
         if password.len() < SHORT_PASSWORD_BYTES {
             tracing::warn!(user, "password is short and easy to guess");
         }
         let cost = self.member.limits().bcrypt_cost;
-        let hash = self
-            .run_hashing(move || auth::hash(&password, cost))
-            .await?;
+        let hash = self.run_hashing(move || auth::hash(&password, cost)).await?;
         let hash = hash.map_err(|error| Status::unknown(error.to_string()))?;
         Ok(STANDARD.encode(hash))
     }
 
     /// Authenticates a user; returns the token and the response header.
-    async fn login(
-        &self,
-        name: &str,
-        password: &str,
-    ) -> Result<(String, Option<ResponseHeader>), Status> {
+    async fn login(&self, name: &str, password: &str) -> Result<(String, Option<ResponseHeader>), Status> {
         loop {
             // 1. Check the password against the current state.
             let state = self.member.linearizable_state().await?;
@@ -144,8 +128,9 @@ impl AuthService {
             // 2. Submit the log entry from which all members learn the token.
             let token_prefix = match &*self.member.tokens {
                 TokenProvider::Off => return Err(from_request_error(RequestError::AuthFailed)),
-                TokenProvider::Simple(_) => SimpleTokens::random_prefix()
-                    .map_err(|error| Status::internal(error.to_string()))?,
+                TokenProvider::Simple(_) => {
+                    SimpleTokens::random_prefix().map_err(|error| Status::internal(error.to_string()))?
+                }
                 TokenProvider::Jwt(tokens) if !tokens.can_issue() => {
                     return Err(Status::unknown(VERIFY_ONLY));
                 }
@@ -186,10 +171,7 @@ impl AuthService {
 
 #[async_trait]
 impl auth_server::Auth for AuthService {
-    async fn auth_enable(
-        &self,
-        request: Request<AuthEnableRequest>,
-    ) -> Result<Response<AuthEnableResponse>, Status> {
+    async fn auth_enable(&self, request: Request<AuthEnableRequest>) -> Result<Response<AuthEnableResponse>, Status> {
         let header = self.change(request, |raft| &mut raft.auth_enable).await?;
         Ok(Response::new(AuthEnableResponse { header }))
     }
@@ -202,10 +184,7 @@ impl auth_server::Auth for AuthService {
         Ok(Response::new(AuthDisableResponse { header }))
     }
 
-    async fn auth_status(
-        &self,
-        request: Request<AuthStatusRequest>,
-    ) -> Result<Response<AuthStatusResponse>, Status> {
+    async fn auth_status(&self, request: Request<AuthStatusRequest>) -> Result<Response<AuthStatusResponse>, Status> {
         // Anonymous callers may read the status, but a caller that sends an invalid token is rejected.
         let (_, state) = self.read(&request).await?;
         Ok(Response::new(AuthStatusResponse {
@@ -242,10 +221,7 @@ impl auth_server::Auth for AuthService {
         Ok(Response::new(AuthUserAddResponse { header }))
     }
 
-    async fn user_get(
-        &self,
-        request: Request<AuthUserGetRequest>,
-    ) -> Result<Response<AuthUserGetResponse>, Status> {
+    async fn user_get(&self, request: Request<AuthUserGetRequest>) -> Result<Response<AuthUserGetResponse>, Status> {
         let (caller, state) = self.read(&request).await?;
         let name = request.into_inner().name;
         // An anonymous caller is treated as having the empty user name, as in etcd.
@@ -261,10 +237,7 @@ impl auth_server::Auth for AuthService {
         }))
     }
 
-    async fn user_list(
-        &self,
-        request: Request<AuthUserListRequest>,
-    ) -> Result<Response<AuthUserListResponse>, Status> {
+    async fn user_list(&self, request: Request<AuthUserListRequest>) -> Result<Response<AuthUserListResponse>, Status> {
         let (caller, state) = self.read(&request).await?;
         caller.require_root(&state)?;
         Ok(Response::new(AuthUserListResponse {
@@ -277,9 +250,7 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthUserDeleteRequest>,
     ) -> Result<Response<AuthUserDeleteResponse>, Status> {
-        let header = self
-            .change(request, |raft| &mut raft.auth_user_delete)
-            .await?;
+        let header = self.change(request, |raft| &mut raft.auth_user_delete).await?;
         Ok(Response::new(AuthUserDeleteResponse { header }))
     }
 
@@ -297,9 +268,7 @@ impl auth_server::Auth for AuthService {
         } else if !is_hash(&change.hashed_password) {
             return Err(Status::unknown(NO_PASSWORD));
         }
-        let header = self
-            .change(request, |raft| &mut raft.auth_user_change_password)
-            .await?;
+        let header = self.change(request, |raft| &mut raft.auth_user_change_password).await?;
         Ok(Response::new(AuthUserChangePasswordResponse { header }))
     }
 
@@ -307,9 +276,7 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthUserGrantRoleRequest>,
     ) -> Result<Response<AuthUserGrantRoleResponse>, Status> {
-        let header = self
-            .change(request, |raft| &mut raft.auth_user_grant_role)
-            .await?;
+        let header = self.change(request, |raft| &mut raft.auth_user_grant_role).await?;
         Ok(Response::new(AuthUserGrantRoleResponse { header }))
     }
 
@@ -317,29 +284,19 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthUserRevokeRoleRequest>,
     ) -> Result<Response<AuthUserRevokeRoleResponse>, Status> {
-        let header = self
-            .change(request, |raft| &mut raft.auth_user_revoke_role)
-            .await?;
+        let header = self.change(request, |raft| &mut raft.auth_user_revoke_role).await?;
         Ok(Response::new(AuthUserRevokeRoleResponse { header }))
     }
 
-    async fn role_add(
-        &self,
-        request: Request<AuthRoleAddRequest>,
-    ) -> Result<Response<AuthRoleAddResponse>, Status> {
+    async fn role_add(&self, request: Request<AuthRoleAddRequest>) -> Result<Response<AuthRoleAddResponse>, Status> {
         let header = self.change(request, |raft| &mut raft.auth_role_add).await?;
         Ok(Response::new(AuthRoleAddResponse { header }))
     }
 
-    async fn role_get(
-        &self,
-        request: Request<AuthRoleGetRequest>,
-    ) -> Result<Response<AuthRoleGetResponse>, Status> {
+    async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> Result<Response<AuthRoleGetResponse>, Status> {
         let (caller, state) = self.read(&request).await?;
         let name = request.into_inner().role;
-        let own = caller
-            .identity()
-            .and_then(|own| state.auth.get_user(&own.user));
+        let own = caller.identity().and_then(|own| state.auth.get_user(&own.user));
         if !own.is_some_and(|user| user.roles().contains(&name)) {
             caller.require_root(&state)?;
         }
@@ -356,10 +313,7 @@ impl auth_server::Auth for AuthService {
         }))
     }
 
-    async fn role_list(
-        &self,
-        request: Request<AuthRoleListRequest>,
-    ) -> Result<Response<AuthRoleListResponse>, Status> {
+    async fn role_list(&self, request: Request<AuthRoleListRequest>) -> Result<Response<AuthRoleListResponse>, Status> {
         let (caller, state) = self.read(&request).await?;
         caller.require_root(&state)?;
         Ok(Response::new(AuthRoleListResponse {
@@ -372,9 +326,7 @@ impl auth_server::Auth for AuthService {
         &self,
         request: Request<AuthRoleDeleteRequest>,
     ) -> Result<Response<AuthRoleDeleteResponse>, Status> {
-        let header = self
-            .change(request, |raft| &mut raft.auth_role_delete)
-            .await?;
+        let header = self.change(request, |raft| &mut raft.auth_role_delete).await?;
         Ok(Response::new(AuthRoleDeleteResponse { header }))
     }
 

@@ -99,20 +99,15 @@ impl Budget<'_> {
     }
 
     /// Charges the budget for the keys that `query` will read.
-    pub(super) fn charge_query(
-        &mut self,
-        view: &View,
-        query: &RangeQuery,
-    ) -> Result<(), BudgetError> {
+    pub(super) fn charge_query(&mut self, view: &View, query: &RangeQuery) -> Result<(), BudgetError> {
         self.check_range(&query.keys)?;
-        let stops_at_limit = !query.filters.is_set()
-            && (query.sort_by == SortBy::Key || query.order == RangeOrder::Unspecified);
+        let stops_at_limit =
+            !query.filters.is_set() && (query.sort_by == SortBy::Key || query.order == RangeOrder::Unspecified);
         let limit = query.limit.filter(|_| stops_at_limit);
         let limit = limit.map_or(u64::MAX, |limit| limit.get() as u64);
         if matches!(query.keys, KeyRange::Single(_)) || query.content == RangeContent::CountOnly {
             self.charge_keys(1)
-        } else if self.tier == Tier::Long || self.keys.saturating_add(limit) <= self.tier.keys_max()
-        {
+        } else if self.tier == Tier::Long || self.keys.saturating_add(limit) <= self.tier.keys_max() {
             self.charge_keys(limit)
         } else {
             // Counting fails if the revision cannot be read. That error is ignored here, because the read reports it.
@@ -189,12 +184,7 @@ enum Attempt<T, W> {
     NeedsMemory(W, usize),
 }
 
-fn attempt<T, W>(
-    member: &LocalMember,
-    tier: Tier,
-    permit: MemoryPermit,
-    mut work: W,
-) -> Attempt<T, W>
+fn attempt<T, W>(member: &LocalMember, tier: Tier, permit: MemoryPermit, mut work: W) -> Attempt<T, W>
 where
     W: FnMut(&mut Budget<'_>) -> Result<T, BudgetError>,
 {
@@ -223,11 +213,7 @@ where
     W: FnMut(&mut Budget<'_>) -> Result<T, BudgetError> + Send + 'static,
 {
     let pools = &member.read_pools;
-    let pool = if tier == Tier::Long {
-        &pools.long
-    } else {
-        &pools.short
-    };
+    let pool = if tier == Tier::Long { &pools.long } else { &pools.short };
     let (member, trace) = (member.clone(), trace::current());
     let client = trace.as_ref().and_then(|trace| trace.client);
     let result = pool.submit(client, move || {

@@ -28,17 +28,11 @@ pub(super) struct ChangeFinder {
 impl ChangeFinder {
     pub(super) fn new(member: Arc<LocalMember>) -> ChangeFinder {
         let scan_permits = Arc::new(Semaphore::new(CONCURRENT_SCANS_MAX));
-        ChangeFinder {
-            member,
-            scan_permits,
-        }
+        ChangeFinder { member, scan_permits }
     }
 
     /// Returns the next page of changes. The caller must already have checked that the client may read the keys.
-    pub(super) async fn find(
-        &self,
-        request: PastChangesRequest,
-    ) -> Result<Response<PastChangesResponse>, Status> {
+    pub(super) async fn find(&self, request: PastChangesRequest) -> Result<Response<PastChangesResponse>, Status> {
         let keys = key_range(request.key, request.range_end);
         let newest = usize::try_from(request.newest).unwrap_or(usize::MAX);
         if newest > 0 && !matches!(keys, KeyRange::Single(_)) {

@@ -30,8 +30,8 @@ pub(crate) fn range(request: &RangeRequest) -> Result<(), BadRequest> {
     if request.key.is_empty() {
         return Err(BadRequest::EmptyKey);
     }
-    let sorted = (0..=SORT_ORDER_MAX).contains(&request.sort_order)
-        && (0..=SORT_TARGET_MAX).contains(&request.sort_target);
+    let sorted =
+        (0..=SORT_ORDER_MAX).contains(&request.sort_order) && (0..=SORT_TARGET_MAX).contains(&request.sort_target);
     if sorted {
         Ok(())
     } else {
@@ -69,12 +69,7 @@ pub(crate) fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), Bad
     Ok(())
 }
 
-fn check_lists(
-    request: &TxnRequest,
-    operations_max: usize,
-    depth: usize,
-    left: &mut usize,
-) -> Result<(), BadRequest> {
+fn check_lists(request: &TxnRequest, operations_max: usize, depth: usize, left: &mut usize) -> Result<(), BadRequest> {
     let longest_branch = request.success.len().max(request.failure.len());
     let longest = longest_branch.max(request.compare.len());
     let operations = request.success.len() + request.failure.len();
@@ -118,10 +113,7 @@ impl WriteSet {
             && *stop >= from
         {
             let start = start.clone();
-            let stop = self
-                .deletes
-                .remove(&start)
-                .expect("the range was just found");
+            let stop = self.deletes.remove(&start).expect("the range was just found");
             from = from.min(start);
             end = end.max(stop);
         }
@@ -162,9 +154,8 @@ fn check_overlap(operations: &[RequestOp]) -> Result<WriteSet, BadRequest> {
             return Err(BadRequest::DuplicateKey);
         }
         // Only one of the two lists is executed, so both may put the same key.
-        let taken_twice = |key: &Bytes| {
-            touched.is_deleted(key) || touched.puts.contains(key) && !success.puts.contains(key)
-        };
+        let taken_twice =
+            |key: &Bytes| touched.is_deleted(key) || touched.puts.contains(key) && !success.puts.contains(key);
         if failure.puts.iter().any(taken_twice) {
             return Err(BadRequest::DuplicateKey);
         }
@@ -236,21 +227,12 @@ mod tests {
                 ],
                 duplicate,
             ),
-            (
-                vec![delete_op("a", "c"), delete_op("b", ""), put_op("bb")],
-                duplicate,
-            ),
+            (vec![delete_op("a", "c"), delete_op("b", ""), put_op("bb")], duplicate),
             (vec![delete_op("b", ""), put_op("bb")], Ok(())),
             (vec![txn_op(vec![put_op("a")], vec![put_op("a")])], Ok(())),
+            (vec![txn_op(vec![put_op("a")], vec![]), put_op("a")], duplicate),
             (
-                vec![txn_op(vec![put_op("a")], vec![]), put_op("a")],
-                duplicate,
-            ),
-            (
-                vec![
-                    txn_op(vec![put_op("a")], vec![]),
-                    txn_op(vec![], vec![put_op("a")]),
-                ],
+                vec![txn_op(vec![put_op("a")], vec![]), txn_op(vec![], vec![put_op("a")])],
                 duplicate,
             ),
             (

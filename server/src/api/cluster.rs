@@ -10,9 +10,9 @@ use bytes::Bytes;
 use consensus::{ConfigurationChange, ConfigurationChangeKind, NodeId};
 use proto::etcdserverpb::cluster_server;
 use proto::etcdserverpb::{
-    Member as MemberMessage, MemberAddRequest, MemberAddResponse, MemberListRequest,
-    MemberListResponse, MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest,
-    MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
+    Member as MemberMessage, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
+    MemberUpdateResponse, ResponseHeader,
 };
 use state_machine::{Member, MemberChange, MemberId, Members, RequestError};
 use tonic::{Request, Response, Status, async_trait};
@@ -155,10 +155,7 @@ fn active_for(member: &LocalMember, id: MemberId) -> Option<Duration> {
 
 #[async_trait]
 impl cluster_server::Cluster for ClusterService {
-    async fn member_list(
-        &self,
-        request: Request<MemberListRequest>,
-    ) -> Result<Response<MemberListResponse>, Status> {
+    async fn member_list(&self, request: Request<MemberListRequest>) -> Result<Response<MemberListResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let state = if request.into_inner().linearizable {
             self.member.linearizable_state().await?
@@ -172,10 +169,7 @@ impl cluster_server::Cluster for ClusterService {
         }))
     }
 
-    async fn member_add(
-        &self,
-        request: Request<MemberAddRequest>,
-    ) -> Result<Response<MemberAddResponse>, Status> {
+    async fn member_add(&self, request: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
         let mut peer_urls = peer_urls(&request.get_ref().peer_urls)?;
         let caller = self.member.caller(&request)?;
         let request = request.into_inner();
@@ -284,10 +278,7 @@ impl cluster_server::Cluster for ClusterService {
 }
 
 impl ClusterService {
-    fn check_quorum_health(
-        &self,
-        check: impl FnOnce(&QuorumHealth) -> Result<(), BadRequest>,
-    ) -> Result<(), Status> {
+    fn check_quorum_health(&self, check: impl FnOnce(&QuorumHealth) -> Result<(), BadRequest>) -> Result<(), Status> {
         if self.member.limits().strict_reconfiguration {
             Ok(check(&QuorumHealth::of(&self.member))?)
         } else {
@@ -331,8 +322,7 @@ impl ClusterService {
         }
         self.check_quorum_health(QuorumHealth::check_promote)?;
         let context = format!(r#"{{"id":{},"peerURLs":null,"isPromote":true}}"#, id.0);
-        self.change(ConfigurationChangeKind::AddNode, id, Some(context))
-            .await
+        self.change(ConfigurationChangeKind::AddNode, id, Some(context)).await
     }
 }
 
@@ -352,9 +342,7 @@ impl LocalMember {
         if !self.is_leader() {
             return Err(SubmitError::NoLeader.into());
         }
-        ClusterService::new(self.clone())
-            .promote_as_leader(id)
-            .await?;
+        ClusterService::new(self.clone()).promote_as_leader(id).await?;
         Ok(self.members_json())
     }
 }

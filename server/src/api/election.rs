@@ -4,15 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::etcdserverpb::request_op::Request as Operation;
-use proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, ResponseHeader, TxnRequest, WatchCreateRequest,
-};
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, ResponseHeader, TxnRequest, WatchCreateRequest};
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use proto::v3electionpb::election_server;
 use proto::v3electionpb::{
-    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
-    ProclaimResponse, ResignRequest, ResignResponse,
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
+    ResignRequest, ResignResponse,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -36,10 +34,7 @@ impl ElectionService {
 
 #[async_trait]
 impl election_server::Election for ElectionService {
-    async fn campaign(
-        &self,
-        request: Request<CampaignRequest>,
-    ) -> Result<Response<CampaignResponse>, Status> {
+    async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
         let (call, request) = OwnershipCall::from_request(&self.member, request);
         let value = request.value.clone();
         let queued = call.enqueue(&request.name, request.lease, value).await?;
@@ -61,20 +56,14 @@ impl election_server::Election for ElectionService {
         Ok(Response::new(CampaignResponse { header, leader }))
     }
 
-    async fn proclaim(
-        &self,
-        request: Request<ProclaimRequest>,
-    ) -> Result<Response<ProclaimResponse>, Status> {
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
         let (call, request) = OwnershipCall::from_request(&self.member, request);
         let leader = require_leader_key(request.leader)?;
         let header = proclaim(&call, &leader, request.value).await?;
         Ok(Response::new(ProclaimResponse { header }))
     }
 
-    async fn leader(
-        &self,
-        request: Request<LeaderRequest>,
-    ) -> Result<Response<LeaderResponse>, Status> {
+    async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
         let (call, request) = OwnershipCall::from_request(&self.member, request);
         let mut found = call.first_key(&request.name).await?;
         match found.kvs.pop() {
@@ -88,10 +77,7 @@ impl election_server::Election for ElectionService {
 
     type ObserveStream = ReceiverStream<Result<LeaderResponse, Status>>;
 
-    async fn observe(
-        &self,
-        request: Request<LeaderRequest>,
-    ) -> Result<Response<Self::ObserveStream>, Status> {
+    async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
         let (call, request) = OwnershipCall::from_request(&self.member, request);
         let (sender, receiver) = mpsc::channel(OBSERVER_QUEUE_MAX);
         tokio::spawn(async move {
@@ -107,10 +93,7 @@ impl election_server::Election for ElectionService {
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
-    async fn resign(
-        &self,
-        request: Request<ResignRequest>,
-    ) -> Result<Response<ResignResponse>, Status> {
+    async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
         let (call, request) = OwnershipCall::from_request(&self.member, request);
         let leader = require_leader_key(request.leader)?;
         let delete = DeleteRangeRequest {
@@ -131,11 +114,7 @@ fn require_leader_key(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
-async fn proclaim(
-    call: &OwnershipCall,
-    leader: &LeaderKey,
-    value: Bytes,
-) -> Result<Option<ResponseHeader>, Status> {
+async fn proclaim(call: &OwnershipCall, leader: &LeaderKey, value: Bytes) -> Result<Option<ResponseHeader>, Status> {
     let put = PutRequest {
         key: leader.key.clone(),
         value,
@@ -172,10 +151,7 @@ async fn observe(call: &OwnershipCall, name: &[u8], observer: &Observer) -> Resu
         };
         let revision = header.map_or(0, |header| header.revision);
         let key = kv.key.clone();
-        let sent = observer.send(Ok(LeaderResponse {
-            header,
-            kv: Some(kv),
-        }));
+        let sent = observer.send(Ok(LeaderResponse { header, kv: Some(kv) }));
         if sent.await.is_err() {
             return Ok(());
         }
@@ -219,12 +195,7 @@ async fn await_first_candidate(
 
 /// Sends the observer the values of one leader. Returns true when the leader's key has been deleted, and false when the
 /// watch is lost or the observer has disconnected.
-async fn follow_leader(
-    call: &OwnershipCall,
-    key: Bytes,
-    from: i64,
-    observer: &Observer,
-) -> Result<bool, Status> {
+async fn follow_leader(call: &OwnershipCall, key: Bytes, from: i64, observer: &Observer) -> Result<bool, Status> {
     let mut watch = call.watch(WatchCreateRequest {
         key,
         start_revision: from,

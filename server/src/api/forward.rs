@@ -83,14 +83,8 @@ impl LocalMember {
     }
 
     /// Asks the leader for the remaining and the granted seconds of a lease; `None` if there is no such lease.
-    pub(crate) async fn forward_time_to_live(
-        &self,
-        id: LeaseId,
-    ) -> Result<Option<(i64, i64)>, Status> {
-        let ttl_request = LeaseTimeToLiveRequest {
-            id: id.0,
-            keys: false,
-        };
+    pub(crate) async fn forward_time_to_live(&self, id: LeaseId) -> Result<Option<(i64, i64)>, Status> {
+        let ttl_request = LeaseTimeToLiveRequest { id: id.0, keys: false };
         let request = LeaseInternalRequest {
             lease_time_to_live_request: Some(ttl_request),
         };
@@ -104,8 +98,7 @@ impl LocalMember {
             LeaderReply::Ok(body) => {
                 let response = decode_response::<LeaseInternalResponse>(body)?;
                 let response = response.lease_time_to_live_response;
-                let response =
-                    response.ok_or_else(|| Status::unknown("the leader sent an empty response"))?;
+                let response = response.ok_or_else(|| Status::unknown("the leader sent an empty response"))?;
                 Ok(Some((response.ttl, response.granted_ttl)))
             }
             LeaderReply::Rejected(StatusCode::NOT_FOUND, _) => Ok(None),
@@ -115,11 +108,7 @@ impl LocalMember {
 
     /// Asks the leader to promote a learner, and waits until the local member has applied the promotion. `token`
     /// identifies the client.
-    pub(crate) async fn forward_promotion(
-        &self,
-        id: MemberId,
-        token: Option<&str>,
-    ) -> Result<(), Status> {
+    pub(crate) async fn forward_promotion(&self, id: MemberId, token: Option<&str>) -> Result<(), Status> {
         let peer_request = PeerRequest {
             path: format!("/members/promote/{}", id.0),
             content_type: "",
@@ -133,27 +122,20 @@ impl LocalMember {
                 let _ = self.linearizable_state().await;
                 Ok(())
             }
-            LeaderReply::Rejected(StatusCode::NOT_FOUND, _) => {
-                Err(from_request_error(RequestError::MemberNotFound))
-            }
-            LeaderReply::Rejected(StatusCode::PRECONDITION_FAILED, text) => {
-                Err(match text.trim() {
-                    "etcdserver: can only promote a learner member which is in sync with leader" => {
-                        BadRequest::LearnerNotReady.into()
-                    }
-                    _ => from_request_error(RequestError::MemberNotLearner),
-                })
-            }
+            LeaderReply::Rejected(StatusCode::NOT_FOUND, _) => Err(from_request_error(RequestError::MemberNotFound)),
+            LeaderReply::Rejected(StatusCode::PRECONDITION_FAILED, text) => Err(match text.trim() {
+                "etcdserver: can only promote a learner member which is in sync with leader" => {
+                    BadRequest::LearnerNotReady.into()
+                }
+                _ => from_request_error(RequestError::MemberNotLearner),
+            }),
             LeaderReply::Rejected(_, text) => Err(Status::unknown(text)),
         }
     }
 
     /// Sends a request to the leader, trying its URLs in turn and following leader changes. Stops when a URL responds,
     /// when all URLs have failed with permanent errors, or when the request times out.
-    pub(super) async fn send_to_leader(
-        &self,
-        peer_request: &PeerRequest,
-    ) -> Result<LeaderReply, Status> {
+    pub(super) async fn send_to_leader(&self, peer_request: &PeerRequest) -> Result<LeaderReply, Status> {
         let mut leaders = self.consensus.watch_leader();
         let attempts = async {
             loop {
@@ -189,9 +171,7 @@ impl LocalMember {
     fn leader_urls(&self) -> Vec<String> {
         let state = self.state();
         let leader = state.members.get(MemberId(self.leader()));
-        leader.map_or_else(Vec::new, |leader| {
-            self.peer_client.ordered(&leader.peer_urls)
-        })
+        leader.map_or_else(Vec::new, |leader| self.peer_client.ordered(&leader.peer_urls))
     }
 }
 
@@ -204,8 +184,7 @@ fn lease_error(status: StatusCode, text: String) -> Status {
 }
 
 fn decode_response<M: Message + Default>(body: Bytes) -> Result<M, Status> {
-    M::decode(body)
-        .map_err(|error| Status::unknown(format!("cannot decode the leader's response: {error}")))
+    M::decode(body).map_err(|error| Status::unknown(format!("cannot decode the leader's response: {error}")))
 }
 
 #[cfg(test)]
@@ -227,18 +206,12 @@ mod tests {
         assert!(reply(500, "Internal Server Error", None).is_none());
         assert!(reply(503, "starting", None).is_none());
         for code in [400, 404, 405, 413] {
-            assert!(matches!(
-                reply(code, "no", None),
-                Some(Ok(LeaderReply::Rejected(..)))
-            ));
+            assert!(matches!(reply(code, "no", None), Some(Ok(LeaderReply::Rejected(..)))));
         }
         let denied = from_request_error(RequestError::PermissionDenied);
         let Some(Err(status)) = reply(500, "Internal Server Error", Some(denied.clone())) else {
             panic!("the leader's error is not returned");
         };
-        assert_eq!(
-            (status.code(), status.message()),
-            (denied.code(), denied.message())
-        );
+        assert_eq!((status.code(), status.message()), (denied.code(), denied.message()));
     }
 }

@@ -24,29 +24,20 @@ type StatusUpdate = Result<HealthCheckResponse, Status>;
 impl health_server::Health for HealthService {
     type WatchStream = tokio_stream::adapters::Chain<Once<StatusUpdate>, Pending<StatusUpdate>>;
 
-    async fn check(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<HealthCheckResponse>, Status> {
+    async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         match &*request.into_inner().service {
             "" => Ok(Response::new(SERVING)),
             _ => Err(Status::not_found("unknown service")),
         }
     }
 
-    async fn list(
-        &self,
-        _: Request<HealthListRequest>,
-    ) -> Result<Response<HealthListResponse>, Status> {
+    async fn list(&self, _: Request<HealthListRequest>) -> Result<Response<HealthListResponse>, Status> {
         let statuses = HashMap::from([(String::new(), SERVING)]);
         Ok(Response::new(HealthListResponse { statuses }))
     }
 
     /// The status never changes while the server can respond.
-    async fn watch(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let status = if request.into_inner().service.is_empty() {
             SERVING
         } else {

@@ -56,18 +56,12 @@ impl KvService {
             "Range" => decode(message).map(KvRequest::Range),
             "Put" => decode(message).map(KvRequest::Put),
             "DeleteRange" => decode(message).map(KvRequest::DeleteRange),
-            "Txn" => {
-                txn::decode_request(message, self.member.limits.txn_operations).map(KvRequest::Txn)
-            }
+            "Txn" => txn::decode_request(message, self.member.limits.txn_operations).map(KvRequest::Txn),
             _ => Err(Status::unimplemented(format!("unknown method {method}"))),
         }
     }
 
-    pub(super) async fn execute(
-        self,
-        credentials: Credentials,
-        request: KvRequest,
-    ) -> Result<UnaryResponse, Status> {
+    pub(super) async fn execute(self, credentials: Credentials, request: KvRequest) -> Result<UnaryResponse, Status> {
         match request {
             KvRequest::Range(request) => {
                 let read = KvService::prepare_range(credentials, request, clock::monotonic())?;
@@ -75,9 +69,7 @@ impl KvService {
             }
             KvRequest::Put(request) => self.write(credentials, request).await,
             KvRequest::DeleteRange(request) => self.write(credentials, request).await,
-            KvRequest::Txn(request) if is_read_only(&request) => {
-                self.read_only_txn(credentials, request).await
-            }
+            KvRequest::Txn(request) if is_read_only(&request) => self.read_only_txn(credentials, request).await,
             KvRequest::Txn(request) => self.write(credentials, request).await,
         }
     }
@@ -104,10 +96,7 @@ impl KvService {
     }
 
     /// Executes a read that has already waited for its read index, if it needs one.
-    pub(super) async fn range_of_published_state(
-        self,
-        read: RangeRead,
-    ) -> Result<UnaryResponse, Status> {
+    pub(super) async fn range_of_published_state(self, read: RangeRead) -> Result<UnaryResponse, Status> {
         budget::run(&self.member, move |budget| {
             let state = budget.member.views.load();
             read.respond(&state, budget, &mut HeaderCache::default())
@@ -127,19 +116,14 @@ impl KvService {
         }
     }
 
-    async fn read_only_txn(
-        &self,
-        credentials: Credentials,
-        request: TxnRequest,
-    ) -> Result<UnaryResponse, Status> {
+    async fn read_only_txn(&self, credentials: Credentials, request: TxnRequest) -> Result<UnaryResponse, Status> {
         request.check(self.member.limits.txn_operations)?;
         TxnRequest::record_metric(&self.member.metrics.mvcc);
         let (txn, request) = (to_txn(&request)?, Arc::new(request));
         trace::with_current(|trace| trace.record_request(|| TracedRequest::Txn(request.clone())));
         let mut operations = request.success.iter().chain(&request.failure);
-        let is_serializable = operations.all(
-            |operation| matches!(&operation.request, Some(Operation::RequestRange(range)) if range.serializable),
-        );
+        let is_serializable = operations
+            .all(|operation| matches!(&operation.request, Some(Operation::RequestRange(range)) if range.serializable));
         let received = clock::monotonic();
         let observe = move |member: &LocalMember, response: Option<&_>| {
             let kind = member.metrics.requests.read_only_txn();
@@ -154,8 +138,7 @@ impl KvService {
             let caller = member.caller_in(&state, &credentials)?;
             caller.require_txn(&state, &txn)?;
             charge_txn(budget, &state.view, &txn)?;
-            let result =
-                read_txn(&state.view, &txn).map_err(|error| member.handle_read_error(error))?;
+            let result = read_txn(&state.view, &txn).map_err(|error| member.handle_read_error(error))?;
             result.pairs().ok_or_else(write::too_many_pairs)?;
             let response = wire::txn(&result, member.header(state.view.revision()));
             let encoded = budget.encode(&response)?;
@@ -197,10 +180,7 @@ impl KvService {
         // Check the database quota again. If other writes have used up the space meanwhile, this write stays applied,
         // but the client gets an error.
         self.member.check_quota(cost).await?;
-        budget::run(&self.member, move |budget| {
-            write::respond(&result, revision, budget)
-        })
-        .await
+        budget::run(&self.member, move |budget| write::respond(&result, revision, budget)).await
     }
 
     /// Rejects a transaction before it is proposed if different etcd versions would execute it differently.

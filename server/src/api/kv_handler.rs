@@ -91,11 +91,7 @@ impl KvHandler {
             return Ok(self.read(read, &state));
         }
         let trace = trace.clone();
-        self.reads.add(GroupedRead {
-            stream,
-            read,
-            trace,
-        });
+        self.reads.add(GroupedRead { stream, read, trace });
         Ok(UnaryReply::Queued)
     }
 
@@ -103,9 +99,8 @@ impl KvHandler {
     fn read(&mut self, read: RangeRead, state: &AppliedState) -> UnaryReply {
         let budget = &mut Budget::inline(&self.kv.member);
         let attempt = read.respond(state, budget, &mut self.headers);
-        reply_if_done(attempt).unwrap_or_else(|| {
-            UnaryReply::Pending(Box::pin(self.kv.clone().range_of_published_state(read)))
-        })
+        reply_if_done(attempt)
+            .unwrap_or_else(|| UnaryReply::Pending(Box::pin(self.kv.clone().range_of_published_state(read))))
     }
 
     /// Begins a write.
@@ -128,9 +123,7 @@ impl KvHandler {
         let caller = write::admit(member, &credentials, &request)?;
         let submitted = clock::monotonic();
         let entry = EncodedRequest::from(&request);
-        let proposal = member
-            .requests
-            .prepare(caller.identity(), entry, trace.clone())?;
+        let proposal = member.requests.prepare(caller.identity(), entry, trace.clone())?;
         let pending = PendingWrite {
             stream,
             kind: member.metrics.requests.kind_of_field(R::FIELD),
@@ -138,20 +131,14 @@ impl KvHandler {
             trace: trace.clone(),
             cost,
         };
-        self.deadline
-            .get_or_insert(submitted + member.requests.timeout());
+        self.deadline.get_or_insert(submitted + member.requests.timeout());
         self.pending.insert(proposal.id, pending);
         self.unsent.push(proposal);
         Ok(UnaryReply::Queued)
     }
 
     /// Completes a write whose outcome has arrived.
-    fn finish(
-        &self,
-        pending: PendingWrite,
-        outcome: RequestOutcome,
-        now: Instant,
-    ) -> Result<UnaryReply, Status> {
+    fn finish(&self, pending: PendingWrite, outcome: RequestOutcome, now: Instant) -> Result<UnaryReply, Status> {
         let (member, cost) = (&*self.kv.member, pending.cost);
         if let Some(kind) = pending.kind {
             let took = now - pending.submitted;
@@ -194,14 +181,12 @@ impl crate::http::UnaryHandler for KvHandler {
         let (_, credentials) = admit_inline(&self.kv.member, &unary.head)?;
         let trace = unary.trace;
         let reply = match self.kv.decode(&unary.head.call.method, unary.message) {
-            Ok(KvRequest::Range(request)) => trace::CURRENT.sync_scope(trace.clone(), || {
-                self.range(stream, credentials, request, trace)
-            }),
+            Ok(KvRequest::Range(request)) => {
+                trace::CURRENT.sync_scope(trace.clone(), || self.range(stream, credentials, request, trace))
+            }
             Ok(KvRequest::Put(request)) => self.write(stream, credentials, request, trace),
             Ok(KvRequest::DeleteRange(request)) => self.write(stream, credentials, request, trace),
-            Ok(KvRequest::Txn(request)) if !is_read_only(&request) => {
-                self.write(stream, credentials, request, trace)
-            }
+            Ok(KvRequest::Txn(request)) if !is_read_only(&request) => self.write(stream, credentials, request, trace),
             Ok(request) => Ok(UnaryReply::Pending(Box::pin(
                 self.kv.clone().execute(credentials, request),
             ))),
@@ -222,12 +207,7 @@ impl crate::http::UnaryHandler for KvHandler {
 
     fn poll_replies(&mut self, replies: &mut Vec<(u32, UnaryReply)>, context: &mut Context<'_>) {
         while let Some((reads, state)) = self.reads.poll_confirmed(context) {
-            for GroupedRead {
-                stream,
-                read,
-                trace,
-            } in reads
-            {
+            for GroupedRead { stream, read, trace } in reads {
                 let reply = match &state {
                     Ok(state) => trace::CURRENT.sync_scope(trace, || self.read(read, state)),
                     Err(status) => {
@@ -259,13 +239,10 @@ impl crate::http::UnaryHandler for KvHandler {
     fn cancel(&mut self, stream: u32) {
         self.reads.cancel(stream);
         let requests = &self.kv.member.requests;
-        let forgotten = self
-            .pending
-            .extract_if(|_, pending| pending.stream == stream);
+        let forgotten = self.pending.extract_if(|_, pending| pending.stream == stream);
         forgotten.for_each(|(id, _)| requests.forget(id));
         // Drop proposals that are not submitted yet: they no longer have a waiter.
-        self.unsent
-            .retain(|proposal| self.pending.contains_key(&proposal.id));
+        self.unsent.retain(|proposal| self.pending.contains_key(&proposal.id));
     }
 
     fn next_deadline(&self) -> Option<Instant> {

@@ -26,11 +26,7 @@ use crate::handle::local_member::MESSAGE_OVERHEAD;
 use crate::http::{CallBody, Disconnect, PREFIX_BYTES, UnaryResponse};
 
 /// Serves one call of `etcdserverpb.KV`.
-pub(super) async fn serve(
-    kv: KvService,
-    method: &str,
-    request: Request<CallBody>,
-) -> Result<Response<Body>, Status> {
+pub(super) async fn serve(kv: KvService, method: &str, request: Request<CallBody>) -> Result<Response<Body>, Status> {
     let (mut head, body) = request.into_parts();
     let metadata = CallMetadata::from_headers(&head.headers);
     let credentials = metadata.credentials(head.extensions.get());
@@ -63,19 +59,12 @@ pub(super) async fn serve(
     Ok(response)
 }
 
-async fn compact(
-    kv: &KvService,
-    credentials: &Credentials,
-    message: Bytes,
-) -> Result<UnaryResponse, Status> {
+async fn compact(kv: &KvService, credentials: &Credentials, message: Bytes) -> Result<UnaryResponse, Status> {
     let (member, request) = (&kv.member, decode(message)?);
     let caller = member.caller_in(&member.state(), credentials)?;
     caller.require_root(&member.state())?;
     let header = member.header(member.compact(&caller, request).await?);
-    budget::run(member, move |budget| {
-        budget.encode(&CompactionResponse { header })
-    })
-    .await
+    budget::run(member, move |budget| budget.encode(&CompactionResponse { header })).await
 }
 
 /// Returns the messages of a range stream. Each message is read only when the connection can accept it, and holds its
@@ -92,8 +81,7 @@ fn range_stream(
             let Some(cursor) = cursor else {
                 return Ok(None);
             };
-            let (encoded, rest) =
-                budget::run(&kv.member, move |budget| cursor.next(budget)).await?;
+            let (encoded, rest) = budget::run(&kv.member, move |budget| cursor.next(budget)).await?;
             let permit = encoded.permit.clone();
             let message = to_message(&kv, encoded, is_gzip).await?;
             if let Some(Disconnect(connection)) = &disconnect {
@@ -105,11 +93,7 @@ fn range_stream(
 }
 
 /// Converts a response to the bytes to send, including the gRPC prefix. The message is compressed if `is_gzip` is set.
-async fn to_message(
-    kv: &KvService,
-    encoded: UnaryResponse,
-    is_gzip: bool,
-) -> Result<Bytes, Status> {
+async fn to_message(kv: &KvService, encoded: UnaryResponse, is_gzip: bool) -> Result<Bytes, Status> {
     let message = encoded.into_bytes();
     if !is_gzip {
         return Ok(message);
@@ -132,10 +116,7 @@ fn compress(message: &[u8]) -> Bytes {
 }
 
 /// Builds a response that streams `messages`. An error in the stream becomes the gRPC status of the response.
-fn respond(
-    messages: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
-    is_gzip: bool,
-) -> Response<Body> {
+fn respond(messages: impl Stream<Item = Result<Bytes, Status>> + Send + 'static, is_gzip: bool) -> Response<Body> {
     let frames = stream::unfold(Some(Box::pin(messages)), async |messages| {
         let mut messages = messages?;
         let status = match messages.next().await {

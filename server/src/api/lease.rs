@@ -11,9 +11,9 @@ use mvcc::LeaseId;
 use prost::Message;
 use proto::etcdserverpb::lease_server;
 use proto::etcdserverpb::{
-    InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
-    LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
-    LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use state_machine::{CommandResult, LeaseRenewal};
 use tokio::sync::mpsc;
@@ -134,9 +134,7 @@ impl LeaseService {
 impl LocalMember {
     /// Fails unless this member is the primary lessor.
     pub(super) fn require_primary(&self) -> Result<(), Status> {
-        self.refresh_lessor_role()
-            .then_some(())
-            .ok_or_else(not_primary)
+        self.refresh_lessor_role().then_some(()).ok_or_else(not_primary)
     }
 
     /// Renews a lease; returns its remaining seconds, 0 if it no longer exists.
@@ -191,10 +189,7 @@ impl LocalMember {
     }
 
     /// The remaining and the granted seconds of a lease; `None` if it does not exist.
-    pub(crate) async fn time_to_live_as_leader(
-        &self,
-        id: LeaseId,
-    ) -> Result<Option<(i64, i64)>, Status> {
+    pub(crate) async fn time_to_live_as_leader(&self, id: LeaseId) -> Result<Option<(i64, i64)>, Status> {
         self.require_primary()?;
         // A new leader may already have granted or revoked the lease, so do a linearizable read first.
         self.linearizable_state().await?;
@@ -244,10 +239,7 @@ impl LocalMember {
         // holds a clone of the permit.
         let permit = permit.clone();
         let client = trace::current().and_then(|trace| trace.client);
-        let built = self
-            .read_pools
-            .long
-            .submit(client, move || (build(), permit));
+        let built = self.read_pools.long.submit(client, move || (build(), permit));
         let failed = |_| Status::internal("internal error; see the server log");
         Ok(built.await.map_err(failed)?.0)
     }
@@ -265,10 +257,7 @@ fn is_not_primary(status: &Status) -> bool {
 
 #[async_trait]
 impl lease_server::Lease for LeaseService {
-    async fn lease_grant(
-        &self,
-        request: Request<LeaseGrantRequest>,
-    ) -> Result<Response<LeaseGrantResponse>, Status> {
+    async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Result<Response<LeaseGrantResponse>, Status> {
         self.member.check_quota(LEASE_COST).await?;
         let caller = self.member.caller(&request)?;
         let mut grant = request.into_inner();
@@ -333,9 +322,7 @@ impl lease_server::Lease for LeaseService {
             caller.require_lease_read(&self.member.state(), id)?;
         }
         let (found, is_local) = match self.member.time_to_live_as_leader(id).await {
-            Err(status) if is_not_primary(&status) => {
-                (self.member.forward_time_to_live(id).await?, false)
-            }
+            Err(status) if is_not_primary(&status) => (self.member.forward_time_to_live(id).await?, false),
             found => (found?, true),
         };
         let (keys, permit) = if request.keys && found.is_some() {

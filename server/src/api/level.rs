@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use proto::holdfastpb::{
-    GetLevelRequest, LevelResponse, MemberLevel, SetLevelRequest, level_server,
-};
+use proto::holdfastpb::{GetLevelRequest, LevelResponse, MemberLevel, SetLevelRequest, level_server};
 use state_machine::version_numbers;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -39,27 +37,19 @@ fn to_wire(server: ServerVersion) -> MemberLevel {
 
 #[async_trait]
 impl level_server::Level for LevelService {
-    async fn get(
-        &self,
-        request: Request<GetLevelRequest>,
-    ) -> Result<Response<LevelResponse>, Status> {
+    async fn get(&self, request: Request<GetLevelRequest>) -> Result<Response<LevelResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let state = self.member.linearizable_state().await?;
         caller.require_user(&state)?;
         Ok(self.response().await)
     }
 
-    async fn set(
-        &self,
-        request: Request<SetLevelRequest>,
-    ) -> Result<Response<LevelResponse>, Status> {
+    async fn set(&self, request: Request<SetLevelRequest>) -> Result<Response<LevelResponse>, Status> {
         let caller = self.member.caller(&request)?;
         caller.require_root(&self.member.state())?;
         let text = request.into_inner().level;
         let level = version_numbers(&text).ok_or_else(|| {
-            Status::invalid_argument(format!(
-                "{text:?} is not a level; expected a version such as 3.7"
-            ))
+            Status::invalid_argument(format!("{text:?} is not a level; expected a version such as 3.7"))
         })?;
         cluster_version::set_level(&self.member, level).await?;
         Ok(self.response().await)

@@ -24,9 +24,7 @@ impl LockService {
 impl lock_server::Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let (call, request) = OwnershipCall::from_request(&self.member, request);
-        let queued = call
-            .enqueue(&request.name, request.lease, Bytes::new())
-            .await?;
+        let queued = call.enqueue(&request.name, request.lease, Bytes::new()).await?;
         let key = queued.key.clone();
         if queued.is_first {
             let header = queued.header;
@@ -42,10 +40,7 @@ impl lock_server::Lock for LockService {
         }
     }
 
-    async fn unlock(
-        &self,
-        request: Request<UnlockRequest>,
-    ) -> Result<Response<UnlockResponse>, Status> {
+    async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
         let (call, request) = OwnershipCall::from_request(&self.member, request);
         let header = call.delete(request.key).await?.header;
         Ok(Response::new(UnlockResponse { header }))

@@ -128,10 +128,7 @@ impl LogStream {
         let request = self.unchecked.take_if(|_| is_committed);
         match request.zip(self.tailer.start_checksum()) {
             Some((request, found)) if found != request.after_checksum => {
-                let text = format!(
-                    "the log has a different entry at index {}",
-                    request.after_index
-                );
+                let text = format!("the log has a different entry at index {}", request.after_index);
                 Err(Status::failed_precondition(text))
             }
             _ => Ok(()),

@@ -9,10 +9,9 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::maintenance_server;
 use proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo,
-    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
-    InternalRaftRequest, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
-    StatusRequest, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo, DowngradeRequest,
+    DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, InternalRaftRequest,
+    MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use proto::membershippb::DowngradeInfoSetRequest;
 use sha2::{Digest, Sha256};
@@ -79,12 +78,7 @@ impl MaintenanceService {
         Ok(format!("{major}.{minor}.0"))
     }
 
-    async fn set_downgrade(
-        &self,
-        caller: &Caller,
-        enabled: bool,
-        ver: String,
-    ) -> Result<(), Status> {
+    async fn set_downgrade(&self, caller: &Caller, enabled: bool, ver: String) -> Result<(), Status> {
         let request = InternalRaftRequest {
             downgrade_info_set: Some(DowngradeInfoSetRequest { enabled, ver }),
             ..Default::default()
@@ -103,10 +97,7 @@ impl MaintenanceService {
 
 #[async_trait]
 impl maintenance_server::Maintenance for MaintenanceService {
-    async fn alarm(
-        &self,
-        request: Request<AlarmRequest>,
-    ) -> Result<Response<AlarmResponse>, Status> {
+    async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let alarm = request.into_inner();
         let state = self.member.state();
@@ -135,10 +126,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
         }))
     }
 
-    async fn status(
-        &self,
-        request: Request<StatusRequest>,
-    ) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let state = self.member.state();
         caller.require_user(&state)?;
@@ -174,10 +162,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
         }))
     }
 
-    async fn defragment(
-        &self,
-        request: Request<DefragmentRequest>,
-    ) -> Result<Response<DefragmentResponse>, Status> {
+    async fn defragment(&self, request: Request<DefragmentRequest>) -> Result<Response<DefragmentResponse>, Status> {
         let caller = self.member.caller(&request)?;
         caller.require_root(&self.member.state())?;
         self.member.defragment().await?;
@@ -199,18 +184,12 @@ impl maintenance_server::Maintenance for MaintenanceService {
             hash
         })
         .await?
-        .map_err(|error| {
-            self.member
-                .handle_read_error(StateMachineError::from(error))
-        })?;
+        .map_err(|error| self.member.handle_read_error(StateMachineError::from(error)))?;
         let header = self.member.header(self.member.state().view.revision());
         Ok(Response::new(HashResponse { header, hash }))
     }
 
-    async fn hash_kv(
-        &self,
-        request: Request<HashKvRequest>,
-    ) -> Result<Response<HashKvResponse>, Status> {
+    async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let revision = request.into_inner().revision;
         caller.require_root(&self.member.state())?;
@@ -233,10 +212,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
 
     type SnapshotStream = ReceiverStream<SnapshotChunk>;
 
-    async fn snapshot(
-        &self,
-        request: Request<SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    async fn snapshot(&self, request: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let caller = self.member.caller(&request)?;
         caller.require_root(&self.member.state())?;
         let permit = acquire(&self.snapshots).await;
@@ -246,8 +222,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
         tokio::task::spawn_blocking(move || {
             let _permit = permit;
             let started = clock::monotonic();
-            let on_read_error =
-                |error: StorageError| member.handle_read_error(StateMachineError::from(error));
+            let on_read_error = |error: StorageError| member.handle_read_error(StateMachineError::from(error));
             send_snapshot(&committed, &sender, SNAPSHOT_STALL_MAX, on_read_error);
             let took = (clock::monotonic() - started).as_secs_f64();
             let metrics = &member.metrics;
@@ -256,10 +231,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
-    async fn move_leader(
-        &self,
-        request: Request<MoveLeaderRequest>,
-    ) -> Result<Response<MoveLeaderResponse>, Status> {
+    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Result<Response<MoveLeaderResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let target = MemberId(request.into_inner().target_id);
         let state = self.member.state();
@@ -276,10 +248,7 @@ impl maintenance_server::Maintenance for MaintenanceService {
         }
     }
 
-    async fn downgrade(
-        &self,
-        request: Request<DowngradeRequest>,
-    ) -> Result<Response<DowngradeResponse>, Status> {
+    async fn downgrade(&self, request: Request<DowngradeRequest>) -> Result<Response<DowngradeResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let request = request.into_inner();
         caller.require_root(&self.member.state())?;
@@ -355,15 +324,11 @@ fn send_chunks(
         };
         let sent = client.send_timeout(Ok(message), stall_max);
         if Handle::current().block_on(sent).is_err() {
-            let text = format!(
-                "holdfast: client read nothing for {stall_max:?}; request the snapshot again"
-            );
+            let text = format!("holdfast: client read nothing for {stall_max:?}; request the snapshot again");
             return Err(Status::deadline_exceeded(text));
         }
         let due = (copy.size() - rest) as f64 / SNAPSHOT_BYTES_PER_SECOND;
-        std::thread::sleep(
-            Duration::from_secs_f64(due).saturating_sub(clock::monotonic() - started),
-        );
+        std::thread::sleep(Duration::from_secs_f64(due).saturating_sub(clock::monotonic() - started));
     }
     Ok(SnapshotResponse {
         blob: Bytes::copy_from_slice(&hash.finalize()),
@@ -377,9 +342,7 @@ fn storage_version(committed: &Committed) -> Result<String, StorageError> {
     let meta = committed.bucket(schema::META)?;
     let version = meta.map(|meta| meta.get(schema::STORAGE_VERSION));
     let version = version.transpose()?.flatten();
-    Ok(version.map_or_else(String::new, |text| {
-        String::from_utf8_lossy(&text).into_owned()
-    }))
+    Ok(version.map_or_else(String::new, |text| String::from_utf8_lossy(&text).into_owned()))
 }
 
 fn to_i64(size: u64) -> i64 {
@@ -398,11 +361,7 @@ fn database_hash(committed: &Committed) -> Result<u32, StorageError> {
         let is_meta = name == schema::META.as_bytes();
         for record in bucket.range(&[])? {
             let (key, value) = record?;
-            let excluded = [
-                schema::CONSISTENT_INDEX,
-                schema::TERM,
-                schema::STORAGE_VERSION,
-            ];
+            let excluded = [schema::CONSISTENT_INDEX, schema::TERM, schema::STORAGE_VERSION];
             if is_meta && excluded.contains(&&key[..]) {
                 continue;
             }

@@ -94,21 +94,15 @@ impl Api {
         }
         Api {
             lease: configured!(LeaseServer::new(lease::LeaseService::new(member.clone()))),
-            maintenance: configured!(MaintenanceServer::new(
-                maintenance::MaintenanceService::new(member.clone())
-            )),
-            cluster: configured!(ClusterServer::new(cluster::ClusterService::new(
+            maintenance: configured!(MaintenanceServer::new(maintenance::MaintenanceService::new(
                 member.clone()
             ))),
+            cluster: configured!(ClusterServer::new(cluster::ClusterService::new(member.clone()))),
             auth: configured!(AuthServer::new(auth::AuthService::new(member.clone()))),
             lock: configured!(LockServer::new(lock::LockService::new(member.clone()))),
-            election: configured!(ElectionServer::new(election::ElectionService::new(
-                member.clone()
-            ))),
+            election: configured!(ElectionServer::new(election::ElectionService::new(member.clone()))),
             health: HealthServer::new(health::HealthService),
-            level: configured!(LevelServer::new(level::LevelService {
-                member: member.clone(),
-            })),
+            level: configured!(LevelServer::new(level::LevelService { member: member.clone() })),
             past: configured!(PastServer::new(past::PastService::new(member.clone()))),
             space: configured!(SpaceServer::new(space::SpaceService::new(member.clone()))),
             member,
@@ -136,11 +130,7 @@ impl Service<Request<CallBody>> for Api {
 }
 
 impl Api {
-    fn start_call(
-        &mut self,
-        call: &'static RpcMethod,
-        request: Request<CallBody>,
-    ) -> Result<ResponseFuture, Status> {
+    fn start_call(&mut self, call: &'static RpcMethod, request: Request<CallBody>) -> Result<ResponseFuture, Status> {
         let metadata = CallMetadata::from_headers(request.headers());
         admit(&self.member, &metadata)?;
         // A learner serves only serializable ranges.
@@ -152,9 +142,7 @@ impl Api {
         let is_token_ahead = self.member.is_token_ahead(&credentials);
         let start = move |api: &mut Api, mut request: Request<CallBody>| {
             if is_long_lived(call) {
-                request
-                    .extensions_mut()
-                    .insert(api.member.pin_login(credentials));
+                request.extensions_mut().insert(api.member.pin_login(credentials));
             }
             // Like etcd, compress responses only if the request is compressed. Advertised gzip support is not enough,
             // because most clients advertise it by default.
@@ -223,10 +211,7 @@ impl Api {
 /// Whether calls of this method may still check permissions long after they have started.
 fn is_long_lived(call: &RpcMethod) -> bool {
     let method = call.method.as_str();
-    matches!(
-        method,
-        "Watch" | "LeaseKeepAlive" | "Lock" | "Campaign" | "Observe"
-    ) && !call.service.starts_with("grpc.")
+    matches!(method, "Watch" | "LeaseKeepAlive" | "Lock" | "Campaign" | "Observe") && !call.service.starts_with("grpc.")
 }
 
 /// Checks a call's metadata.

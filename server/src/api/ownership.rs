@@ -12,8 +12,8 @@ use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::response_op::Response as Outcome;
 use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, PutRequest, RangeRequest,
-    RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse,
+    RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
 };
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
@@ -61,10 +61,7 @@ struct KeyGuard(Option<(OwnershipCall, Bytes)>, TaskTrackerToken);
 
 impl OwnershipCall {
     /// Splits a request into the call and its message.
-    pub(super) fn from_request<T>(
-        member: &Arc<LocalMember>,
-        request: Request<T>,
-    ) -> (OwnershipCall, T) {
+    pub(super) fn from_request<T>(member: &Arc<LocalMember>, request: Request<T>) -> (OwnershipCall, T) {
         let (metadata, extensions, message) = request.into_parts();
         let call = OwnershipCall {
             member: member.clone(),
@@ -114,12 +111,7 @@ impl OwnershipCall {
 
     /// Puts a key for the lease into the queue for a name. If the lease already has a key in that queue, returns the
     /// existing key.
-    pub(super) async fn enqueue(
-        &self,
-        name: &[u8],
-        lease: i64,
-        value: Bytes,
-    ) -> Result<QueuedKey, Status> {
+    pub(super) async fn enqueue(&self, name: &[u8], lease: i64, value: Bytes) -> Result<QueuedKey, Status> {
         let lease = match lease {
             0 => self.grant().await?,
             lease => lease,
@@ -155,10 +147,7 @@ impl OwnershipCall {
             header: response.header,
             existing: found,
             is_first: owner.is_some_and(|owner| owner.create_revision == revision),
-            guard: KeyGuard(
-                Some((self.clone(), key.clone())),
-                self.member.queued_keys.token(),
-            ),
+            guard: KeyGuard(Some((self.clone(), key.clone())), self.member.queued_keys.token()),
             key,
         })
     }
@@ -184,10 +173,7 @@ impl OwnershipCall {
     }
 
     async fn grant(&self) -> Result<i64, Status> {
-        let request = LeaseGrantRequest {
-            ttl: LEASE_TTL,
-            id: 0,
-        };
+        let request = LeaseGrantRequest { ttl: LEASE_TTL, id: 0 };
         let leases = LeaseService::new(self.member.clone());
         let response = leases.lease_grant(self.sub_request(request)).await;
         Ok(response.map_err(strip_etcd_code)?.into_inner().id)
@@ -195,11 +181,7 @@ impl OwnershipCall {
 
     /// Waits until no key under a name is older than `queued`. Returns a read of that key, made afterwards, or `None`
     /// if the key is gone.
-    pub(super) async fn wait_for_turn(
-        &self,
-        name: &[u8],
-        queued: QueuedKey,
-    ) -> Result<Option<RangeResponse>, Status> {
+    pub(super) async fn wait_for_turn(&self, name: &[u8], queued: QueuedKey) -> Result<Option<RangeResponse>, Status> {
         loop {
             let before = RangeRequest {
                 sort_order: SortOrder::Descend.into(),

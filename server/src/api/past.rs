@@ -28,22 +28,16 @@ impl PastService {
 
 #[async_trait]
 impl past_server::Past for PastService {
-    async fn revision(
-        &self,
-        request: Request<PastRevisionRequest>,
-    ) -> Result<Response<PastRevisionResponse>, Status> {
+    async fn revision(&self, request: Request<PastRevisionRequest>) -> Result<Response<PastRevisionResponse>, Status> {
         let caller = self.member.caller(&request)?;
         caller.require_user(&self.member.state())?;
         let second = request.into_inner().second;
-        let second = u64::try_from(second)
-            .map_err(|_| Status::invalid_argument("a time before 1970 has no revision"))?;
+        let second =
+            u64::try_from(second).map_err(|_| Status::invalid_argument("a time before 1970 has no revision"))?;
         Ok(Response::new(self.member.revision_at(second).await?))
     }
 
-    async fn position(
-        &self,
-        request: Request<PastPositionRequest>,
-    ) -> Result<Response<PastPositionResponse>, Status> {
+    async fn position(&self, request: Request<PastPositionRequest>) -> Result<Response<PastPositionResponse>, Status> {
         let state = self.member.state();
         self.member.caller(&request)?.require_user(&state)?;
         let incarnation = self.member.revision_log.incarnation.get();
@@ -55,10 +49,7 @@ impl past_server::Past for PastService {
         }))
     }
 
-    async fn changes(
-        &self,
-        request: Request<PastChangesRequest>,
-    ) -> Result<Response<PastChangesResponse>, Status> {
+    async fn changes(&self, request: Request<PastChangesRequest>) -> Result<Response<PastChangesResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let request = request.into_inner();
         caller.require_read(&self.member.state(), &request.key, &request.range_end)?;
@@ -67,10 +58,7 @@ impl past_server::Past for PastService {
 
     type LogStream = Pin<Box<dyn Stream<Item = Result<PastLogResponse, Status>> + Send>>;
 
-    async fn log(
-        &self,
-        request: Request<PastLogRequest>,
-    ) -> Result<Response<Self::LogStream>, Status> {
+    async fn log(&self, request: Request<PastLogRequest>) -> Result<Response<Self::LogStream>, Status> {
         let caller = self.member.caller(&request)?;
         caller.require_root(&self.member.state())?;
         let stream = log_stream::open(self.member.clone(), request.into_inner()).await?;

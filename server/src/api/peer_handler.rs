@@ -8,9 +8,7 @@ use http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, SERVER};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use mvcc::{LeaseId, Revision};
 use prost::Message;
-use proto::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
-};
+use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader};
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use serde_json::json;
 use state_machine::MemberId;
@@ -86,9 +84,7 @@ impl PeerHandler {
             }
             PeerRequest::RENEWAL_BATCH => {
                 require_method(&request, &Method::POST, None)?;
-                let ttls = member
-                    .renew_batch(request.uri().query(), request.body())
-                    .await?;
+                let ttls = member.renew_batch(request.uri().query(), request.body()).await?;
                 Ok(ok_response("application/octet-stream", ttls))
             }
             PeerRequest::RENEWAL => {
@@ -106,8 +102,7 @@ impl PeerHandler {
 
 impl TransportHandler for PeerHandler {
     fn step(&self, envelopes: Vec<Envelope>) {
-        self.raft
-            .send_lossy(envelopes.into_iter().map(RaftInput::Step));
+        self.raft.send_lossy(envelopes.into_iter().map(RaftInput::Step));
     }
 
     fn report_unreachable(&self, id: NodeId) {
@@ -169,10 +164,7 @@ impl HttpError {
         let mut response = ok_response("text/plain; charset=utf-8", body.into());
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
-        headers.insert(
-            "x-content-type-options",
-            HeaderValue::from_static("nosniff"),
-        );
+        headers.insert("x-content-type-options", HeaderValue::from_static("nosniff"));
         if let Some(allow) = self.allow {
             headers.insert(ALLOW, HeaderValue::from_static(allow));
         }
@@ -195,11 +187,7 @@ impl From<Status> for HttpError {
     }
 }
 
-fn require_method(
-    request: &Request<Bytes>,
-    expected: &Method,
-    allow: Option<&'static str>,
-) -> Result<(), HttpError> {
+fn require_method(request: &Request<Bytes>, expected: &Method, allow: Option<&'static str>) -> Result<(), HttpError> {
     let is_expected = request.method() == expected;
     if is_expected || *expected == Method::GET && *request.method() == Method::HEAD {
         Ok(())
@@ -244,11 +232,7 @@ fn version(member: &LocalMember) -> Response<Bytes> {
     page
 }
 
-async fn promote(
-    member: &Arc<LocalMember>,
-    id: &str,
-    request: &Request<Bytes>,
-) -> Result<Response<Bytes>, HttpError> {
+async fn promote(member: &Arc<LocalMember>, id: &str, request: &Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
     let Ok(id) = id.parse() else {
         let text = format!("member {id} not found in cluster");
         return Err(HttpError::text(StatusCode::NOT_FOUND, text));
@@ -329,10 +313,7 @@ fn malformed() -> HttpError {
     HttpError::text(StatusCode::BAD_REQUEST, "error unmarshalling request")
 }
 
-async fn hash_kv(
-    member: &LocalMember,
-    request: &Request<Bytes>,
-) -> Result<Response<Bytes>, HttpError> {
+async fn hash_kv(member: &LocalMember, request: &Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
     #[derive(serde::Deserialize)]
     struct HashKvParams {
         #[serde(default)]

@@ -44,20 +44,14 @@ impl RangeRead {
         let started = clock::monotonic();
         let header = member.header(state.view.revision());
         let (message, rest, permit) = if query.is_list() {
-            let found = state
-                .view
-                .records(&query)
-                .map(|list| BorrowedRange { list, header });
+            let found = state.view.records(&query).map(|list| BorrowedRange { list, header });
             let (found, length, permit) = self.reserve(found, started, budget)?;
             let mut message = UnaryResponse::with_prefix(length, length);
             message.extend_from_slice(headers.encoded(header));
             found.encode_content(&mut message);
             (message, None, permit)
         } else {
-            let found = state
-                .view
-                .range(&query)
-                .map(|result| OwnedRange { result, header });
+            let found = state.view.range(&query).map(|result| OwnedRange { result, header });
             let (found, length, permit) = self.reserve(found, started, budget)?;
             let (message, rest) = found.encode(length, headers, UnaryResponse::with_prefix);
             (message, rest, permit)
@@ -111,12 +105,7 @@ impl RangeRead {
 }
 
 /// Records the duration of a read; returns whether it was slow.
-pub(super) fn observe_read(
-    member: &LocalMember,
-    kind: RequestKind,
-    took: Duration,
-    success: bool,
-) -> bool {
+pub(super) fn observe_read(member: &LocalMember, kind: RequestKind, took: Duration, success: bool) -> bool {
     member.metrics.requests.observe(kind, success, took);
     let is_slow = took > member.limits.slow_apply;
     if is_slow {

@@ -42,18 +42,13 @@ impl RangeCursor {
     ) -> Result<RangeCursor, Status> {
         check::range(&request)?;
         let by_key = request.sort_order() == SortOrder::None
-            || request.sort_order() == SortOrder::Ascend
-                && request.sort_target() == SortTarget::Key;
+            || request.sort_order() == SortOrder::Ascend && request.sort_target() == SortTarget::Key;
         if !by_key {
-            return Err(Status::unimplemented(
-                "RangeStream does not support custom sort orders",
-            ));
+            return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         }
         let query = range_query(request.clone());
         if query.filters.is_set() {
-            return Err(Status::unimplemented(
-                "RangeStream does not support revision filters",
-            ));
+            return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         kv.await_readable(request.serializable).await?;
         kv.member.caller_in(&kv.member.state(), &credentials)?;
@@ -74,10 +69,7 @@ impl RangeCursor {
     }
 
     /// Returns the next chunk, and a cursor for the rest of the range if any keys remain.
-    pub(super) fn next(
-        &self,
-        budget: &mut Budget<'_>,
-    ) -> Result<(UnaryResponse, Option<RangeCursor>), BudgetError> {
+    pub(super) fn next(&self, budget: &mut Budget<'_>) -> Result<(UnaryResponse, Option<RangeCursor>), BudgetError> {
         budget.check_range(&self.query.keys)?;
         // Since the previous chunk, the revision may have been compacted or the client may have lost its permission, so
         // check both against the current state.
@@ -141,10 +133,7 @@ fn keys_after(keys: &KeyRange, result: &RangeResult) -> KeyRange {
     let last = result.pairs.last().expect("more pairs follow the last one");
     let from = [last.key(), b"\0"].concat().into();
     match keys {
-        KeyRange::Range { to, .. } => KeyRange::Range {
-            from,
-            to: to.clone(),
-        },
+        KeyRange::Range { to, .. } => KeyRange::Range { from, to: to.clone() },
         KeyRange::Single(_) => unreachable!("nothing follows a single key"),
         KeyRange::From(_) | KeyRange::All => KeyRange::From(from),
     }

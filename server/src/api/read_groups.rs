@@ -61,10 +61,7 @@ impl ReadGroups {
     }
 
     /// Returns the reads of a group that has completed. Call it until it returns `None`.
-    pub(super) fn poll_confirmed(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Option<(Vec<GroupedRead>, Confirmation)> {
+    pub(super) fn poll_confirmed(&mut self, context: &mut Context<'_>) -> Option<(Vec<GroupedRead>, Confirmation)> {
         while !self.unsent.is_empty() {
             let mut group = self.unsent.remove(0);
             match group.confirmation.poll_unpin(context) {

@@ -55,9 +55,7 @@ impl RenewalStream {
             return ResponseSlot::Ready(Ok(response));
         }
         let (lease, head) = (self.lease.clone(), self.head.clone());
-        ResponseSlot::Pending(Box::pin(async move {
-            lease.handle_renewal(&head, request).await
-        }))
+        ResponseSlot::Pending(Box::pin(async move { lease.handle_renewal(&head, request).await }))
     }
 }
 

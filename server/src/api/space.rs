@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mvcc::{MvccError, Revision};
-use proto::holdfastpb::{
-    SpaceUsage, SpaceUsageRequest, SpaceUsageResponse, SpaceWriter, space_server,
-};
+use proto::holdfastpb::{SpaceUsage, SpaceUsageRequest, SpaceUsageResponse, SpaceWriter, space_server};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -26,19 +24,13 @@ pub(super) struct SpaceService {
 impl SpaceService {
     pub(super) fn new(member: Arc<LocalMember>) -> SpaceService {
         let scan_permits = Arc::new(Semaphore::new(CONCURRENT_SCANS_MAX));
-        SpaceService {
-            member,
-            scan_permits,
-        }
+        SpaceService { member, scan_permits }
     }
 }
 
 #[async_trait]
 impl space_server::Space for SpaceService {
-    async fn usage(
-        &self,
-        request: Request<SpaceUsageRequest>,
-    ) -> Result<Response<SpaceUsageResponse>, Status> {
+    async fn usage(&self, request: Request<SpaceUsageRequest>) -> Result<Response<SpaceUsageResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let SpaceUsageRequest { prefix, top } = request.into_inner();
         let (first, end) = prefix_range(&prefix);
@@ -64,8 +56,7 @@ impl space_server::Space for SpaceService {
             Ok((dirs.rows(), writers))
         });
         let scanned = scanned.await?;
-        let (rows, writers) =
-            scanned.map_err(|error: MvccError| self.member.handle_read_error(error))?;
+        let (rows, writers) = scanned.map_err(|error: MvccError| self.member.handle_read_error(error))?;
         let writers = writers.into_iter().map(|(user, writes)| SpaceWriter {
             user,
             writes_last_minute: writes,

@@ -44,9 +44,7 @@ impl FastPathService for Api {
         });
         let member = self.member.clone();
         let mut request = Request::new(());
-        request
-            .extensions_mut()
-            .insert(member.pin_login(credentials));
+        request.extensions_mut().insert(member.pin_login(credentials));
         let handler: Box<dyn StreamHandler> = match &head.call.service[..] {
             "etcdserverpb.Watch" => Box::new(InlineWatch::new(member, request)),
             _ => Box::new(RenewalStream::new(LeaseService::new(member), request)),
@@ -73,16 +71,12 @@ impl FastPathService for Api {
 
 /// Admits a call to the fast path. If this returns `None`, the call falls back to a separate task, which rejects the
 /// call, decompresses it, or waits until this member knows the call's token.
-pub(super) fn admit_inline<'h>(
-    member: &LocalMember,
-    head: &CallHead<'h>,
-) -> Option<(CallMetadata<'h>, Credentials)> {
+pub(super) fn admit_inline<'h>(member: &LocalMember, head: &CallHead<'h>) -> Option<(CallMetadata<'h>, Credentials)> {
     let fields = head.fields.iter();
     let metadata = CallMetadata::parse(fields.map(|field| (&field.name[..], &field.value[..])));
     admit(member, &metadata).ok()?;
     let credentials = metadata.credentials(head.client);
-    let is_inline =
-        !metadata.is_gzip() && !member.is_learner() && !member.is_token_ahead(&credentials);
+    let is_inline = !metadata.is_gzip() && !member.is_learner() && !member.is_token_ahead(&credentials);
     is_inline.then_some((metadata, credentials))
 }
 

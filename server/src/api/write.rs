@@ -153,9 +153,6 @@ fn differs_across_versions(request: &TxnRequest, is_nested: bool) -> bool {
 }
 
 pub(super) fn unexpected_result(answer: &CommandResult) -> Status {
-    tracing::error!(
-        ?answer,
-        "a request received the response to a different request"
-    );
+    tracing::error!(?answer, "a request received the response to a different request");
     Status::internal("holdfast: a request received the response to a different request")
 }

@@ -89,13 +89,11 @@ impl JwtTokens {
                 DecodingKey::from_secret(&secret),
             ),
             (Some(pem), _) => {
-                let pair =
-                    keys::parse_private_key(algorithm, &pem).map_err(invalid_key("priv-key"))?;
+                let pair = keys::parse_private_key(algorithm, &pem).map_err(invalid_key("priv-key"))?;
                 (Some(pair.signing_key), pair.verifying_key)
             }
             (None, Some(pem)) if !is_symmetric(algorithm) => {
-                let verifying_key =
-                    keys::parse_public_key(algorithm, &pem).map_err(invalid_key("pub-key"))?;
+                let verifying_key = keys::parse_public_key(algorithm, &pem).map_err(invalid_key("pub-key"))?;
                 (None, verifying_key)
             }
             (None, _) => {
@@ -209,10 +207,7 @@ fn algorithm(method: &str) -> Result<Algorithm, String> {
 }
 
 fn is_symmetric(algorithm: Algorithm) -> bool {
-    matches!(
-        algorithm,
-        Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512
-    )
+    matches!(algorithm, Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512)
 }
 
 fn read(path: Option<&PathBuf>) -> Result<Option<Vec<u8>>, String> {
@@ -258,8 +253,7 @@ mod tests {
         };
         assert_eq!(tokens().identity(&token), Ok(expected.clone()));
         let in_a_minute = clock::since_unix_epoch().as_secs_f64() + 60.5;
-        let third_party_claims =
-            json!({"username": "u", "revision": 7.0, "exp": in_a_minute, "aud": "x"});
+        let third_party_claims = json!({"username": "u", "revision": 7.0, "exp": in_a_minute, "aud": "x"});
         let token = signed(Algorithm::HS256, &third_party_claims);
         assert_eq!(tokens().identity(&token), Ok(expected));
     }
@@ -274,23 +268,13 @@ mod tests {
             user: "u".to_owned(),
             auth_revision: 7,
         };
-        tokens
-            .verified_in(now - 5)
-            .identities
-            .insert(expired.clone(), identity);
+        tokens.verified_in(now - 5).identities.insert(expired.clone(), identity);
         assert_eq!(tokens.identity(&expired), Err(InvalidToken));
         assert!(tokens.verified.lock().unwrap().identities.is_empty());
 
         let valid = tokens.issue("u", 7).expect("a key").expect("signed");
         assert!(tokens.identity(&valid).is_ok());
-        assert!(
-            tokens
-                .verified
-                .lock()
-                .unwrap()
-                .identities
-                .contains_key(&valid)
-        );
+        assert!(tokens.verified.lock().unwrap().identities.contains_key(&valid));
     }
 
     /// [AU-11], [A8]
@@ -323,10 +307,7 @@ mod tests {
             json!({"username": "u", "exp": later}),
         ];
         let bad = bad.iter().map(|claims| signed(Algorithm::HS256, claims));
-        for token in bad
-            .chain(alg_none)
-            .chain([other_method, unsigned, String::new()])
-        {
+        for token in bad.chain(alg_none).chain([other_method, unsigned, String::new()]) {
             assert_eq!(tokens().identity(&token), Err(InvalidToken), "{token}");
         }
         let good = signed(Algorithm::HS256, &good);

@@ -59,10 +59,7 @@ mod tests {
     fn a_password_of_more_than_72_bytes_is_refused() {
         hash(&"p".repeat(72), 4).expect("hashed");
         let error = hash(&"p".repeat(73), 4).expect_err("too long");
-        assert_eq!(
-            error.to_string(),
-            "bcrypt: password length exceeds 72 bytes"
-        );
+        assert_eq!(error.to_string(), "bcrypt: password length exceeds 72 bytes");
     }
 
     /// Holdfast also verifies hashes that were made by Go's bcrypt library.

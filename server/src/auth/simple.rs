@@ -73,10 +73,9 @@ impl SimpleTokens {
                     table.sweep_threshold = SWEEP_THRESHOLD_MIN.max(2 * table.by_token.len());
                 }
                 let expires_at = now + self.lifetime;
-                table.by_token.insert(
-                    secret_part(&token).to_owned(),
-                    TokenEntry { user, expires_at },
-                );
+                table
+                    .by_token
+                    .insert(secret_part(&token).to_owned(), TokenEntry { user, expires_at });
             }
             AuthChange::UserTokensRevoked(user) => {
                 table.by_token.retain(|_, entry| entry.user != user);
@@ -87,12 +86,9 @@ impl SimpleTokens {
 
     /// Whether this member may not yet have applied the login that issued the token. `applied` is its applied index.
     pub(super) fn is_ahead(&self, token: &str, applied: u64) -> bool {
-        let index = token
-            .rsplit_once('.')
-            .and_then(|(_, index)| index.parse::<u64>().ok());
+        let index = token.rsplit_once('.').and_then(|(_, index)| index.parse::<u64>().ok());
         index.is_some_and(|index| {
-            index > applied
-                || index == applied && !self.lock().by_token.contains_key(secret_part(token))
+            index > applied || index == applied && !self.lock().by_token.contains_key(secret_part(token))
         })
     }
 

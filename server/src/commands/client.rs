@@ -43,12 +43,7 @@ pub(super) struct ClientArguments {
     #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
     /// User name. Without a password here or in --password, the password is prompted for on a terminal.
-    #[arg(
-        long,
-        env = "ETCDCTL_USER",
-        hide_env_values = true,
-        value_name = "NAME[:PASSWORD]"
-    )]
+    #[arg(long, env = "ETCDCTL_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
     user: Option<String>,
     /// Password of the user.
     #[arg(
@@ -92,10 +87,7 @@ impl ClientArguments {
 
     /// All configured endpoints.
     pub(super) fn endpoints(&self) -> Vec<&str> {
-        let endpoints = self
-            .endpoint_lists()
-            .into_iter()
-            .flat_map(|list| list.split(','));
+        let endpoints = self.endpoint_lists().into_iter().flat_map(|list| list.split(','));
         let endpoints = endpoints.map(str::trim);
         endpoints.filter(|endpoint| !endpoint.is_empty()).collect()
     }
@@ -149,16 +141,14 @@ impl ClientArguments {
         let channel = channel.map_err(|error| {
             let advice = if error.contains("certificate") {
                 "check --cacert, and the names in the member's certificate"
-} else if error.contains("DNS lookup") {
-"check the name and the nameservers; slow ones need a longer --dial-timeout and --command-timeout"
+            } else if error.contains("DNS lookup") {
+                "check the name and the nameservers; slow ones need a longer --dial-timeout and --command-timeout"
             } else if host::defaults().is_ok_and(|host| host.is_own(endpoint)) {
                 "this is the member of this host; check it with `systemctl status holdfast`"
             } else {
                 "set --endpoints to a running one"
             };
-            CommandError::environment(format!(
-                "cannot connect to a member at {endpoint}: {error}; {advice}"
-            ))
+            CommandError::environment(format!("cannot connect to a member at {endpoint}: {error}; {advice}"))
         })?;
         Ok(Connection {
             endpoint: endpoint.to_owned(),
@@ -174,8 +164,7 @@ impl ClientArguments {
             .user()
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if let Some((name, password)) = user {
-            connection.token = match authenticate(connection.channel.clone(), name, password).await
-            {
+            connection.token = match authenticate(connection.channel.clone(), name, password).await {
                 Err(status) if status.message().ends_with("authentication is not enabled") => None,
                 token => Some(token?),
             };
@@ -186,11 +175,7 @@ impl ClientArguments {
     /// The names and values of the flags that reproduce this connection, for printing a command.
     pub(super) fn flags_without_password(&self) -> Vec<(&'static str, String)> {
         let mut flags = vec![("endpoints", self.endpoint_lists().join(","))];
-        for (name, path) in [
-            ("cacert", &self.cacert),
-            ("cert", &self.cert),
-            ("key", &self.key),
-        ] {
+        for (name, path) in [("cacert", &self.cacert), ("cert", &self.cert), ("key", &self.key)] {
             flags.extend(path.as_ref().map(|path| (name, path.display().to_string())));
         }
         // Passing `--user` would override `ETCDCTL_USER`, including any password in that variable.
@@ -229,13 +214,8 @@ impl ClientArguments {
             Err(error) if self.endpoints.is_empty() => return Err(error),
             Err(_) => return Ok(DiscoveryTls::default()),
         };
-        let is_meant =
-            host.is_own(endpoint) || self.endpoints().iter().all(|named| host.is_own(named));
-        Ok(if is_meant {
-            host.tls()
-        } else {
-            DiscoveryTls::default()
-        })
+        let is_meant = host.is_own(endpoint) || self.endpoints().iter().all(|named| host.is_own(named));
+        Ok(if is_meant { host.tls() } else { DiscoveryTls::default() })
     }
 
     fn target(&self, text: &str) -> Result<DialTarget, CommandError> {
@@ -251,8 +231,7 @@ impl ClientArguments {
                 .try_for_each(|path| host::require_access(path))?;
         }
         let tls = Some(&tls).filter(|tls| **tls != DiscoveryTls::default());
-        DialTarget::new(text, tls)
-            .map_err(|reason| CommandError::usage(format!("--endpoints={text}: {reason}")))
+        DialTarget::new(text, tls).map_err(|reason| CommandError::usage(format!("--endpoints={text}: {reason}")))
     }
 }
 
@@ -286,10 +265,7 @@ impl Connection {
                 error_chain(cause)
             ),
             None if status.message().is_empty() => {
-                format!(
-                    "{endpoint} failed to {action}: gRPC status {:?}",
-                    status.code()
-                )
+                format!("{endpoint} failed to {action}: gRPC status {:?}", status.code())
             }
             None => format!("{endpoint} failed to {action}: {}", status.message()),
         })
@@ -327,22 +303,13 @@ fn prompt_password(user: &str) -> Option<String> {
 }
 
 /// Runs a tool's client calls to completion.
-pub(super) fn block_on<T>(
-    work: impl Future<Output = Result<T, CommandError>>,
-) -> Result<T, CommandError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime
-        .map_err(|error| CommandError::environment(format!("cannot start the client: {error}")))?;
+pub(super) fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| CommandError::environment(format!("cannot start the client: {error}")))?;
     runtime.block_on(work)
 }
 
-async fn authenticate(
-    channel: Channel,
-    name: &str,
-    password: &str,
-) -> Result<AsciiMetadataValue, Status> {
+async fn authenticate(channel: Channel, name: &str, password: &str) -> Result<AsciiMetadataValue, Status> {
     let request = AuthenticateRequest {
         name: name.to_owned(),
         password: password.to_owned(),

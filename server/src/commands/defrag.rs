@@ -36,11 +36,7 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let (before, after) = defragment(&disk, &path)?;
     let file = path.display().to_string();
     let report = Report {
-        text: format!(
-            "{file}: {} before, {} after\n",
-            binary_size(before),
-            binary_size(after)
-        ),
+        text: format!("{file}: {} before, {} after\n", binary_size(before), binary_size(after)),
         json: json!({ "file": file, "bytes_before": before, "bytes_after": after }),
     };
     Ok(report.format(arguments.json))
@@ -62,8 +58,7 @@ fn defragment(disk: &Arc<dyn Disk>, path: &Path) -> Result<(u64, u64), CommandEr
     let after = store.committed().size();
     let file = disk.open(path, OpenMode::Write);
     let file = file.map_err(StorageError::io("open", path))?;
-    file.set_size(after)
-        .map_err(StorageError::io("cut", path))?;
+    file.set_size(after).map_err(StorageError::io("cut", path))?;
     file.sync().map_err(StorageError::io("sync", path))?;
     Ok((before, after))
 }

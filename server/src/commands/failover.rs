@@ -80,31 +80,19 @@ impl ClientArguments {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<Connection, SelectError> {
-        self.select_among(
-            &self.endpoints(),
-            Requirement::Read(key, consistency),
-            deadline,
-        )
-        .await
+        self.select_among(&self.endpoints(), Requirement::Read(key, consistency), deadline)
+            .await
     }
 
     /// Connects to the first of `endpoints` that serves linearizable reads.
-    pub(super) async fn connect_with_quorum(
-        &self,
-        endpoints: &[&str],
-    ) -> Result<Connection, CommandError> {
+    pub(super) async fn connect_with_quorum(&self, endpoints: &[&str]) -> Result<Connection, CommandError> {
         let quorum = Requirement::Read(&ANY_KEY, Consistency::Linearizable);
-        Ok(self
-            .select_among(endpoints, quorum, self.deadline()?)
-            .await?)
+        Ok(self.select_among(endpoints, quorum, self.deadline()?).await?)
     }
 
     /// Connects to one of `endpoints` that responds. Members with a quorum are preferred, but a learner, or a member
     /// without a quorum or with an alarm, is accepted.
-    pub(super) async fn connect_responding(
-        &self,
-        endpoints: &[&str],
-    ) -> Result<Connection, CommandError> {
+    pub(super) async fn connect_responding(&self, endpoints: &[&str]) -> Result<Connection, CommandError> {
         let deadline = self.deadline()?;
         if endpoints.len() > 1 {
             let quorum = Requirement::Read(&ANY_KEY, Consistency::Linearizable);
@@ -114,9 +102,7 @@ impl ClientArguments {
                 selected => return Ok(selected?),
             }
         }
-        Ok(self
-            .select_among(endpoints, Requirement::Response, deadline)
-            .await?)
+        Ok(self.select_among(endpoints, Requirement::Response, deadline).await?)
     }
 
     async fn select_among(
@@ -125,10 +111,7 @@ impl ClientArguments {
         requirement: Requirement<'_>,
         deadline: Instant,
     ) -> Result<Connection, SelectError> {
-        let causes: Vec<_> = endpoints
-            .iter()
-            .map(|it| RefCell::new(self.timed_out(it)))
-            .collect();
+        let causes: Vec<_> = endpoints.iter().map(|it| RefCell::new(self.timed_out(it))).collect();
         let attempts = (0..).zip(endpoints).zip(&causes);
         let mut attempts: FuturesUnordered<_> = attempts
             .map(|((number, endpoint), cause)| async move {
@@ -176,9 +159,7 @@ impl ClientArguments {
                 }
                 Err(status) => ("authenticate", status),
                 Ok(()) => match probe(&connection, key, consistency).await {
-                    Err(status) if !accepts_error || status.source().is_some() => {
-                        ("serve requests", status)
-                    }
+                    Err(status) if !accepts_error || status.source().is_some() => ("serve requests", status),
                     _ => return Ok(Some(connection)),
                 },
             };
@@ -221,9 +202,7 @@ impl ClientArguments {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) => status,
                 Err(_) => {
-                    return Err(CommandError::environment(
-                        self.timed_out(&connection.endpoint),
-                    ));
+                    return Err(CommandError::environment(self.timed_out(&connection.endpoint)));
                 }
             };
             let is_transient = status.source().is_some() || status.code() == Code::Unavailable;
@@ -242,8 +221,7 @@ impl ClientArguments {
     ) -> Result<T, CommandError> {
         let deadline = self.deadline()?;
         let selected = self.select(key, Consistency::Linearizable, deadline).await;
-        let connection = selected
-            .map_err(|error| CommandError::from(error).with_advice("nothing was written"))?;
+        let connection = selected.map_err(|error| CommandError::from(error).with_advice("nothing was written"))?;
         let cause = match timeout_at(deadline, call(&connection)).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) if is_rejection(&status) => {
@@ -268,11 +246,7 @@ pub(super) fn kv_client(connection: &Connection) -> KvClient<Channel> {
 }
 
 /// Checks that a member responds. A rejection is a response too: the user may be allowed to write but not to read.
-pub(super) async fn probe(
-    connection: &Connection,
-    key: &Bytes,
-    consistency: Consistency,
-) -> Result<(), Status> {
+pub(super) async fn probe(connection: &Connection, key: &Bytes, consistency: Consistency) -> Result<(), Status> {
     let mut request = connection.request(RangeRequest {
         key: key.clone(),
         count_only: true,

@@ -63,18 +63,8 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     };
     let columns = [
         number("hash", "hash", "Hash", i64::from(hash.hash)),
-        number(
-            "hash revision",
-            "hashRevision",
-            "Hash revision",
-            hash.revision.0,
-        ),
-        number(
-            "compact revision",
-            "compactRevision",
-            "Compact revision",
-            compacted,
-        ),
+        number("hash revision", "hashRevision", "Hash revision", hash.revision.0),
+        number("compact revision", "compactRevision", "Compact revision", compacted),
     ];
     Ok(output_format::format_columns(arguments.write_out, &columns))
 }

@@ -26,18 +26,11 @@ pub(super) fn defaults() -> Result<&'static HostDefaults, CommandError> {
     static DEFAULTS: LazyLock<Result<HostDefaults, String>> = LazyLock::new(|| {
         let named = std::env::var_os(FILE_VARIABLE).filter(|path| !path.is_empty());
         let path = named.as_deref().map_or(Path::new(FILE), Path::new);
-        let advice =
-            format!("run `provision apply`, or set {FILE_VARIABLE}=/dev/null to ignore it");
+        let advice = format!("run `provision apply`, or set {FILE_VARIABLE}=/dev/null to ignore it");
         match std::fs::read_to_string(path) {
-            Ok(text) => HostDefaults::parse(&text).map_err(|line| {
-                format!(
-                    "{}:{line}: expected NAME=\"VALUE\"; {advice}",
-                    path.display()
-                )
-            }),
-            Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => {
-                Ok(HostDefaults::default())
-            }
+            Ok(text) => HostDefaults::parse(&text)
+                .map_err(|line| format!("{}:{line}: expected NAME=\"VALUE\"; {advice}", path.display())),
+            Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(HostDefaults::default()),
             Err(error) => Err(format!("cannot read {}: {error}; {advice}", path.display())),
         }
     });
@@ -45,25 +38,17 @@ pub(super) fn defaults() -> Result<&'static HostDefaults, CommandError> {
 }
 
 /// The directories that the flags name, or else those of this host's member.
-pub(super) fn data_paths(
-    data_dir: Option<&Path>,
-    wal_dir: Option<&Path>,
-) -> Result<DataDirPaths, CommandError> {
+pub(super) fn data_paths(data_dir: Option<&Path>, wal_dir: Option<&Path>) -> Result<DataDirPaths, CommandError> {
     if let Some(data_dir) = data_dir {
         return Ok(DataDirPaths::in_dir(data_dir, wal_dir));
     }
     let host = defaults()?;
     let data_dir = host.path("HOLDFAST_DATA_DIR").ok_or_else(|| {
-        CommandError::usage(
-            "--data-dir is required; set it to the data directory of a stopped member",
-        )
+        CommandError::usage("--data-dir is required; set it to the data directory of a stopped member")
     })?;
     require_access(&data_dir)?;
     let host_wal_dir = host.path("HOLDFAST_WAL_DIR");
-    Ok(DataDirPaths::in_dir(
-        &data_dir,
-        wal_dir.or(host_wal_dir.as_deref()),
-    ))
+    Ok(DataDirPaths::in_dir(&data_dir, wal_dir.or(host_wal_dir.as_deref())))
 }
 
 /// Fails if this user may not read `path`. Other errors are left to the code that reads it.
@@ -122,11 +107,7 @@ fn parse_variable(line: &str) -> Option<(String, String)> {
     let mut letters = quoted.strip_suffix('"')?.chars();
     let mut value = String::new();
     while let Some(letter) = letters.next() {
-        value.push(if letter == '\\' {
-            letters.next()?
-        } else {
-            letter
-        });
+        value.push(if letter == '\\' { letters.next()? } else { letter });
     }
     Some((name.to_owned(), value))
 }

@@ -114,10 +114,7 @@ fn database(paths: &DataDirPaths) -> ReportResult {
             pairs += 1;
             bytes += (key.len() + value.len()) as u64;
         }
-        text += &format!(
-            "bucket {name:<16} {pairs:>10} keys {:>12}\n",
-            binary_size(bytes)
-        );
+        text += &format!("bucket {name:<16} {pairs:>10} keys {:>12}\n", binary_size(bytes));
         buckets.push(json!({ "name": name, "keys": pairs, "bytes": bytes }));
     }
     let json = json!({
@@ -139,11 +136,7 @@ fn page(paths: &DataDirPaths, number: PageNumber) -> ReportResult {
     let (committed, _lock) = open_read_only(&RealDisk, &paths.db)?;
     let last = committed.meta().high_water.0 - 1;
     if number.0 > last {
-        let text = format!(
-            "page {}: {} has pages 0 to {last}",
-            number.0,
-            paths.db.display()
-        );
+        let text = format!("page {}: {} has pages 0 to {last}", number.0, paths.db.display());
         return Err(CommandError::usage(text));
     }
     let text = storage::describe_page(&committed, number)?;
@@ -156,10 +149,7 @@ fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> ReportResult {
     let (committed, _lock) = open_read_only(&RealDisk, &paths.db)?;
     let Some(bucket) = committed.bucket(name)? else {
         return Ok(Report {
-            text: format!(
-                "no bucket {name:?}; the buckets are {}\n",
-                bucket_list(&committed)?
-            ),
+            text: format!("no bucket {name:?}; the buckets are {}\n", bucket_list(&committed)?),
             json: json!({ "exists": false, "pairs": [], "more": false }),
         });
     };
@@ -176,11 +166,7 @@ fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> ReportResult {
             schema::META => meta_value(&key, &value),
             // Show member records in full, because they are short and truncation would cut off the addresses at their
             // end.
-            schema::MEMBERS => format!(
-                "{} = {}",
-                escape_prefix(&key),
-                String::from_utf8_lossy(&value)
-            ),
+            schema::MEMBERS => format!("{} = {}", escape_prefix(&key), String::from_utf8_lossy(&value)),
             _ => format!("{} = {}", escape_prefix(&key), escape_prefix(&value)),
         };
         text += &format!("{described}\n");
@@ -193,10 +179,7 @@ fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> ReportResult {
 
 fn bucket_list(committed: &Committed) -> Result<String, StorageError> {
     let names = committed.bucket_names()?;
-    let names: Vec<_> = names
-        .iter()
-        .map(|name| String::from_utf8_lossy(name))
-        .collect();
+    let names: Vec<_> = names.iter().map(|name| String::from_utf8_lossy(name)).collect();
     Ok(names.join(", "))
 }
 
@@ -316,11 +299,7 @@ fn describe_entry(entry: &storage::wal::Entry) -> String {
         return escape_prefix(&entry.data);
     };
     if let Some(put) = &request.put {
-        return format!(
-            "put {} = {}",
-            escape_prefix(&put.key),
-            escape_prefix(&put.value)
-        );
+        return format!("put {} = {}", escape_prefix(&put.key), escape_prefix(&put.value));
     }
     if let Some(delete) = &request.delete_range {
         return format!(
@@ -330,8 +309,7 @@ fn describe_entry(entry: &storage::wal::Entry) -> String {
         );
     }
     if let Some(txn) = &request.txn {
-        let (compares, success, failure) =
-            (txn.compare.len(), txn.success.len(), txn.failure.len());
+        let (compares, success, failure) = (txn.compare.len(), txn.success.len(), txn.failure.len());
         return format!("txn compares {compares} success {success} failure {failure}");
     }
     if let Some(compaction) = &request.compaction {

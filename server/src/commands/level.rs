@@ -49,10 +49,7 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     })
 }
 
-async fn request_level(
-    connection: &Connection,
-    level: Option<&str>,
-) -> Result<LevelResponse, CommandError> {
+async fn request_level(connection: &Connection, level: Option<&str>) -> Result<LevelResponse, CommandError> {
     let mut client = LevelClient::new(connection.channel.clone());
     let response = async {
         match level {
@@ -78,10 +75,9 @@ async fn request_level(
                  holdfast; set --endpoints to a holdfast of this version"
             )),
             Code::InvalidArgument => CommandError::usage(status.message()),
-            Code::FailedPrecondition if !level.is_empty() => CommandError::environment(format!(
-                "the level was not changed to {level}: {}",
-                status.message()
-            )),
+            Code::FailedPrecondition if !level.is_empty() => {
+                CommandError::environment(format!("the level was not changed to {level}: {}", status.message()))
+            }
             _ => connection.call_error("return or change the level", &status),
         }
     })
@@ -135,19 +131,13 @@ fn name(member: &MemberLevel) -> String {
 
 /// Returns the highest level that all members support, or `None` if that level is not above the current level.
 fn highest_supported(response: &LevelResponse) -> Option<String> {
-    let versions = response
-        .members
-        .iter()
-        .map(|member| version_numbers(&member.version));
+    let versions = response.members.iter().map(|member| version_numbers(&member.version));
     let oldest = versions.min()??;
     (version_numbers(&response.level)? < oldest).then(|| format!("{}.{}", oldest.0, oldest.1))
 }
 
 fn format_major_minor(version: &str) -> String {
-    version_numbers(version).map_or_else(
-        || version.to_owned(),
-        |(major, minor)| format!("{major}.{minor}"),
-    )
+    version_numbers(version).map_or_else(|| version.to_owned(), |(major, minor)| format!("{major}.{minor}"))
 }
 
 #[cfg(test)]
@@ -156,15 +146,12 @@ mod tests {
     use super::*;
 
     fn response(level: &str, versions: &[&str]) -> LevelResponse {
-        let members = versions
-            .iter()
-            .enumerate()
-            .map(|(number, version)| MemberLevel {
-                id: number as u64 + 10,
-                name: format!("n{number}"),
-                version: (*version).to_owned(),
-                holdfast: true,
-            });
+        let members = versions.iter().enumerate().map(|(number, version)| MemberLevel {
+            id: number as u64 + 10,
+            name: format!("n{number}"),
+            version: (*version).to_owned(),
+            holdfast: true,
+        });
         LevelResponse {
             header: None,
             level: level.to_owned(),
@@ -174,12 +161,8 @@ mod tests {
 
     #[test]
     fn highest_data_format_level_is_limited_by_the_member_with_the_oldest_version() {
-        let highest_supported =
-            |level, versions: &[&str]| highest_supported(&response(level, versions));
-        assert_eq!(
-            highest_supported("3.5", &["3.7.4", "3.6.17"]),
-            Some("3.6".to_owned())
-        );
+        let highest_supported = |level, versions: &[&str]| highest_supported(&response(level, versions));
+        assert_eq!(highest_supported("3.5", &["3.7.4", "3.6.17"]), Some("3.6".to_owned()));
         assert_eq!(highest_supported("3.7", &["3.7.4", "3.7.4"]), None);
         assert_eq!(highest_supported("3.5", &["3.7.4", ""]), None);
         assert_eq!(highest_supported("", &["3.7.4"]), None);

@@ -117,10 +117,7 @@ fn without_switch_values(command: &clap::Command, arguments: &[OsString]) -> Vec
     let mut words: Vec<OsString> = Vec::new();
     for word in flags {
         let parts = word.to_str().and_then(|word| word.split_once('='));
-        let is_switch = |flag: &str| {
-            flag.strip_prefix("--")
-                .is_some_and(|name| switches.contains(&name))
-        };
+        let is_switch = |flag: &str| flag.strip_prefix("--").is_some_and(|name| switches.contains(&name));
         let (switch, is_on) = match parts.filter(|(flag, _)| is_switch(flag)) {
             Some((switch, "1" | "t" | "T" | "true" | "TRUE" | "True")) => (switch, true),
             Some((switch, "0" | "f" | "F" | "false" | "FALSE" | "False")) => (switch, false),
@@ -140,10 +137,7 @@ fn without_switch_values(command: &clap::Command, arguments: &[OsString]) -> Vec
 fn with_json_flag(command: clap::Command) -> clap::Command {
     const WRITE_OUT: &str = "write_out";
     let command = command.mut_subcommands(with_json_flag);
-    if !command
-        .get_arguments()
-        .any(|argument| argument.get_id() == WRITE_OUT)
-    {
+    if !command.get_arguments().any(|argument| argument.get_id() == WRITE_OUT) {
         return command;
     }
     let json = clap::Arg::new("json")
@@ -151,9 +145,9 @@ fn with_json_flag(command: clap::Command) -> clap::Command {
         .help("The same as --write-out=json")
         .action(clap::ArgAction::SetTrue)
         .overrides_with(WRITE_OUT);
-    command.arg(json).mut_arg(WRITE_OUT, |format| {
-        format.default_value_if("json", "true", "json")
-    })
+    command
+        .arg(json)
+        .mut_arg(WRITE_OUT, |format| format.default_value_if("json", "true", "json"))
 }
 
 /// Treats empty environment variables as unset, as etcd's tools do. Shell profiles and compose files often set

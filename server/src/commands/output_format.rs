@@ -34,11 +34,7 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn format(self, as_json: bool) -> String {
-        if as_json {
-            format!("{}\n", self.json)
-        } else {
-            self.text
-        }
+        if as_json { format!("{}\n", self.json) } else { self.text }
     }
 }
 
@@ -106,10 +102,7 @@ pub(super) fn format_columns(format: OutputFormat, columns: &[Column]) -> String
         }
         OutputFormat::Table => {
             let titles: Vec<&str> = columns.iter().map(|c| c.title).collect();
-            table(
-                &titles,
-                &[columns.iter().map(|c| c.value.human_readable()).collect()],
-            )
+            table(&titles, &[columns.iter().map(|c| c.value.human_readable()).collect()])
         }
         OutputFormat::Fields => columns
             .iter()
@@ -134,9 +127,7 @@ pub(super) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
     let titles = titles.map(|(title, width)| format!("{:^width$}", title.to_uppercase()));
     let rows = rows.iter().map(|values| {
         let values = values.iter().zip(&widths);
-        row(values
-            .map(|(value, width)| format!("{value:>width$}"))
-            .collect())
+        row(values.map(|(value, width)| format!("{value:>width$}")).collect())
     });
     [
         rule("┌", "┬", "┐"),
@@ -232,14 +223,8 @@ mod tests {
             assert_eq!(format_columns(format, &columns), expected, "{format:?}");
         };
         check(OutputFormat::Simple, "57387de7, 3.6.0\n");
-        check(
-            OutputFormat::Json,
-            "{\"hash\":1463320039,\"version\":\"3.6.0\"}\n",
-        );
-        check(
-            OutputFormat::Fields,
-            "\"Hash\" : 1463320039\n\"Version\" : 3.6.0\n",
-        );
+        check(OutputFormat::Json, "{\"hash\":1463320039,\"version\":\"3.6.0\"}\n");
+        check(OutputFormat::Fields, "\"Hash\" : 1463320039\n\"Version\" : 3.6.0\n");
         check(
             OutputFormat::Table,
             "┌──────────┬─────────┐\n\

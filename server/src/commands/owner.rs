@@ -54,16 +54,14 @@ impl Disk for OwnerPreservingDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let file = RealDisk.open(path, mode)?;
         if matches!(mode, OpenMode::Create) {
-            self.inherit_owner(path)
-                .inspect_err(|_| drop(fs::remove_file(path)))?;
+            self.inherit_owner(path).inspect_err(|_| drop(fs::remove_file(path)))?;
         }
         Ok(file)
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         RealDisk.create_dir(path)?;
-        self.inherit_owner(path)
-            .inspect_err(|_| drop(fs::remove_dir(path)))
+        self.inherit_owner(path).inspect_err(|_| drop(fs::remove_dir(path)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -29,9 +29,5 @@ pub(super) fn format_with_age(second: i64) -> String {
     let mut units = [(86_400, "day"), (3_600, "hour"), (60, "minute")].into_iter();
     let unit = units.find(|(seconds, _)| age >= 2 * seconds);
     let (seconds, name) = unit.unwrap_or((1, "second"));
-    format!(
-        "{} ({} ago)",
-        format_utc(second),
-        pluralize(age / seconds, name)
-    )
+    format!("{} ({} ago)", format_utc(second), pluralize(age / seconds, name))
 }

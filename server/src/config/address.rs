@@ -12,9 +12,7 @@ pub enum AddressError {
     #[error("URL scheme must be http, https, unix, or unixs: {0}")]
     Scheme(String),
     /// The path of the Unix socket is missing or invalid.
-    #[error(
-        "expected the path of a Unix socket, such as unix:///run/holdfast/client.sock, not {0:?}"
-    )]
+    #[error("expected the path of a Unix socket, such as unix:///run/holdfast/client.sock, not {0:?}")]
     File(String),
     /// The scheme is not followed by `host:port`.
     #[error("URL address does not have the form \"host:port\": {0}")]
@@ -111,16 +109,13 @@ impl Address {
     fn parse(text: &str) -> Result<Address, AddressError> {
         let text = text.trim();
         let owned = || text.to_owned();
-        let (scheme, rest) = text
-            .split_once(':')
-            .ok_or_else(|| AddressError::Scheme(owned()))?;
+        let (scheme, rest) = text.split_once(':').ok_or_else(|| AddressError::Scheme(owned()))?;
         let target = match (scheme, rest.strip_prefix("//")) {
             ("http" | "https", Some(rest)) => {
                 if rest.contains('/') {
                     return Err(AddressError::Path(owned()));
                 }
-                let (host, port) =
-                    split_host_port(rest).ok_or_else(|| AddressError::HostPort(owned()))?;
+                let (host, port) = split_host_port(rest).ok_or_else(|| AddressError::HostPort(owned()))?;
                 if host.is_empty() {
                     return Err(AddressError::EmptyHost(owned()));
                 }
@@ -194,18 +189,13 @@ impl Address {
 /// host name, such as the delimiters of a user name or a query.
 fn split_host_port(text: &str) -> Option<(String, u16)> {
     let (host, port) = text.rsplit_once(':')?;
-    let is_name = |name: &str| {
-        name.chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
-    };
+    let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
     let (host, is_valid) = match host.strip_prefix('[') {
         None => (host, is_name(host)),
         Some(bracketed) => {
             let host = bracketed.strip_suffix(']')?;
             let is_valid = match host.split_once("%25") {
-                Some((address, zone)) => {
-                    address.parse::<Ipv6Addr>().is_ok() && !zone.is_empty() && is_name(zone)
-                }
+                Some((address, zone)) => address.parse::<Ipv6Addr>().is_ok() && !zone.is_empty() && is_name(zone),
                 // etcd 3.5 accepts an IPv4 address in brackets, and templates rely on that.
                 None => host.parse::<IpAddr>().is_ok(),
             };
@@ -228,19 +218,11 @@ mod tests {
             let url = ClientUrl::to_advertise(text).expect(text);
             assert_eq!((url.as_str(), url.host()), (text.trim(), host));
             assert_eq!(url.bind_address(), bind_address, "{text}");
-            assert_eq!(
-                ClientUrl::to_listen(text).is_ok(),
-                bind_address.is_some(),
-                "{text}"
-            );
+            assert_eq!(ClientUrl::to_listen(text).is_ok(), bind_address.is_some(), "{text}");
         };
         let port = |address: &str| Some(BindAddress::Port(address.parse().expect("an address")));
         let file = |path: &str| Some(BindAddress::File(path.into()));
-        check(
-            " http://127.0.0.1:2379 ",
-            "127.0.0.1",
-            port("127.0.0.1:2379"),
-        );
+        check(" http://127.0.0.1:2379 ", "127.0.0.1", port("127.0.0.1:2379"));
         check("http://[::1]:2380", "::1", port("[::1]:2380"));
         check("https://localhost:1", "localhost", port("127.0.0.1:1"));
         check("http://host-1.example.com:80", "host-1.example.com", None);

@@ -107,9 +107,7 @@ fn user(settings: &RawSettings) -> Result<Option<DiscoveryUser>, ConfigError> {
         return match password {
             None => Ok(None),
             // Do not quote the flag's value in the error message, because the value is a password.
-            Some(_) => Err(ConfigError::new(
-                "--discovery-password needs --discovery-user",
-            )),
+            Some(_) => Err(ConfigError::new("--discovery-password needs --discovery-user")),
         };
     };
     let (name, password) = match (password, user.text.split_once(':')) {

@@ -108,10 +108,7 @@ mod tests {
         assert_eq!(parse("-0"), milliseconds(0));
         assert_eq!(parse("1us"), Ok(Duration::from_micros(1)));
         assert_eq!(parse("1µs"), Ok(Duration::from_micros(1)));
-        assert_eq!(
-            parse("0.333333333333333333333s"),
-            Ok(Duration::from_nanos(333_333_333))
-        );
+        assert_eq!(parse("0.333333333333333333333s"), Ok(Duration::from_nanos(333_333_333)));
     }
 
     #[test]
@@ -124,10 +121,7 @@ mod tests {
         assert_eq!(error("1d"), "time: unknown unit \"d\" in duration \"1d\"");
         assert_eq!(error("-1s"), "time: negative duration \"-1s\"");
         assert_eq!(error("1.2.3s"), "time: invalid duration \"1.2.3s\"");
-        assert_eq!(
-            error("9999999999h"),
-            "time: invalid duration \"9999999999h\""
-        );
+        assert_eq!(error("9999999999h"), "time: invalid duration \"9999999999h\"");
         assert_eq!(error("5124096h"), "time: invalid duration \"5124096h\"");
         assert_eq!(error("3é"), "time: unknown unit \"é\" in duration \"3é\"");
     }

@@ -44,9 +44,7 @@ impl EffectiveSettings {
             settings.push((name, text));
         }
         let ignored = raw.notes.iter().filter_map(|note| match note {
-            Notice::FlagIgnored { name } | Notice::VariableUnknown { name, .. } => {
-                Some(name.clone())
-            }
+            Notice::FlagIgnored { name } | Notice::VariableUnknown { name, .. } => Some(name.clone()),
             Notice::KeyIgnored { key, .. } => Some(key.clone()),
             _ => None,
         });

@@ -43,12 +43,7 @@ impl ConfigError {
     }
 
     /// Creates an error about the `value` of the flag `name`. The message spells the setting as its source does.
-    pub(super) fn invalid_value(
-        source: &Source,
-        name: &str,
-        value: &str,
-        reason: impl fmt::Display,
-    ) -> ConfigError {
+    pub(super) fn invalid_value(source: &Source, name: &str, value: &str, reason: impl fmt::Display) -> ConfigError {
         ConfigError::new(match source {
             Source::Flag => format!("--{name}={value}: {reason}"),
             Source::Environment => format!("{}={value}: {reason}", environment_name(name)),

@@ -27,10 +27,7 @@ const FILE_NODES_MAX: usize = 10_000;
 pub(super) type FileSettings = Vec<(&'static FlagSpec, RawSetting)>;
 
 /// etcd's sections for TLS settings, with the prefix of the flags that they stand for.
-const SECTIONS: [(&str, &str); 2] = [
-    ("client-transport-security", ""),
-    ("peer-transport-security", "peer-"),
-];
+const SECTIONS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
 
 /// etcd's section for the discovery service; some of its settings are in nested mappings.
 const DISCOVERY: &str = "discovery-config";
@@ -52,9 +49,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Notice
             ));
         }
         let line = error.location().map_or(0, |location| location.line());
-        let reason = error
-            .without_snippet()
-            .render_with_formatter(&UserMessageFormatter);
+        let reason = error.without_snippet().render_with_formatter(&UserMessageFormatter);
         ConfigError::new(format!(
             "{}:{line}: not a YAML mapping of settings: {reason}",
             path.display()
@@ -66,8 +61,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Notice
         // etcd reads YAML 1.1, in which a number with a leading zero is octal.
         legacy_octal_numbers: true,
     };
-    let Entries(entries) =
-        serde_saphyr::from_str_with_options(text, options).map_err(parse_error)?;
+    let Entries(entries) = serde_saphyr::from_str_with_options(text, options).map_err(parse_error)?;
     let mut reader = SettingsCollector::default();
     let entries = entries.into_iter().map(|(key, value)| {
         let source = Source::File {
@@ -77,9 +71,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Notice
         (key, (value.value, source))
     });
     for (key, (value, source)) in reader.dedup_keep_last(entries, |(_, source)| source.clone()) {
-        let section = SECTIONS
-            .iter()
-            .find(|(name, _)| key.eq_ignore_ascii_case(name));
+        let section = SECTIONS.iter().find(|(name, _)| key.eq_ignore_ascii_case(name));
         match (value, section) {
             (Value::Mapping(entries), Some((_, prefix))) => {
                 let entries = reader.dedup_keep_last(entries.into_iter(), |_| source.clone());
@@ -107,13 +99,13 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Notice
 
 /// The flags that the keys of [`DISCOVERY`] stand for.
 fn discovery_flags(entries: Vec<(String, Value)>) -> Vec<(String, Value)> {
-    let flags = entries.into_iter().flat_map(|(key, value)| {
-        match (key.to_ascii_lowercase().as_str(), value) {
+    let flags = entries
+        .into_iter()
+        .flat_map(|(key, value)| match (key.to_ascii_lowercase().as_str(), value) {
             ("client" | "secure" | "auth", Value::Mapping(entries)) => discovery_flags(entries),
             ("username", value) => vec![("discovery-user".to_owned(), value)],
             (key, value) => vec![(format!("discovery-{key}"), value)],
-        }
-    });
+        });
     flags.collect()
 }
 
@@ -148,8 +140,7 @@ impl SettingsCollector {
     ) -> Vec<(String, V)> {
         let entries: Vec<(String, V)> = entries.collect();
         let positions = entries.iter().enumerate();
-        let last: BTreeMap<String, usize> =
-            positions.map(|(at, (key, _))| (key.clone(), at)).collect();
+        let last: BTreeMap<String, usize> = positions.map(|(at, (key, _))| (key.clone(), at)).collect();
         let mut kept = Vec::with_capacity(last.len());
         for (at, (key, value)) in entries.into_iter().enumerate() {
             if last[&key] == at {
@@ -169,13 +160,7 @@ impl SettingsCollector {
     }
 
     /// Adds the setting `name`, whose key in the file is `raw_key`.
-    fn add(
-        &mut self,
-        raw_key: &str,
-        name: &str,
-        value: &Value,
-        source: Source,
-    ) -> Result<(), ConfigError> {
+    fn add(&mut self, raw_key: &str, name: &str, value: &Value, source: Source) -> Result<(), ConfigError> {
         if let Some(gate) = unsupported::gate(name) {
             let on = parse_bool(&source, name, &value.to_string())?;
             self.add_gate(gate, on, source);
@@ -203,10 +188,7 @@ impl SettingsCollector {
             self.settings.push((flag, setting));
             return;
         };
-        let takes_precedence = self
-            .keys
-            .get(flag.name)
-            .is_none_or(|key| raw_key >= key.as_str());
+        let takes_precedence = self.keys.get(flag.name).is_none_or(|key| raw_key >= key.as_str());
         let other = if takes_precedence {
             self.keys.insert(flag.name, raw_key.to_owned());
             std::mem::replace(before, setting)
@@ -222,9 +204,7 @@ impl SettingsCollector {
         let mut settings = self.settings.iter_mut();
         match settings.find(|(other, _)| other.name == flag.name) {
             Some((_, setting)) => setting.text = format!("{},{gate}", setting.text),
-            None => self
-                .settings
-                .push((flag, RawSetting { text: gate, source })),
+            None => self.settings.push((flag, RawSetting { text: gate, source })),
         }
     }
 }
@@ -234,12 +214,7 @@ fn settable(flag: &FlagSpec) -> bool {
     flag.kind != ValueKind::Switch && flag.name != flags::CONFIG_FILE.name
 }
 
-fn unsupported_key(
-    raw_key: &str,
-    name: &str,
-    value: &Value,
-    source: Source,
-) -> Result<Option<Notice>, ConfigError> {
+fn unsupported_key(raw_key: &str, name: &str, value: &Value, source: Source) -> Result<Option<Notice>, ConfigError> {
     if value.is_blank() {
         return Ok(None);
     }
@@ -251,12 +226,10 @@ fn unsupported_key(
     match (unsupported::classify(name), nearest(name)) {
         (UnsupportedKind::Rejected, _) => reject(unsupported::REJECTED_ADVICE),
         _ if unsupported::enables_proxy(name, &text) => reject(NO_PROXY),
-        (UnsupportedKind::Unknown, Some(near)) if !OBSOLETE_KEYS.contains(&name) => {
-            reject(&format!(
-                "unknown setting; did you mean {near}? Remove it if it is not meant for this \
+        (UnsupportedKind::Unknown, Some(near)) if !OBSOLETE_KEYS.contains(&name) => reject(&format!(
+            "unknown setting; did you mean {near}? Remove it if it is not meant for this \
                  program"
-            ))
-        }
+        )),
         _ => {
             let key = raw_key.to_owned();
             Ok(Some(Notice::KeyIgnored { key, source }))
@@ -271,8 +244,7 @@ fn nearest(name: &str) -> Option<&'static str> {
     let keys = settable.map(|flag| flag.name);
     unsupported::nearest_of(
         name,
-        keys.chain(SECTIONS.map(|(section, _)| section))
-            .chain([DISCOVERY]),
+        keys.chain(SECTIONS.map(|(section, _)| section)).chain([DISCOVERY]),
     )
 }
 
@@ -326,26 +298,16 @@ impl Value {
             let (text, reason) = (self.to_string(), format!("expected {allowed}"));
             Err(ConfigError::invalid_value(source, flag.name, &text, reason))
         };
-        let unit = if flag.kind == ValueKind::Duration {
-            "ns"
-        } else {
-            ""
-        };
+        let unit = if flag.kind == ValueKind::Duration { "ns" } else { "" };
         match (self, flag.kind) {
             (Value::Null, _) => Ok(None),
             (Value::Integer(number), _) => Ok(Some(format!("{number}{unit}"))),
-            (Value::Float(number), ValueKind::Number | ValueKind::Duration) => {
-                match to_integer(*number) {
-                    Some(number) => Ok(Some(format!("{number}{unit}"))),
-                    None => reject("a whole number"),
-                }
-            }
-            (Value::Text(_), _) | (Value::Boolean(_), ValueKind::Boolean) => {
-                Ok(Some(self.to_string()))
-            }
-            (Value::Boolean(_) | Value::Float(_), _) => {
-                reject("a string or an integer; use quotes")
-            }
+            (Value::Float(number), ValueKind::Number | ValueKind::Duration) => match to_integer(*number) {
+                Some(number) => Ok(Some(format!("{number}{unit}"))),
+                None => reject("a whole number"),
+            },
+            (Value::Text(_), _) | (Value::Boolean(_), ValueKind::Boolean) => Ok(Some(self.to_string())),
+            (Value::Boolean(_) | Value::Float(_), _) => reject("a string or an integer; use quotes"),
             (Value::List(items), ValueKind::List) => {
                 if items.iter().all(|item| matches!(item, Value::Text(_))) {
                     Ok(Some(self.to_string()))

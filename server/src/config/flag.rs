@@ -114,8 +114,7 @@ impl<V> Flag<V> {
 
     /// The explicit value, or else the default.
     pub(super) fn text<'s>(&self, settings: &'s RawSettings) -> &'s str {
-        self.get(settings)
-            .map_or(self.default, |setting| &setting.text)
+        self.get(settings).map_or(self.default, |setting| &setting.text)
     }
 
     fn source<'s>(&self, settings: &'s RawSettings) -> &'s Source {
@@ -129,9 +128,8 @@ impl<V> Flag<V> {
     }
 
     fn duration(&self, settings: &RawSettings) -> Result<Duration, ConfigError> {
-        duration::parse(self.text(settings)).map_err(|reason| {
-            self.invalid(settings, format!("{reason}; expected a time such as 100ms"))
-        })
+        duration::parse(self.text(settings))
+            .map_err(|reason| self.invalid(settings, format!("{reason}; expected a time such as 100ms")))
     }
 
     fn number(&self, settings: &RawSettings, min: u64, max: u64) -> Result<u64, ConfigError> {
@@ -148,8 +146,7 @@ impl<V> Flag<V> {
 impl Flag<Text> {
     /// The value as a path, if it is set.
     pub(super) fn path(&self, settings: &RawSettings) -> Option<PathBuf> {
-        self.get(settings)
-            .map(|setting| PathBuf::from(&setting.text))
+        self.get(settings).map(|setting| PathBuf::from(&setting.text))
     }
 }
 
@@ -157,10 +154,7 @@ impl Flag<List> {
     /// The non-empty items of the comma-separated list.
     pub(super) fn parts(&self, settings: &RawSettings) -> Vec<String> {
         let parts = self.text(settings).split(',').map(str::trim);
-        parts
-            .filter(|part| !part.is_empty())
-            .map(str::to_owned)
-            .collect()
+        parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
     }
 }
 
@@ -176,11 +170,7 @@ impl Flag<Number> {
     }
 
     /// Reads a flag whose maximum etcd does not enforce. A larger value is clamped to the maximum, with a notice.
-    pub(super) fn read_clamped(
-        &self,
-        settings: &RawSettings,
-        notes: &mut Vec<Notice>,
-    ) -> Result<u64, ConfigError> {
+    pub(super) fn read_clamped(&self, settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<u64, ConfigError> {
         let (text, max) = (self.text(settings), self.value.max);
         if parse_number(text).is_none_or(|number| number <= max.into()) {
             return self.read(settings);

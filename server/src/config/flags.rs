@@ -3,9 +3,7 @@
 //!
 //! Each flag is a constant, so the compiler warns about dead code if a flag is never read.
 
-use super::flag::{
-    Boolean, Count, Flag, FlagSpec, Integer, Interval, List, Number, Switch, Text, Time,
-};
+use super::flag::{Boolean, Count, Flag, FlagSpec, Integer, Interval, List, Number, Switch, Text, Time};
 
 /// Upper bound for `--max-learners`. Each learner puts as much load on the leader as a voter does.
 const LEARNERS_MAX: u64 = 1_000;

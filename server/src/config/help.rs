@@ -44,11 +44,7 @@ fn write_flag(text: &mut String, flag: &FlagSpec) -> std::fmt::Result {
     }
     writeln!(text, "{head:EXPLANATION_COLUMN$}{}", flag.help)?;
     if !flag.default.is_empty() {
-        writeln!(
-            text,
-            "{:EXPLANATION_COLUMN$}[default: {}]",
-            "", flag.default
-        )?;
+        writeln!(text, "{:EXPLANATION_COLUMN$}[default: {}]", "", flag.default)?;
     }
     Ok(())
 }

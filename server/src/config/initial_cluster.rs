@@ -33,9 +33,7 @@ pub struct DiscoverySrv {
 /// Fails if `name` is not in the initial cluster. The error names both the name setting and the initial cluster
 /// setting.
 pub fn own_index(name: &str, initial_cluster: &[InitialMember]) -> Result<usize, ConfigError> {
-    let index = initial_cluster
-        .iter()
-        .position(|member| member.name == name);
+    let index = initial_cluster.iter().position(|member| member.name == name);
     index.ok_or_else(|| {
         ConfigError::new(format!(
             "couldn't find local name {name:?} in the initial cluster configuration; \
@@ -85,9 +83,7 @@ pub(super) fn initial_cluster(
             name: own_name.to_owned(),
             peer_urls: own_urls.to_vec(),
         }]),
-        Some(set) => {
-            InitialMember::parse_list(&set.text).map_err(|reason| flag.invalid(settings, reason))
-        }
+        Some(set) => InitialMember::parse_list(&set.text).map_err(|reason| flag.invalid(settings, reason)),
     }
 }
 
@@ -126,11 +122,7 @@ impl InitialMember {
         let mut members: Vec<InitialMember> = Vec::new();
         let mut seen = BTreeSet::new();
         for part in text.split(',').filter(|part| !part.trim().is_empty()) {
-            let Some((name, url)) = part
-                .trim()
-                .split_once('=')
-                .filter(|(name, _)| !name.is_empty())
-            else {
+            let Some((name, url)) = part.trim().split_once('=').filter(|(name, _)| !name.is_empty()) else {
                 return Err(format!("expected NAME=URL, not {part:?}"));
             };
             let url = PeerUrl::to_advertise(url).map_err(|error| error.to_string())?;

@@ -22,10 +22,7 @@ pub enum ListenTls {
     SelfSigned(u64),
 }
 
-pub(super) fn tls(
-    settings: &RawSettings,
-    notes: &mut Vec<Notice>,
-) -> Result<Option<ListenTls>, ConfigError> {
+pub(super) fn tls(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Option<ListenTls>, ConfigError> {
     let common = common_tls(settings, Some(notes))?;
     let years = self_signed_years(settings)?;
     let listeners = [
@@ -45,10 +42,8 @@ pub(super) fn tls(
             (Some(flag), false) => {
                 let mut urls = flag.text(settings).split(',').map(str::trim);
                 let address = urls.find_map(|url| {
-                    url.strip_prefix("https://").or_else(|| {
-                        url.strip_prefix("unixs:")
-                            .map(|of| of.trim_start_matches('/'))
-                    })
+                    url.strip_prefix("https://")
+                        .or_else(|| url.strip_prefix("unixs:").map(|of| of.trim_start_matches('/')))
                 });
                 let reason = format!(
                     "cannot listen on TLS for {}: KeyFile and CertFile are not presented; set \
@@ -75,26 +70,17 @@ pub(super) fn tls(
     })))
 }
 
-pub(super) fn peer_tls(
-    settings: &RawSettings,
-    notes: &mut Vec<Notice>,
-) -> Result<Option<ListenTls>, ConfigError> {
+pub(super) fn peer_tls(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Option<ListenTls>, ConfigError> {
     let common = common_tls(settings, None)?;
     let years = self_signed_years(settings)?;
     let common_names = flags::PEER_CERT_ALLOWED_CN;
     let allowed_common_names = common_names.parts(settings);
     let allowed_hostnames = flags::PEER_CERT_ALLOWED_HOSTNAME.parts(settings);
     if common_names.get(settings).is_some() && !allowed_hostnames.is_empty() {
-        let reason = format!(
-            "AllowedCNs and AllowedHostnames are mutually exclusive ({allowed_hostnames:?})"
-        );
+        let reason = format!("AllowedCNs and AllowedHostnames are mutually exclusive ({allowed_hostnames:?})");
         return Err(common_names.invalid(settings, reason));
     }
-    let client_key_pair = key_pair(
-        settings,
-        flags::PEER_CLIENT_CERT_FILE,
-        flags::PEER_CLIENT_KEY_FILE,
-    )?;
+    let client_key_pair = key_pair(settings, flags::PEER_CLIENT_CERT_FILE, flags::PEER_CLIENT_KEY_FILE)?;
     let uses_https = first_https(settings, &[flags::LISTEN_PEER_URLS]);
     let authorities = flags::PEER_TRUSTED_CA_FILE.path(settings);
     let files = key_pair(settings, flags::PEER_CERT_FILE, flags::PEER_KEY_FILE)?;
@@ -132,20 +118,14 @@ pub(super) fn peer_tls(
 }
 
 /// The common settings for clients and members: TLS versions and cipher suites.
-fn common_tls(
-    settings: &RawSettings,
-    notes: Option<&mut Vec<Notice>>,
-) -> Result<TlsSettings, ConfigError> {
+fn common_tls(settings: &RawSettings, notes: Option<&mut Vec<Notice>>) -> Result<TlsSettings, ConfigError> {
     let version = |flag: Flag<Text>| match flag.get(settings) {
         None => Ok(None),
         Some(setting) if setting.text == "TLS1.2" => Ok(Some(2)),
         Some(setting) if setting.text == "TLS1.3" => Ok(Some(3)),
         Some(_) => Err(flag.invalid(settings, "expected TLS1.2 or TLS1.3")),
     };
-    let (oldest, newest) = (
-        version(flags::TLS_MIN_VERSION)?,
-        version(flags::TLS_MAX_VERSION)?,
-    );
+    let (oldest, newest) = (version(flags::TLS_MIN_VERSION)?, version(flags::TLS_MAX_VERSION)?);
     if let (Some(3), Some(2)) = (oldest, newest) {
         let reason = "min version (TLS1.3) is greater than max version (TLS1.2)".to_owned();
         return Err(ConfigError::new(reason));
@@ -155,11 +135,7 @@ fn common_tls(
         .into_iter()
         .partition::<Vec<_>, _>(|name| cipher_suite(name).is_some());
     if let Some(notes) = notes {
-        notes.extend(
-            unknown
-                .into_iter()
-                .map(|name| Notice::CipherSuiteUnknown { name }),
-        );
+        notes.extend(unknown.into_iter().map(|name| Notice::CipherSuiteUnknown { name }));
     }
     Ok(TlsSettings {
         cipher_suites,

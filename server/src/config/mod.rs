@@ -35,8 +35,8 @@ pub use notice::Notice;
 pub use tls::TlsSettings;
 pub(crate) use tls::cipher_suite;
 pub use validated::{
-    AutoCompaction, Config, CorruptionChecks, InitialClusterState, Invocation, KeepFiles,
-    LogFormat, LogLevel, LogOutput, Quota,
+    AutoCompaction, Config, CorruptionChecks, InitialClusterState, Invocation, KeepFiles, LogFormat, LogLevel,
+    LogOutput, Quota,
 };
 pub use values::{MetricsDetail, SpaceReturnPace};
 pub use version::{CURRENT_ENTRY_FORMAT_SINCE, ETCD_VERSION, HOLDFAST_VERSION};

@@ -106,10 +106,7 @@ impl Notice {
             }
         }
         let file = file?.display();
-        Some(format!(
-            "unknown keys in {file} were ignored: {}",
-            keys.join(", ")
-        ))
+        Some(format!("unknown keys in {file} were ignored: {}", keys.join(", ")))
     }
 
     /// Logs the notice. If etcd logs an equivalent message, etcd's wording is used.
@@ -120,10 +117,9 @@ impl Notice {
                 "variable-value" = value,
                 "recognized and used environment variable"
             ),
-            Notice::VariableUnknown { name, meant: None } => tracing::warn!(
-                "environment-variable" = name,
-                "unrecognized environment variable"
-            ),
+            Notice::VariableUnknown { name, meant: None } => {
+                tracing::warn!("environment-variable" = name, "unrecognized environment variable")
+            }
             Notice::VariableUnknown {
                 name,
                 meant: Some(meant),
@@ -132,10 +128,9 @@ impl Notice {
                 "did-you-mean" = meant,
                 "unrecognized environment variable"
             ),
-            Notice::VariableSpecial { name } => tracing::warn!(
-                "environment-variable" = name,
-                "cannot set special environment variable"
-            ),
+            Notice::VariableSpecial { name } => {
+                tracing::warn!("environment-variable" = name, "cannot set special environment variable")
+            }
             Notice::FileLoaded { path } => tracing::info!(
                 path = %path.display(),
                 "loaded server configuration, other configuration command line flags and \
@@ -151,9 +146,9 @@ impl Notice {
                 line = source.line(),
                 "duplicate key in the configuration file; this value is overridden"
             ),
-            Notice::MaxSnapshotsDeprecated => tracing::warn!(
-                "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."
-            ),
+            Notice::MaxSnapshotsDeprecated => {
+                tracing::warn!("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.")
+            }
             Notice::FlagIgnored { name } if name == "--v2-deprecation" => tracing::warn!(
                 "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default \
                  value is enforced, ignoring user input."
@@ -163,16 +158,11 @@ impl Notice {
                 "ignoring an etcd setting that has no effect in Holdfast"
             ),
             Notice::Renamed { old, new } => {
-                tracing::warn!(
-                    old,
-                    new,
-                    "a setting was renamed and its old name is deprecated"
-                );
+                tracing::warn!(old, new, "a setting was renamed and its old name is deprecated");
             }
-            Notice::CipherSuiteUnknown { name } => tracing::warn!(
-                "cipher-suite" = name,
-                "ignoring an unsupported cipher suite"
-            ),
+            Notice::CipherSuiteUnknown { name } => {
+                tracing::warn!("cipher-suite" = name, "ignoring an unsupported cipher suite")
+            }
             Notice::CertificateUnused { url } => tracing::warn!(
                 url,
                 "a certificate is configured but the URL scheme is http; serving this URL without \
@@ -187,9 +177,9 @@ impl Notice {
             Notice::TokenOptionUnknown { name } => {
                 tracing::warn!(option = name, "unknown option of --auth-token");
             }
-            Notice::DefaultName => tracing::warn!(
-                "it isn't recommended to use default name, please set a value for --name"
-            ),
+            Notice::DefaultName => {
+                tracing::warn!("it isn't recommended to use default name, please set a value for --name")
+            }
             Notice::DefaultDataDir { path } => tracing::warn!(
                 "data-dir" = %path.display(),
                 "'data-dir' was empty; using default"

@@ -24,8 +24,7 @@ impl Config {
             .filter(|_| self.can_replace_default_peer_url());
         let is_replaced = client_url.is_some() || peer_url.is_some();
         if let Some(url) = client_url {
-            let url =
-                ClientUrl::to_advertise(&url).expect("an address and a port make a valid URL");
+            let url = ClientUrl::to_advertise(&url).expect("an address and a port make a valid URL");
             self.advertise_client_urls = vec![url];
         }
         if let Some(url) = peer_url {

@@ -56,9 +56,7 @@ impl RawSettings {
 
     /// The setting of the flag `name`. An empty value counts as unset, as in etcd's environment.
     pub(super) fn get(&self, name: &str) -> Option<&RawSetting> {
-        self.by_name
-            .get(name)
-            .filter(|setting| !setting.text.is_empty())
+        self.by_name.get(name).filter(|setting| !setting.text.is_empty())
     }
 }
 
@@ -70,10 +68,7 @@ pub(super) fn collect(
     environment: &[(OsString, OsString)],
     read_file: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<RawInvocation, ConfigError> {
-    let RawSettings {
-        mut by_name,
-        mut notes,
-    } = match parse_arguments(arguments)? {
+    let RawSettings { mut by_name, mut notes } = match parse_arguments(arguments)? {
         RawInvocation::Serve(settings) => settings,
         print @ RawInvocation::Print(_) => return Ok(print),
     };
@@ -120,10 +115,7 @@ fn parse_arguments(arguments: &[OsString]) -> Result<RawInvocation, ConfigError>
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let argument = text_of(argument)?;
-        let Some(raw) = argument
-            .strip_prefix("--")
-            .or_else(|| argument.strip_prefix('-'))
-        else {
+        let Some(raw) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
             return Err(not_a_flag(argument));
         };
         let (name, value) = match raw.split_once('=') {
@@ -233,12 +225,9 @@ fn add_gate(settings: &mut SettingMap, gate: &str, on: bool, source: Source) {
 }
 
 fn text_of(argument: &OsString) -> Result<&str, ConfigError> {
-    argument.to_str().ok_or_else(|| {
-        ConfigError::new(format!(
-            "the argument {} is not UTF-8",
-            argument.to_string_lossy()
-        ))
-    })
+    argument
+        .to_str()
+        .ok_or_else(|| ConfigError::new(format!("the argument {} is not UTF-8", argument.to_string_lossy())))
 }
 
 fn not_a_flag(argument: &str) -> ConfigError {
@@ -272,16 +261,11 @@ pub(super) fn parse_bool(source: &Source, name: &str, text: &str) -> Result<bool
     }
 }
 
-fn parse_environment(
-    environment: &[(OsString, OsString)],
-) -> Result<(SettingMap, Vec<Notice>), ConfigError> {
+fn parse_environment(environment: &[(OsString, OsString)]) -> Result<(SettingMap, Vec<Notice>), ConfigError> {
     let mut variables = BTreeMap::new();
     let mut notes = Vec::new();
     for (variable, value) in environment {
-        let Some(suffix) = variable
-            .to_str()
-            .and_then(|v| v.strip_prefix(ENVIRONMENT_PREFIX))
-        else {
+        let Some(suffix) = variable.to_str().and_then(|v| v.strip_prefix(ENVIRONMENT_PREFIX)) else {
             continue;
         };
         if value.is_empty() || suffix == "UNSUPPORTED_ARCH" {
@@ -320,20 +304,14 @@ fn parse_environment(
     Ok((variables, notes))
 }
 
-fn unsupported_variable(
-    variable: String,
-    name: &str,
-    text: &str,
-) -> Result<Option<Notice>, ConfigError> {
+fn unsupported_variable(variable: String, name: &str, text: &str) -> Result<Option<Notice>, ConfigError> {
     let is_disabled = FALSE.contains(&text) || text == "*";
     let invalid = |reason| ConfigError::invalid_value(&Source::Environment, name, text, reason);
     match unsupported::classify(name) {
         UnsupportedKind::Rejected if is_disabled => Ok(None),
         UnsupportedKind::Rejected => Err(invalid(unsupported::REJECTED_ADVICE)),
         _ if unsupported::enables_proxy(name, text) => Err(invalid(NO_PROXY)),
-        UnsupportedKind::Ignored | UnsupportedKind::IgnoredBoolean => {
-            Ok(Some(Notice::FlagIgnored { name: variable }))
-        }
+        UnsupportedKind::Ignored | UnsupportedKind::IgnoredBoolean => Ok(Some(Notice::FlagIgnored { name: variable })),
         UnsupportedKind::Unknown => Ok(Some(Notice::VariableUnknown {
             name: variable,
             meant: unsupported::nearest(name).map(environment_name),
@@ -341,16 +319,9 @@ fn unsupported_variable(
     }
 }
 
-fn from_file(
-    path: PathBuf,
-    read_file: impl Fn(&Path) -> io::Result<String>,
-) -> Result<RawSettings, ConfigError> {
-    let text = read_file(&path).map_err(|error| {
-        ConfigError::new(format!(
-            "cannot read --config-file {}: {error}",
-            path.display()
-        ))
-    })?;
+fn from_file(path: PathBuf, read_file: impl Fn(&Path) -> io::Result<String>) -> Result<RawSettings, ConfigError> {
+    let text = read_file(&path)
+        .map_err(|error| ConfigError::new(format!("cannot read --config-file {}: {error}", path.display())))?;
     let (settings, mut notes) = file::parse(&path, &text)?;
     notes.insert(0, Notice::FileLoaded { path });
     let by_name = settings

@@ -11,11 +11,7 @@ use crate::auth::{JwtOptions, TokenSetting};
 
 /// Reads the configuration from `arguments` and `environment`. Reading a configuration file returns the given content,
 /// whatever its path.
-fn run(
-    arguments: &[&str],
-    environment: &[(&str, &str)],
-    file: Option<&str>,
-) -> Result<Invocation, String> {
+fn run(arguments: &[&str], environment: &[(&str, &str)], file: Option<&str>) -> Result<Invocation, String> {
     let arguments: Vec<OsString> = arguments.iter().map(OsString::from).collect();
     let environment: Vec<(OsString, OsString)> = environment
         .iter()
@@ -76,8 +72,7 @@ fn peer_url(text: &str) -> PeerUrl {
 
 fn check_bootstrap(config: &Config) -> Result<usize, String> {
     let advertised = &config.initial_advertise_peer_urls;
-    check_own_member(&config.name, advertised, &config.initial_cluster)
-        .map_err(|error| error.to_string())
+    check_own_member(&config.name, advertised, &config.initial_cluster).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -174,21 +169,16 @@ type Accepted = (&'static str, &'static str, fn(&mut Config));
 const ACCEPTED: &[Accepted] = &[
     ("data-dir", "/d", |c| {
         c.data_dir = "/d".into();
-        c.notes
-            .retain(|note| !matches!(note, Notice::DefaultDataDir { .. }));
+        c.notes.retain(|note| !matches!(note, Notice::DefaultDataDir { .. }));
     }),
-    (
-        "auth-token",
-        "jwt,sign-method=HS256,priv-key=f,ttl=10m",
-        |c| {
-            c.auth_token = TokenSetting::Jwt(JwtOptions {
-                method: "HS256".into(),
-                public_key: None,
-                private_key: Some("f".into()),
-                lifetime: Duration::from_secs(600),
-            });
-        },
-    ),
+    ("auth-token", "jwt,sign-method=HS256,priv-key=f,ttl=10m", |c| {
+        c.auth_token = TokenSetting::Jwt(JwtOptions {
+            method: "HS256".into(),
+            public_key: None,
+            private_key: Some("f".into()),
+            lifetime: Duration::from_secs(600),
+        });
+    }),
     ("socket-reuse-port", "true", |c| c.socket_reuse_port = true),
     ("max-concurrent-streams", "0", |_| {}),
     ("auth-token-ttl", "0", |_| {}),
@@ -209,11 +199,9 @@ const ACCEPTED: &[Accepted] = &[
     ("metrics-key-prefixes", "true", |c| {
         c.metrics_key_prefixes = true;
     }),
-    (
-        "feature-gates",
-        "LeaseCheckpoint=true,AllAlpha=false",
-        |c| c.lease_checkpoint = true,
-    ),
+    ("feature-gates", "LeaseCheckpoint=true,AllAlpha=false", |c| {
+        c.lease_checkpoint = true
+    }),
     ("grpc-keepalive-interval", "1m", |c| {
         c.grpc_keepalive_interval = Duration::from_secs(60);
     }),
@@ -242,43 +230,31 @@ const ACCEPTED: &[Accepted] = &[
     ("advertise-client-urls", "http://h:1", |c| {
         c.advertise_client_urls = vec![client_url("http://h:1")];
     }),
-    (
-        "listen-peer-urls",
-        "http://10.0.0.1:1,http://[::1]:2",
-        |c| {
-            c.listen_peer_urls = vec![peer_url("http://10.0.0.1:1"), peer_url("http://[::1]:2")];
-        },
-    ),
-    (
-        "initial-advertise-peer-urls",
-        "http://h:2,http://h:1",
-        |c| {
-            c.initial_advertise_peer_urls = vec![peer_url("http://h:1"), peer_url("http://h:2")];
-            c.initial_cluster[0].peer_urls = c.initial_advertise_peer_urls.clone();
-            c.peer_urls_are_set = true;
-        },
-    ),
+    ("listen-peer-urls", "http://10.0.0.1:1,http://[::1]:2", |c| {
+        c.listen_peer_urls = vec![peer_url("http://10.0.0.1:1"), peer_url("http://[::1]:2")];
+    }),
+    ("initial-advertise-peer-urls", "http://h:2,http://h:1", |c| {
+        c.initial_advertise_peer_urls = vec![peer_url("http://h:1"), peer_url("http://h:2")];
+        c.initial_cluster[0].peer_urls = c.initial_advertise_peer_urls.clone();
+        c.peer_urls_are_set = true;
+    }),
     ("initial-cluster", "a=http://h:2,a=http://h:1", |c| {
         c.initial_cluster = vec![InitialMember {
             name: "a".into(),
             peer_urls: vec![peer_url("http://h:1"), peer_url("http://h:2")],
         }];
     }),
-    (
-        "initial-cluster",
-        "a=http://h:1,b=https://h:2,c=http://h:3",
-        |c| {
-            let member = |name: &str, url: &str| InitialMember {
-                name: name.into(),
-                peer_urls: vec![peer_url(url)],
-            };
-            c.initial_cluster = vec![
-                member("a", "http://h:1"),
-                member("b", "https://h:2"),
-                member("c", "http://h:3"),
-            ];
-        },
-    ),
+    ("initial-cluster", "a=http://h:1,b=https://h:2,c=http://h:3", |c| {
+        let member = |name: &str, url: &str| InitialMember {
+            name: name.into(),
+            peer_urls: vec![peer_url(url)],
+        };
+        c.initial_cluster = vec![
+            member("a", "http://h:1"),
+            member("b", "https://h:2"),
+            member("c", "http://h:3"),
+        ];
+    }),
     ("discovery-srv", "example.com", |c| {
         c.discovery_srv = Some(DiscoverySrv {
             domain: "example.com".into(),
@@ -482,10 +458,7 @@ const REJECTED: &[(&str, &[&str])] = &[
         "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
         &["listen-metrics-urls=https://127.0.0.1:2381"],
     ),
-    (
-        "expected IP in URL",
-        &["listen-client-http-urls=http://example.com:1"],
-    ),
+    ("expected IP in URL", &["listen-client-http-urls=http://example.com:1"]),
     (
         "expected a time",
         &[
@@ -515,18 +488,10 @@ const REJECTED: &[(&str, &[&str])] = &[
     ),
     (
         "KeyFile and CertFile must both be present",
-        &[
-            "key-file=k",
-            "cert-file=c",
-            "peer-key-file=k",
-            "peer-client-key-file=k",
-        ],
+        &["key-file=k", "cert-file=c", "peer-key-file=k", "peer-client-key-file=k"],
     ),
     ("auth: invalid auth options", &["auth-token=bearer"]),
-    (
-        "from 0 to",
-        &["auth-token-ttl=-1", "max-concurrent-streams=-1"],
-    ),
+    ("from 0 to", &["auth-token-ttl=-1", "max-concurrent-streams=-1"]),
     (
         "expected NAME=URL",
         &["initial-cluster=,", "initial-cluster=http://h:1"],
@@ -534,10 +499,7 @@ const REJECTED: &[(&str, &[&str])] = &[
     ("whole number", &["bcrypt-cost=x"]),
     ("expected TLS1.2 or TLS1.3", &["tls-min-version=TLS1.1"]),
     ("should be greater than 0", &["self-signed-cert-validity=0"]),
-    (
-        "unrecognized feature gate: Nonsense",
-        &["feature-gates=Nonsense=true"],
-    ),
+    ("unrecognized feature gate: Nonsense", &["feature-gates=Nonsense=true"]),
     (
         "missing bool value for LeaseCheckpoint",
         &["feature-gates=LeaseCheckpoint"],
@@ -550,19 +512,10 @@ const REJECTED: &[(&str, &[&str])] = &[
         "expected IP in URL for binding",
         &["listen-peer-urls=http://example.com:2380"],
     ),
-    (
-        "expected the path of a Unix socket",
-        &["listen-peer-urls=unix://"],
-    ),
+    ("expected the path of a Unix socket", &["listen-peer-urls=unix://"]),
     ("host:port", &["initial-advertise-peer-urls=http://h"]),
-    (
-        "must not contain a path",
-        &["initial-advertise-peer-urls=http://h:1/p"],
-    ),
-    (
-        "has duplicate url",
-        &["initial-cluster=a=http://h:1,a=http://h:1"],
-    ),
+    ("must not contain a path", &["initial-advertise-peer-urls=http://h:1/p"]),
+    ("has duplicate url", &["initial-cluster=a=http://h:1,a=http://h:1"]),
     (
         "initial cluster a=http://h:1,b=http://h:1 has duplicate url",
         &["initial-cluster=a=http://h:1,b=http://h:1"],
@@ -619,19 +572,10 @@ const REJECTED: &[(&str, &[&str])] = &[
     ),
     (
         "expected a whole number of bytes",
-        &[
-            "quota-backend-bytes=abc",
-            "quota-backend-bytes=9223372036854775808",
-        ],
+        &["quota-backend-bytes=abc", "quota-backend-bytes=9223372036854775808"],
     ),
-    (
-        "unknown auto-compaction-mode \"foo\"",
-        &["auto-compaction-mode=foo"],
-    ),
-    (
-        "time: invalid duration \"foo\"",
-        &["auto-compaction-retention=foo"],
-    ),
+    ("unknown auto-compaction-mode \"foo\"", &["auto-compaction-mode=foo"]),
+    ("time: invalid duration \"foo\"", &["auto-compaction-retention=foo"]),
     (
         "time: missing unit in duration \"-1\"",
         &["auto-compaction-retention=-1"],
@@ -645,10 +589,7 @@ const REJECTED: &[(&str, &[&str])] = &[
         "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[300ms]",
         &["heartbeat-interval=300"],
     ),
-    (
-        "--election-timeout must be >0 (set to 0ms)",
-        &["election-timeout=0"],
-    ),
+    ("--election-timeout must be >0 (set to 0ms)", &["election-timeout=0"]),
     ("should be at least as 5 times", &["election-timeout=499"]),
     (
         "--election-timeout[50001ms] is too long, and should be set less than 50000ms",
@@ -686,10 +627,7 @@ fn invalid_value_error_names_setting_and_allowed_values() {
                 format!("--{name}={value}: "),
                 run(&separate_arguments(name, value), &[], None),
             ),
-            (
-                format!("{variable}={value}: "),
-                run(&[], &[(&variable, value)], None),
-            ),
+            (format!("{variable}={value}: "), run(&[], &[(&variable, value)], None)),
             (
                 format!("f.yml:2: {name}: {value}: "),
                 run(
@@ -820,10 +758,7 @@ fn listen_client_urls_require_advertise_client_urls() {
         "--advertise-client-urls=http://example.com:2379",
     ]);
     assert_eq!(config.listen_client_urls.len(), 2);
-    assert_eq!(
-        config.advertise_client_urls,
-        [client_url("http://example.com:2379")]
-    );
+    assert_eq!(config.advertise_client_urls, [client_url("http://example.com:2379")]);
     let listen = "http://0.0.0.0:2379";
     let by_flag = run(&["--listen-client-urls", listen], &[], None);
     let by_variable = run(&[], &[("ETCD_LISTEN_CLIENT_URLS", listen)], None);
@@ -853,11 +788,7 @@ fn default_advertise_urls_use_host_address() {
     let advertise_clients = "--advertise-client-urls=http://localhost:2379";
     let listen_members = "--listen-peer-urls=http://0.0.0.0:2";
     check(&[], clients, members);
-    check(
-        &[listen_clients, advertise_clients],
-        "http://10.0.0.5:1",
-        members,
-    );
+    check(&[listen_clients, advertise_clients], "http://10.0.0.5:1", members);
     check(&[listen_members], clients, "http://10.0.0.5:2");
     check(
         &[listen_clients, "--advertise-client-urls=http://h:1"],
@@ -970,10 +901,7 @@ fn unknown_keys_are_reported_with_line_number() {
         key: key.into(),
         source: file_line(line),
     };
-    assert_eq!(
-        config.notes[1..],
-        [ignored("x-common", 3), ignored("logger", 4)]
-    );
+    assert_eq!(config.notes[1..], [ignored("x-common", 3), ignored("logger", 4)]);
 }
 
 /// The error for a file with this content, without the file's name.
@@ -984,9 +912,7 @@ fn file_error(text: &str) -> String {
 
 #[test]
 fn file_keys_are_case_insensitive() {
-    let config = with_file(
-        "Name: m\nQuota-Backend-Bytes: 4294967296\nPeer-Transport-Security: {Auto-TLS: true}\n",
-    );
+    let config = with_file("Name: m\nQuota-Backend-Bytes: 4294967296\nPeer-Transport-Security: {Auto-TLS: true}\n");
     assert_eq!(config.name, "m");
     assert_eq!(config.quota, Quota::Bytes(4 << 30));
     assert_eq!(config.peer_tls, Some(ListenTls::SelfSigned(1)));
@@ -1000,15 +926,9 @@ fn last_duplicate_key_wins_with_warning() {
     };
     let config = with_file("data-dir: d\nname: a\nname: b\nname: c\n");
     assert_eq!(config.name, "c");
-    assert_eq!(
-        config.notes[1..],
-        [repeated("name", 2), repeated("name", 3)]
-    );
+    assert_eq!(config.notes[1..], [repeated("name", 2), repeated("name", 3)]);
     // If a key appears in two letter cases, etcd reads the lower-case spelling last.
-    for text in [
-        "name: a\nNAME: b\ndata-dir: d\n",
-        "NAME: b\nname: a\ndata-dir: d\n",
-    ] {
+    for text in ["name: a\nNAME: b\ndata-dir: d\n", "NAME: b\nname: a\ndata-dir: d\n"] {
         assert_eq!(with_file(text).name, "a", "{text}");
     }
     let config = with_file("peer-transport-security: {auto-tls: true, auto-tls: false}\n");
@@ -1091,10 +1011,7 @@ fn stray_quotes_and_line_endings_are_rejected() {
     assert_contains(&text, "quotation marks");
     // White space around the parts of a list is ignored.
     let urls = [
-        (
-            "ETCD_LISTEN_PEER_URLS",
-            "http://127.0.0.1:1,\n http://127.0.0.1:2\r",
-        ),
+        ("ETCD_LISTEN_PEER_URLS", "http://127.0.0.1:1,\n http://127.0.0.1:2\r"),
         ("ETCD_NAME", "it's"),
     ];
     assert_eq!(config(run(&[], &urls, None)).listen_peer_urls.len(), 2);
@@ -1176,10 +1093,7 @@ fn discovery_requires_token_and_endpoints() {
 
 #[test]
 fn stray_character_error_masks_secret_values() {
-    for flag in [
-        "--discovery-password=sesame\r",
-        "--discovery-user=root:ses\"ame",
-    ] {
+    for flag in ["--discovery-password=sesame\r", "--discovery-user=root:ses\"ame"] {
         let error = flags_error(&[flag]);
         assert_contains(&error, "=***: ");
         assert!(!error.contains("ses"), "{error}");
@@ -1345,10 +1259,7 @@ fn peer_tls_is_set_by_flags_or_file_section() {
     }));
 
     let text = flags_error(&["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"]);
-    assert_contains(
-        &text,
-        "AllowedCNs and AllowedHostnames are mutually exclusive",
-    );
+    assert_contains(&text, "AllowedCNs and AllowedHostnames are mutually exclusive");
 }
 
 #[test]
@@ -1508,16 +1419,9 @@ fn config_file_encoding_and_size_are_checked() {
         assert_eq!(config(load(bytes)).name, "größe");
     }
     // These files cannot be decoded: they lack a byte order mark, are truncated within a character, or are in Latin-1.
-    for bytes in [
-        &little[2..],
-        &little[..little.len() - 1],
-        b"name: gr\xf6\xdfe\n",
-    ] {
+    for bytes in [&little[2..], &little[..little.len() - 1], b"name: gr\xf6\xdfe\n"] {
         let error = load(bytes).expect_err("not text");
-        assert!(
-            error.ends_with("it is not UTF-8 text; save it as UTF-8"),
-            "{error}"
-        );
+        assert!(error.ends_with("it is not UTF-8 text; save it as UTF-8"), "{error}");
     }
     let file = std::fs::File::create(&path).expect("create");
     file.set_len(file::FILE_BYTES_MAX + 1).expect("grow");
@@ -1528,8 +1432,7 @@ fn config_file_encoding_and_size_are_checked() {
 #[test]
 fn set_member_local_addr_uses_advertised_address() {
     const GATE: &str = "--feature-gates=SetMemberLocalAddr=true";
-    const URLS: &str =
-        "http://127.0.0.1:2380,http://node:2380,http://10.1.2.3:2380,http://10.1.2.4:2380";
+    const URLS: &str = "http://127.0.0.1:2380,http://node:2380,http://10.1.2.3:2380,http://10.1.2.4:2380";
     let urls = ["--initial-advertise-peer-urls", URLS];
     let cluster = URLS.replace("http:", "default=http:");
     let advertised = [&urls[..], &["--initial-cluster", &cluster]].concat();

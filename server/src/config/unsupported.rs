@@ -84,20 +84,11 @@ const IGNORED_BOOLEANS: &[&str] = &[
 
 /// Feature gates that replace older flags of etcd.
 const GATES: &[(&str, &str)] = &[
-    (
-        "experimental-compact-hash-check-enabled",
-        "CompactHashCheck",
-    ),
+    ("experimental-compact-hash-check-enabled", "CompactHashCheck"),
     ("experimental-enable-lease-checkpoint", "LeaseCheckpoint"),
-    (
-        "experimental-enable-lease-checkpoint-persist",
-        "LeaseCheckpointPersist",
-    ),
+    ("experimental-enable-lease-checkpoint-persist", "LeaseCheckpointPersist"),
     ("experimental-initial-corrupt-check", "InitialCorruptCheck"),
-    (
-        "experimental-stop-grpc-service-on-defrag",
-        "StopGRPCServiceOnDefrag",
-    ),
+    ("experimental-stop-grpc-service-on-defrag", "StopGRPCServiceOnDefrag"),
     (
         "experimental-txn-mode-write-with-shared-buffer",
         "TxnModeWriteWithSharedBuffer",
@@ -106,10 +97,7 @@ const GATES: &[(&str, &str)] = &[
 
 /// The feature gate that replaces an older flag.
 pub(super) fn gate(name: &str) -> Option<&'static str> {
-    GATES
-        .iter()
-        .find(|(old, _)| *old == name)
-        .map(|(_, gate)| *gate)
+    GATES.iter().find(|(old, _)| *old == name).map(|(_, gate)| *gate)
 }
 
 /// The current name of a renamed setting.
@@ -157,10 +145,7 @@ pub(super) fn nearest(input: &str) -> Option<&'static str> {
 }
 
 /// The name that is closest to `input`, if it is close enough to be a typo.
-pub(super) fn nearest_of(
-    input: &str,
-    names: impl Iterator<Item = &'static str>,
-) -> Option<&'static str> {
+pub(super) fn nearest_of(input: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
     let input = input.to_lowercase().replace('_', "-");
     let max_distance = (input.chars().count() / 3).clamp(1, 4);
     names

@@ -17,8 +17,8 @@ use super::listen_tls::{peer_tls, tls};
 use super::notice::Notice;
 use super::raw::{self, RawInvocation, RawSettings};
 use super::validated::{
-    AutoCompaction, Config, CorruptionChecks, InitialClusterState, Invocation, KeepFiles,
-    LogFormat, LogLevel, LogOutput, Quota,
+    AutoCompaction, Config, CorruptionChecks, InitialClusterState, Invocation, KeepFiles, LogFormat, LogLevel,
+    LogOutput, Quota,
 };
 use super::values::{MetricsDetail, SpaceReturnPace};
 use super::{duration, flags};
@@ -87,11 +87,7 @@ impl Config {
         if name == flags::NAME.default {
             notes.push(Notice::DefaultName);
         }
-        let initial_advertise_peer_urls = urls(
-            settings,
-            flags::INITIAL_ADVERTISE_PEER_URLS,
-            PeerUrl::to_advertise,
-        )?;
+        let initial_advertise_peer_urls = urls(settings, flags::INITIAL_ADVERTISE_PEER_URLS, PeerUrl::to_advertise)?;
         let (heartbeat_interval, election_timeout) = timeouts(settings)?;
         let gates = gates(settings)?;
         let discovery = discovery(settings)?;
@@ -120,20 +116,14 @@ impl Config {
             quota: quota(settings, &mut notes)?,
             max_request_bytes: max_request_bytes(settings, &mut notes)?,
             max_txn_ops: flags::MAX_TXN_OPS.read(settings)?,
-            response_memory_bytes: Some(flags::ANSWER_MEMORY_BYTES.read(settings)?)
-                .filter(|bytes| *bytes > 0),
+            response_memory_bytes: Some(flags::ANSWER_MEMORY_BYTES.read(settings)?).filter(|bytes| *bytes > 0),
             auto_compaction: auto_compaction(settings)?,
             tls: tls(settings, &mut notes)?,
             peer_tls: peer_tls(settings, &mut notes)?,
-            peer_skip_client_san_verification: flags::PEER_SKIP_CLIENT_SAN_VERIFICATION
-                .read(settings)?,
+            peer_skip_client_san_verification: flags::PEER_SKIP_CLIENT_SAN_VERIFICATION.read(settings)?,
             cors: allow_list(settings, flags::CORS),
             host_whitelist: allow_list(settings, flags::HOST_WHITELIST),
-            listen_client_http_urls: urls(
-                settings,
-                flags::LISTEN_CLIENT_HTTP_URLS,
-                ClientUrl::to_listen,
-            )?,
+            listen_client_http_urls: urls(settings, flags::LISTEN_CLIENT_HTTP_URLS, ClientUrl::to_listen)?,
             enable_grpc_gateway: flags::ENABLE_GRPC_GATEWAY.read(settings)?,
             status_page: status_page(settings)?,
             max_concurrent_streams: match flags::MAX_CONCURRENT_STREAMS.read_u32(settings)? {
@@ -280,10 +270,7 @@ fn allow_list(settings: &RawSettings, flag: Flag<List>) -> Vec<String> {
     parts.map(|part| part.trim().to_owned()).collect()
 }
 
-fn corruption_checks(
-    settings: &RawSettings,
-    gates: &FeatureGates,
-) -> Result<CorruptionChecks, ConfigError> {
+fn corruption_checks(settings: &RawSettings, gates: &FeatureGates) -> Result<CorruptionChecks, ConfigError> {
     let interval = flags::CORRUPT_CHECK_TIME.read(settings)?;
     let compactions = flags::COMPACT_HASH_CHECK_TIME.read(settings)?;
     if compactions.is_zero() {
@@ -340,10 +327,7 @@ fn timeouts(settings: &RawSettings) -> Result<(Duration, Duration), ConfigError>
         };
         return Err(set.invalid(settings, reason));
     }
-    Ok((
-        Duration::from_millis(heartbeat),
-        Duration::from_millis(election),
-    ))
+    Ok((Duration::from_millis(heartbeat), Duration::from_millis(election)))
 }
 
 fn quota(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Quota, ConfigError> {
@@ -404,14 +388,11 @@ fn auto_compaction(settings: &RawSettings) -> Result<AutoCompaction, ConfigError
         "revision" => {
             let revisions = whole
                 .filter(|number| i64::try_from(*number).is_ok())
-                .ok_or_else(|| {
-                    unparsed("expected a number of revisions to keep, 0 for off".into())
-                })?;
+                .ok_or_else(|| unparsed("expected a number of revisions to keep, 0 for off".into()))?;
             Ok(NonZeroU64::new(revisions).map_or(AutoCompaction::Off, AutoCompaction::Revisions))
         }
         mode => {
-            let reason =
-                format!("unknown auto-compaction-mode {mode:?}, expected periodic or revision");
+            let reason = format!("unknown auto-compaction-mode {mode:?}, expected periodic or revision");
             Err(flags::AUTO_COMPACTION_MODE.invalid(settings, reason))
         }
     }
@@ -480,10 +461,7 @@ fn gates(settings: &RawSettings) -> Result<FeatureGates, ConfigError> {
     Ok(gates)
 }
 
-fn auth_token(
-    settings: &RawSettings,
-    notes: &mut Vec<Notice>,
-) -> Result<TokenSetting, ConfigError> {
+fn auth_token(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<TokenSetting, ConfigError> {
     let flag = flags::AUTH_TOKEN;
     let ttl = flags::AUTH_TOKEN_TTL;
     let lifetime = match ttl.read_clamped(settings, notes)? {
@@ -522,9 +500,7 @@ fn auth_token(
                     flag.invalid(settings, reason)
                 })?;
             }
-            _ => notes.push(Notice::TokenOptionUnknown {
-                name: name.to_owned(),
-            }),
+            _ => notes.push(Notice::TokenOptionUnknown { name: name.to_owned() }),
         }
     }
     Ok(TokenSetting::Jwt(options))
@@ -534,22 +510,17 @@ fn bcrypt_cost(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<u32, C
     let flag = flags::BCRYPT_COST;
     let cost = flag.read(settings)?;
     let allowed = u32::try_from(cost).ok();
-    Ok(allowed
-        .filter(|cost| BCRYPT_COSTS.contains(cost))
-        .unwrap_or_else(|| {
-            notes.push(Notice::Adjusted {
-                name: flag.name,
-                typed: cost.to_string(),
-                used: flag.default.to_owned(),
-            });
-            flag.default.parse().expect("the default is a number")
-        }))
+    Ok(allowed.filter(|cost| BCRYPT_COSTS.contains(cost)).unwrap_or_else(|| {
+        notes.push(Notice::Adjusted {
+            name: flag.name,
+            typed: cost.to_string(),
+            used: flag.default.to_owned(),
+        });
+        flag.default.parse().expect("the default is a number")
+    }))
 }
 
-fn progress_interval(
-    settings: &RawSettings,
-    notes: &mut Vec<Notice>,
-) -> Result<Duration, ConfigError> {
+fn progress_interval(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Duration, ConfigError> {
     let flag = flags::WATCH_PROGRESS_NOTIFY_INTERVAL;
     let interval = flag.read(settings)?;
     if interval < PROGRESS_INTERVAL_MIN {
@@ -612,8 +583,7 @@ fn log_format(settings: &RawSettings) -> Result<LogFormat, ConfigError> {
         "json" => Ok(LogFormat::Json),
         "text" | "console" => Ok(LogFormat::Text),
         text => {
-            let reason =
-                format!("unknown log format: {text}, supported values json, console, text");
+            let reason = format!("unknown log format: {text}, supported values json, console, text");
             Err(flag.invalid(settings, reason))
         }
     }

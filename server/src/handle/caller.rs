@@ -52,34 +52,21 @@ impl Caller {
     }
 
     /// Accepts callers that may read `key`, or the whole range given by a request's `key` and `range_end`.
-    pub(crate) fn require_read(
-        &self,
-        state: &AppliedState,
-        key: &Bytes,
-        end: &Bytes,
-    ) -> Result<(), Status> {
+    pub(crate) fn require_read(&self, state: &AppliedState, key: &Bytes, end: &Bytes) -> Result<(), Status> {
         let keys = key_range(key.clone(), end.clone());
         let checked = state.auth.check_read(self.identity(), &keys);
         checked.map_err(from_request_error)
     }
 
     /// Accepts callers that may write all keys of a lease, if the lease exists.
-    pub(crate) fn require_lease_write(
-        &self,
-        state: &AppliedState,
-        id: LeaseId,
-    ) -> Result<(), Status> {
+    pub(crate) fn require_lease_write(&self, state: &AppliedState, id: LeaseId) -> Result<(), Status> {
         let (identity, leases) = (self.identity(), &state.leases);
         let checked = state.auth.check_lease(identity, leases, id);
         checked.map_err(from_request_error)
     }
 
     /// Accepts callers that may read all keys of a lease, if the lease exists.
-    pub(crate) fn require_lease_read(
-        &self,
-        state: &AppliedState,
-        id: LeaseId,
-    ) -> Result<(), Status> {
+    pub(crate) fn require_lease_read(&self, state: &AppliedState, id: LeaseId) -> Result<(), Status> {
         let (identity, leases) = (self.identity(), &state.leases);
         let checked = state.auth.check_lease_read(identity, leases, id);
         checked.map_err(from_request_error)

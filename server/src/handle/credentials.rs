@@ -44,9 +44,7 @@ impl<'a> CallMetadata<'a> {
 
     pub(crate) fn from_headers(headers: &'a HeaderMap) -> CallMetadata<'a> {
         let headers = headers.iter();
-        CallMetadata::parse(
-            headers.map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes())),
-        )
+        CallMetadata::parse(headers.map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes())))
     }
 
     /// Whether the client has asked for the call to fail while the member has no leader.
@@ -101,11 +99,7 @@ impl LocalMember {
     }
 
     /// The caller with these credentials, as of `state`.
-    pub(crate) fn caller_in(
-        &self,
-        state: &AppliedState,
-        credentials: &Credentials,
-    ) -> Result<Caller, Status> {
+    pub(crate) fn caller_in(&self, state: &AppliedState, credentials: &Credentials) -> Result<Caller, Status> {
         let auth = &state.auth;
         if !auth.is_enabled() {
             return Ok(Caller::default());
@@ -123,10 +117,7 @@ impl LocalMember {
                 let invalid = |_| Status::unauthenticated("etcdserver: invalid auth token");
                 Some(self.tokens.identity(token, auth).map_err(invalid)?)
             }
-            (None, _) => credentials
-                .certificate
-                .as_ref()
-                .map(|it| current(&it.common_name)),
+            (None, _) => credentials.certificate.as_ref().map(|it| current(&it.common_name)),
         };
         Ok(Caller::identified(identity))
     }
@@ -143,18 +134,14 @@ impl LocalMember {
             .map(|identity| (auth.password_check(&identity.user), identity.user))
             .filter(|(password, _)| *password != PasswordCheck::NoUser)
             .map(|(password, user)| (user, password));
-        Credentials {
-            login,
-            ..credentials
-        }
+        Credentials { login, ..credentials }
     }
 
     /// Whether the token may come from a log entry that this member has not applied yet.
     pub(crate) fn is_token_ahead(&self, credentials: &Credentials) -> bool {
         credentials.token.as_ref().is_some_and(|token| {
             let state = self.views.load();
-            self.tokens
-                .is_ahead(token, &state.auth, state.applied.index)
+            self.tokens.is_ahead(token, &state.auth, state.applied.index)
         })
     }
 

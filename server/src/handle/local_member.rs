@@ -11,9 +11,7 @@ use arc_swap::Guard;
 use consensus::{NodeId, Progress, Term};
 use mvcc::Revision;
 use proto::etcdserverpb::alarm_request::AlarmAction;
-use proto::etcdserverpb::{
-    AlarmRequest, CompactionRequest, InternalRaftRequest, Request as V2Request, ResponseHeader,
-};
+use proto::etcdserverpb::{AlarmRequest, CompactionRequest, InternalRaftRequest, Request as V2Request, ResponseHeader};
 use state_machine::{Alarm, AlarmKind, ApplyError, CommandResult, MemberId, RequestError};
 use storage::disk::Disk;
 use tokio::sync::mpsc::UnboundedSender;
@@ -201,9 +199,7 @@ impl LocalMember {
     /// A linearizable state, if one is available without waiting.
     pub(crate) fn try_linearizable_state(&self) -> Option<Guard<Arc<AppliedState>>> {
         let state = self.consensus.is_sole_leader().then(|| self.views.load())?;
-        self.consensus
-            .can_read_locally(state.applied)
-            .then_some(state)
+        self.consensus.can_read_locally(state.applied).then_some(state)
     }
 
     /// Returns the response to a read if `permit` covers its size `bytes`, or if enough memory is available. Otherwise
@@ -275,8 +271,7 @@ impl LocalMember {
 
     /// Whether this member leads and has applied everything committed in earlier terms.
     pub(crate) fn is_leader(&self) -> bool {
-        self.consensus.leader() == self.identity.member.0
-            && self.state().applied.term == self.consensus.term()
+        self.consensus.leader() == self.identity.member.0 && self.state().applied.term == self.consensus.term()
     }
 
     /// The version that the members have agreed on.
@@ -321,8 +316,7 @@ impl LocalMember {
     /// Transfers leadership, and waits until this member sees the new leader.
     pub(crate) async fn transfer_leadership(&self, to: MemberId) -> Result<(), SubmitError> {
         let mut leaders = self.consensus.watch_leader();
-        self.requests
-            .send_input(RaftInput::TransferLeadership(NodeId(to.0)))?;
+        self.requests.send_input(RaftInput::TransferLeadership(NodeId(to.0)))?;
         let transferred = leaders.wait_for(|leader| *leader == to.0);
         match tokio::time::timeout(self.requests.timeout(), transferred).await {
             Ok(Ok(_)) => Ok(()),
@@ -462,11 +456,7 @@ impl LocalMember {
 
     /// Compacts the store, so that `revision` becomes the oldest readable revision. Returns the store's revision after
     /// the compaction.
-    pub(crate) async fn compact(
-        &self,
-        caller: &Caller,
-        request: CompactionRequest,
-    ) -> Result<Revision, Status> {
+    pub(crate) async fn compact(&self, caller: &Caller, request: CompactionRequest) -> Result<Revision, Status> {
         let physical = request.physical;
         let at = Revision(request.revision);
         let log_request = InternalRaftRequest {
@@ -515,20 +505,14 @@ impl LocalMember {
             let _ = truncated.await;
         }
         let (waiting, saved) = oneshot::channel();
-        if self
-            .requests
-            .send_input(RaftInput::AwaitLog(waiting))
-            .is_ok()
-        {
+        if self.requests.send_input(RaftInput::AwaitLog(waiting)).is_ok() {
             // The sender is dropped only if the member stops.
             let _ = saved.await;
         }
     }
 
     pub(crate) fn send_to_apply(&self, input: ApplyInput) -> Result<(), Status> {
-        self.apply
-            .send(input)
-            .map_err(|_| SubmitError::Stopped.into())
+        self.apply.send(input).map_err(|_| SubmitError::Stopped.into())
     }
 }
 

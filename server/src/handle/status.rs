@@ -3,8 +3,8 @@
 use state_machine::RequestError;
 use tokio::task::JoinError;
 use tonic::Code::{
-    DataLoss, FailedPrecondition, InvalidArgument, NotFound, OutOfRange, PermissionDenied,
-    ResourceExhausted, Unavailable, Unknown,
+    DataLoss, FailedPrecondition, InvalidArgument, NotFound, OutOfRange, PermissionDenied, ResourceExhausted,
+    Unavailable, Unknown,
 };
 use tonic::Status;
 
@@ -62,19 +62,11 @@ impl From<BadRequest> for Status {
             BadRequest::EmptyKey => (InvalidArgument, "etcdserver: key is not provided"),
             BadRequest::ValueProvided => (InvalidArgument, "etcdserver: value is provided"),
             BadRequest::LeaseProvided => (InvalidArgument, "etcdserver: lease is provided"),
-            BadRequest::TooManyOperations => (
-                InvalidArgument,
-                "etcdserver: too many operations in txn request",
-            ),
-            BadRequest::DuplicateKey => (
-                InvalidArgument,
-                "etcdserver: duplicate key given in txn request",
-            ),
+            BadRequest::TooManyOperations => (InvalidArgument, "etcdserver: too many operations in txn request"),
+            BadRequest::DuplicateKey => (InvalidArgument, "etcdserver: duplicate key given in txn request"),
             BadRequest::InvalidSortOption => (InvalidArgument, "etcdserver: invalid sort option"),
             BadRequest::EmptyOperation => (InvalidArgument, "etcdserver: key not found"),
-            BadRequest::InvalidMemberUrls => {
-                (InvalidArgument, "etcdserver: given member URLs are invalid")
-            }
+            BadRequest::InvalidMemberUrls => (InvalidArgument, "etcdserver: given member URLs are invalid"),
             BadRequest::LearnerNotReady => (
                 FailedPrecondition,
                 "etcdserver: can only promote a learner member which is in sync with leader",
@@ -84,21 +76,14 @@ impl From<BadRequest> for Status {
                 Unknown,
                 "etcdserver: re-configuration failed due to not enough started members",
             ),
-            BadRequest::NotSupportedForLearner => (
-                FailedPrecondition,
-                "etcdserver: rpc not supported for learner",
-            ),
+            BadRequest::NotSupportedForLearner => (FailedPrecondition, "etcdserver: rpc not supported for learner"),
             BadRequest::Unhealthy => (Unavailable, "etcdserver: unhealthy cluster"),
             BadRequest::BadTransferee => (FailedPrecondition, "etcdserver: bad leader transferee"),
             BadRequest::NotLeader => (FailedPrecondition, "etcdserver: not leader"),
-            BadRequest::InvalidDowngradeFormat => (
-                InvalidArgument,
-                "etcdserver: wrong downgrade target version format",
-            ),
-            BadRequest::InvalidDowngradeTarget => (
-                InvalidArgument,
-                "etcdserver: invalid downgrade target version",
-            ),
+            BadRequest::InvalidDowngradeFormat => {
+                (InvalidArgument, "etcdserver: wrong downgrade target version format")
+            }
+            BadRequest::InvalidDowngradeTarget => (InvalidArgument, "etcdserver: invalid downgrade target version"),
             BadRequest::DowngradeInProgress => (
                 FailedPrecondition,
                 "etcdserver: cluster has a downgrade job in progress",
@@ -128,9 +113,7 @@ pub(crate) fn from_join_error(error: &JoinError) -> Status {
 }
 
 /// Runs `work` on a blocking thread, and maps a panic or cancellation to a status.
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
+pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|error| from_join_error(&error))
 }
@@ -143,14 +126,8 @@ pub(crate) fn from_memory_error(error: ResponseMemoryError) -> Status {
 /// Maps a request error of the state machine to the status that the client receives.
 pub(crate) fn from_request_error(error: RequestError) -> Status {
     let (code, text) = match error {
-        RequestError::Compacted => (
-            OutOfRange,
-            "etcdserver: mvcc: required revision has been compacted",
-        ),
-        RequestError::FutureRevision => (
-            OutOfRange,
-            "etcdserver: mvcc: required revision is a future revision",
-        ),
+        RequestError::Compacted => (OutOfRange, "etcdserver: mvcc: required revision has been compacted"),
+        RequestError::FutureRevision => (OutOfRange, "etcdserver: mvcc: required revision is a future revision"),
         RequestError::KeyNotFound => (InvalidArgument, "etcdserver: key not found"),
         RequestError::LeaseNotFound => (NotFound, "etcdserver: requested lease not found"),
         RequestError::UserEmpty => (InvalidArgument, "etcdserver: user name is empty"),
@@ -159,43 +136,26 @@ pub(crate) fn from_request_error(error: RequestError) -> Status {
         RequestError::RoleEmpty => (InvalidArgument, "etcdserver: role name is empty"),
         RequestError::RoleNotFound => (FailedPrecondition, "etcdserver: role name not found"),
         RequestError::RoleExists => (FailedPrecondition, "etcdserver: role name already exists"),
-        RequestError::RoleNotGranted => (
-            FailedPrecondition,
-            "etcdserver: role is not granted to the user",
-        ),
+        RequestError::RoleNotGranted => (FailedPrecondition, "etcdserver: role is not granted to the user"),
         RequestError::PermissionNotGiven => (InvalidArgument, "etcdserver: permission not given"),
-        RequestError::PermissionNotGranted => (
-            FailedPrecondition,
-            "etcdserver: permission is not granted to the role",
-        ),
+        RequestError::PermissionNotGranted => (FailedPrecondition, "etcdserver: permission is not granted to the role"),
         RequestError::PermissionDenied => (PermissionDenied, "etcdserver: permission denied"),
-        RequestError::AuthOldRevision => {
-            (InvalidArgument, "etcdserver: revision of auth store is old")
-        }
+        RequestError::AuthOldRevision => (InvalidArgument, "etcdserver: revision of auth store is old"),
         RequestError::AuthFailed => (
             InvalidArgument,
             "etcdserver: authentication failed, invalid user ID or password",
         ),
-        RequestError::AuthNotEnabled => (
-            FailedPrecondition,
-            "etcdserver: authentication is not enabled",
-        ),
+        RequestError::AuthNotEnabled => (FailedPrecondition, "etcdserver: authentication is not enabled"),
         RequestError::NoPasswordUser => (
             InvalidArgument,
             "etcdserver: authentication failed, password was given for no password user",
         ),
         RequestError::InvalidAuthMgmt => (InvalidArgument, "etcdserver: invalid auth management"),
         RequestError::NoRootUser => (FailedPrecondition, "etcdserver: root user does not exist"),
-        RequestError::NoRootRole => (
-            FailedPrecondition,
-            "etcdserver: root user does not have root role",
-        ),
+        RequestError::NoRootRole => (FailedPrecondition, "etcdserver: root user does not have root role"),
         RequestError::LeaseExists => (FailedPrecondition, "etcdserver: lease already exists"),
         RequestError::LeaseTtlTooLarge => (OutOfRange, "etcdserver: too large lease TTL"),
-        RequestError::NoSpace => (
-            ResourceExhausted,
-            "etcdserver: mvcc: database space exceeded",
-        ),
+        RequestError::NoSpace => (ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
         RequestError::Corrupt => (DataLoss, "etcdserver: corrupt cluster"),
         RequestError::MemberExists => (FailedPrecondition, "etcdserver: member ID already exist"),
         RequestError::MemberNotFound => (NotFound, "etcdserver: member not found"),
@@ -203,14 +163,8 @@ pub(crate) fn from_request_error(error: RequestError) -> Status {
             Unknown,
             "etcdserver: re-configuration failed due to not enough started members",
         ),
-        RequestError::MemberNotLearner => (
-            FailedPrecondition,
-            "etcdserver: can only promote a learner member",
-        ),
-        RequestError::TooManyLearners => (
-            FailedPrecondition,
-            "etcdserver: too many learner members in cluster",
-        ),
+        RequestError::MemberNotLearner => (FailedPrecondition, "etcdserver: can only promote a learner member"),
+        RequestError::TooManyLearners => (FailedPrecondition, "etcdserver: too many learner members in cluster"),
         RequestError::PeerUrlExists => (FailedPrecondition, "etcdserver: Peer URLs already exists"),
     };
     Status::new(code, text)
@@ -223,20 +177,14 @@ impl From<SubmitError> for Status {
             // etcd's error table lists a different code for this message, but etcd actually sends this code.
             SubmitError::TooManyRequests => (Unknown, "etcdserver: too many requests"),
             // etcd silently drops such a change and leaves the caller waiting. Holdfast returns an error instead.
-            SubmitError::MembersChanging => (
-                Unavailable,
-                "etcdserver: another membership change is not applied yet",
-            ),
+            SubmitError::MembersChanging => (Unavailable, "etcdserver: another membership change is not applied yet"),
             SubmitError::NoLeader => (Unavailable, "etcdserver: no leader"),
             SubmitError::TimedOut => (Unavailable, "etcdserver: request timed out"),
             SubmitError::LeaderFailed => (
                 Unavailable,
                 "etcdserver: request timed out, possibly due to previous leader failure",
             ),
-            SubmitError::TransferTimedOut => (
-                Unknown,
-                "etcdserver: request timed out, leader transfer took too long",
-            ),
+            SubmitError::TransferTimedOut => (Unknown, "etcdserver: request timed out, leader transfer took too long"),
             SubmitError::Stopped => (Unavailable, "etcdserver: server stopped"),
             SubmitError::DiskBehind => (
                 Unavailable,

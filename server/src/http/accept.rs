@@ -174,9 +174,7 @@ pub(crate) async fn accept_all<H, R, B>(
     }
     drop(listener);
     let _ = stop.send(true);
-    let drained = timeout(DRAIN_TIMEOUT, async {
-        while tasks.join_next().await.is_some() {}
-    });
+    let drained = timeout(DRAIN_TIMEOUT, async { while tasks.join_next().await.is_some() {} });
     if drained.await.is_err() {
         tracing::info!(
             connections = tasks.len(),
@@ -282,9 +280,7 @@ async fn serve_socket<H, R, B>(
     let handshake = async {
         let stream = tls.acceptor().accept(stream).await?;
         let (_, session) = stream.get_ref();
-        let client = tls
-            .authorize_client(session.peer_certificates(), from)
-            .await;
+        let client = tls.authorize_client(session.peer_certificates(), from).await;
         let client = client.map_err(io::Error::other)?;
         let stream = SniffedStream::new(stream).detect_http_version().await?;
         Ok::<_, io::Error>((client, stream))
@@ -313,15 +309,10 @@ async fn serve_socket<H, R, B>(
     run_on_worker(slot, Box::pin(served)).await;
 }
 
-fn assign_worker(
-    workers: Option<&ConnectionWorkers>,
-    connection: &mut Connection,
-) -> Option<WorkerSlot> {
+fn assign_worker(workers: Option<&ConnectionWorkers>, connection: &mut Connection) -> Option<WorkerSlot> {
     let slot = workers?.assign(connection);
-    slot.inspect_err(
-        |error| tracing::debug!(%error, "cannot assign a connection to a worker thread"),
-    )
-    .ok()
+    slot.inspect_err(|error| tracing::debug!(%error, "cannot assign a connection to a worker thread"))
+        .ok()
 }
 
 /// Serves a connection on its worker thread, or in the current task if no worker thread is assigned.

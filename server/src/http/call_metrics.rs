@@ -108,8 +108,7 @@ pub(super) fn start(
         usize::MAX,
     );
     let trace = Arc::new(Trace::for_client(clock::monotonic(), remote));
-    let completion =
-        CompletionGuard::new(call, counts.cloned(), remote, provider, (&limits, trace));
+    let completion = CompletionGuard::new(call, counts.cloned(), remote, provider, (&limits, trace));
     (
         request.map(|body| CallBody {
             body,
@@ -138,10 +137,7 @@ impl StartedCall {
 
     /// Wraps the response.
     pub(super) fn wrap_response<B: Body>(self, response: Response<B>) -> Response<CallResponse<B>> {
-        let StartedCall {
-            sent,
-            mut completion,
-        } = self;
+        let StartedCall { sent, mut completion } = self;
         completion.code = status_of(response.headers());
         let permit = response.extensions().get().cloned().unwrap_or_default();
         response.map(|body| CallResponse {
@@ -156,9 +152,7 @@ impl StartedCall {
 /// Parses the value of `grpc-timeout`: up to eight digits, and a unit.
 pub(super) fn parse_timeout(value: &[u8]) -> Option<Duration> {
     let (unit, digits) = value.split_last()?;
-    let digits = std::str::from_utf8(digits)
-        .ok()
-        .filter(|it| it.len() <= 8)?;
+    let digits = std::str::from_utf8(digits).ok().filter(|it| it.len() <= 8)?;
     let number: u64 = digits.parse().ok()?;
     match unit {
         b'H' => Some(Duration::from_secs(number.saturating_mul(3600))),
@@ -195,16 +189,14 @@ impl CompletionGuard {
         (limits, trace): (&CallLimits, Arc<Trace>),
     ) -> CompletionGuard {
         let started = trace.started();
-        let timing = call
-            .filter(|call| !call.is_stream())
-            .map(|call| CallTiming {
-                call,
-                remote,
-                trace,
-                slow: limits.slow_threshold,
-                metrics: provider.metrics().requests.clone(),
-                sent: 0,
-            });
+        let timing = call.filter(|call| !call.is_stream()).map(|call| CallTiming {
+            call,
+            remote,
+            trace,
+            slow: limits.slow_threshold,
+            metrics: provider.metrics().requests.clone(),
+            sent: 0,
+        });
         CompletionGuard {
             counts,
             started,
@@ -298,11 +290,7 @@ impl Drop for UnaryCall {
 }
 
 /// Records the stage durations of a call that went through the raft log, and logs a slow call.
-fn record_completion(
-    ended: &slow_request::CompletedCall<'_>,
-    metrics: &RequestMetrics,
-    slow: Duration,
-) {
+fn record_completion(ended: &slow_request::CompletedCall<'_>, metrics: &RequestMetrics, slow: Duration) {
     if ended.trace.is_logged() {
         metrics.observe_stages(ended.trace, ended.at);
     }
@@ -362,11 +350,7 @@ pub(super) struct StreamCall {
 }
 
 impl StreamCall {
-    pub(super) fn start(
-        call: &'static RpcMethod,
-        version: Option<&str>,
-        origin: &CallOrigin,
-    ) -> StreamCall {
+    pub(super) fn start(call: &'static RpcMethod, version: Option<&str>, origin: &CallOrigin) -> StreamCall {
         let provider = &*origin.provider;
         let metrics = provider.metrics();
         let counts = metrics.grpc.for_call(call);
@@ -481,9 +465,8 @@ impl CallBody {
 
     /// Whether the call has client streaming.
     fn is_stream(&self) -> bool {
-        self.call.is_some_and(|call| {
-            matches!(call.streaming, StreamingMode::Client | StreamingMode::Both)
-        })
+        self.call
+            .is_some_and(|call| matches!(call.streaming, StreamingMode::Client | StreamingMode::Both))
     }
 
     /// Whether this is a call without client streaming whose single message has arrived completely. Like etcd, the
@@ -493,10 +476,7 @@ impl CallBody {
     }
 
     /// Fails if the rest of a message or request is overdue.
-    fn poll_deadline(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_deadline(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if self.is_stream() && self.counter.is_between_messages() {
             self.deadline = None;
             return Poll::Pending;
@@ -513,10 +493,7 @@ impl Body for CallBody {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
         if this.has_only_message() {
             return Poll::Ready(None);
@@ -564,10 +541,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CallResponse<B> {
     type Data = Bytes;
     type Error = B::Error;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = self.get_mut();
         let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
         match &frame {
@@ -584,8 +558,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CallResponse<B> {
             Some(Err(_)) => this.completion.code = Some(UNKNOWN),
             None => this.completion.code = this.completion.code.or(Some(UNKNOWN)),
         }
-        let attach_permit =
-            |frame: Frame<Bytes>| frame.map_data(|data| this.permit.attach_to(data));
+        let attach_permit = |frame: Frame<Bytes>| frame.map_data(|data| this.permit.attach_to(data));
         Poll::Ready(frame.map(|frame| frame.map(attach_permit)))
     }
 
@@ -612,8 +585,7 @@ mod tests {
         }
         for step in 1..stream.len() {
             let (bytes, messages) = (Counter::default(), Counter::default());
-            let mut counter =
-                MessageCounter::new(bytes.clone(), Some(messages.clone()), usize::MAX);
+            let mut counter = MessageCounter::new(bytes.clone(), Some(messages.clone()), usize::MAX);
             stream.chunks(step).for_each(|chunk| counter.count(chunk));
             let counted = (bytes.get(), messages.get());
             assert_eq!(counted, (310, 5), "cut every {step} bytes");

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW,
-    CONTENT_TYPE, LOCATION, SERVER, X_CONTENT_TYPE_OPTIONS,
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONTENT_TYPE,
+    LOCATION, SERVER, X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 
@@ -102,8 +102,7 @@ pub(super) enum ListenerKind {
 pub(crate) type BufferedResponse = Response<Bytes>;
 
 /// The `Server` header. It distinguishes Holdfast from etcd, whose responses are otherwise the same.
-pub(crate) const SERVER_HEADER: HeaderValue =
-    HeaderValue::from_static(concat!("holdfast/", env!("CARGO_PKG_VERSION")));
+pub(crate) const SERVER_HEADER: HeaderValue = HeaderValue::from_static(concat!("holdfast/", env!("CARGO_PKG_VERSION")));
 
 /// Whether a header is [`SERVER_HEADER`], of any version.
 pub(crate) fn is_holdfast_header(server: &HeaderValue) -> bool {
@@ -208,8 +207,7 @@ pub(super) async fn handle(
 /// The response to a method other than GET.
 pub(super) fn method_not_allowed() -> BufferedResponse {
     let mut page = plain_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-    page.headers_mut()
-        .insert(ALLOW, HeaderValue::from_static("GET"));
+    page.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
     page
 }
 
@@ -272,12 +270,8 @@ impl HealthCheck {
 
     async fn run(self, provider: &dyn StatusProvider) -> Result<(), String> {
         match self {
-            HealthCheck::DataCorruption if provider.alarms().corrupt => {
-                Err("alarm activated: CORRUPT".to_owned())
-            }
-            HealthCheck::NonLearner if provider.is_learner() => {
-                Err("not supported for learner".to_owned())
-            }
+            HealthCheck::DataCorruption if provider.alarms().corrupt => Err("alarm activated: CORRUPT".to_owned()),
+            HealthCheck::NonLearner if provider.is_learner() => Err("not supported for learner".to_owned()),
             HealthCheck::DataCorruption | HealthCheck::NonLearner => Ok(()),
             HealthCheck::SerializableRead => provider.serializable_read().await,
             HealthCheck::LinearizableRead => provider.linearizable_read().await,
@@ -361,18 +355,10 @@ async fn run_checks(
         }
     }
     if !healthy {
-        tracing::warn!(
-            path = endpoint.name(),
-            output = lines.trim_end(),
-            "Health check error"
-        );
+        tracing::warn!(path = endpoint.name(), output = lines.trim_end(), "Health check error");
         return plain_error(StatusCode::SERVICE_UNAVAILABLE, &lines);
     }
-    let body = if verbose {
-        lines + "ok\n"
-    } else {
-        "ok\n".to_owned()
-    };
+    let body = if verbose { lines + "ok\n" } else { "ok\n".to_owned() };
     let mut page = with_type(StatusCode::OK, PLAIN, body);
     page.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, NOSNIFF);
     page
@@ -430,9 +416,7 @@ fn percent_decode(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((&first, after)) = rest.split_first() {
-        let pair = after
-            .get(..2)
-            .and_then(|pair| std::str::from_utf8(pair).ok());
+        let pair = after.get(..2).and_then(|pair| std::str::from_utf8(pair).ok());
         let encoded = pair.filter(|pair| pair.bytes().all(|digit| digit.is_ascii_hexdigit()));
         rest = after;
         match (first, encoded) {

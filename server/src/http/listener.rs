@@ -101,10 +101,7 @@ pub(crate) fn reregister(connection: &mut Connection, runtime: &Handle) -> io::R
 }
 
 /// Connects to the target of a URL.
-pub(crate) async fn dial(
-    attempt: &Attempt,
-    target: &UrlTarget,
-) -> Result<Connection, ConnectError> {
+pub(crate) async fn dial(attempt: &Attempt, target: &UrlTarget) -> Result<Connection, ConnectError> {
     match target {
         UrlTarget::Port(host, port) => attempt.tcp(host, *port).await.map(Either::Left),
         UrlTarget::File(path) => attempt.unix(path).await.map(Either::Right),
@@ -155,9 +152,7 @@ async fn listen_unix(path: &Path) -> io::Result<Listener> {
 async fn remove_stale_socket(path: &Path) -> io::Result<()> {
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     match UnixStream::connect(path).await {
-        Err(error) if is_socket && error.kind() == ErrorKind::ConnectionRefused => {
-            std::fs::remove_file(path)
-        }
+        Err(error) if is_socket && error.kind() == ErrorKind::ConnectionRefused => std::fs::remove_file(path),
         _ => Ok(()),
     }
 }
@@ -202,9 +197,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("socket");
         let bind_address = BindAddress::File(path.clone());
-        let in_use = |opened: io::Result<Listener>| {
-            opened.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
-        };
+        let in_use = |opened: io::Result<Listener>| opened.is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
 
         let first = Listener::open(&bind_address, false).await.unwrap();
         assert!(in_use(Listener::open(&bind_address, false).await));

@@ -38,9 +38,7 @@ pub use gateway::gateway_frame;
 pub(crate) use half_close::HalfClose;
 pub(crate) use http2::Disconnect;
 pub(crate) use http2::inline_stream::{ResponseSink, StreamHandler, StreamSetup};
-pub(crate) use http2::unary::{
-    CallHead, FastPathService, UnaryHandler, UnaryReply, UnaryRequest, UnaryResponse,
-};
+pub(crate) use http2::unary::{CallHead, FastPathService, UnaryHandler, UnaryReply, UnaryRequest, UnaryResponse};
 pub(crate) use listener::{Connection, Listener, dial, reregister, set_nodelay_and_keepalive};
 pub(crate) use request_body::RequestBody;
 pub(crate) use serve::{HttpPolicy, Protocols, serve, serve_metrics};

@@ -24,10 +24,7 @@ pub(super) async fn check(leaf: &CertificateDer<'_>, address: IpAddr) -> Result<
     // An IPv6 listener reports IPv4 addresses in IPv6 form, so convert them back.
     let address = address.to_canonical();
     let has_no_names = sans.addresses.is_empty() && sans.hosts.is_empty();
-    if has_no_names
-        || sans.addresses.contains(&address)
-        || matches_any_host(&sans.hosts, address).await
-    {
+    if has_no_names || sans.addresses.contains(&address) || matches_any_host(&sans.hosts, address).await {
         return Ok(());
     }
     // The error uses Go's wording, because operators' runbooks search for that text.
@@ -36,17 +33,14 @@ pub(super) async fn check(leaf: &CertificateDer<'_>, address: IpAddr) -> Result<
         let valid = valid.join(", ");
         format!("x509: certificate is valid for {valid}, not {address}")
     } else {
-        format!(
-            "tls: \"{address}\" does not match any of DNSNames {:?}",
-            sans.hosts
-        )
+        format!("tls: \"{address}\" does not match any of DNSNames {:?}", sans.hosts)
     })
 }
 
 impl SubjectAltNames {
     fn from_certificate(leaf: &CertificateDer<'_>) -> Result<SubjectAltNames, String> {
-        let (_, parsed) = X509Certificate::from_der(leaf)
-            .map_err(|error| format!("cannot parse the certificate: {error}"))?;
+        let (_, parsed) =
+            X509Certificate::from_der(leaf).map_err(|error| format!("cannot parse the certificate: {error}"))?;
         let names = parsed
             .subject_alternative_name()
             .map_err(|error| format!("cannot parse the names in the certificate: {error}"))?;

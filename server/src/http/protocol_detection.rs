@@ -80,11 +80,7 @@ impl<S: AsyncRead + Unpin> SniffedStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for SniffedStream<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.peeked.is_empty() {
             return Pin::new(&mut self.stream).poll_read(context, into);
         }
@@ -96,11 +92,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for SniffedStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for SniffedStream<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 

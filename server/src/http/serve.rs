@@ -74,10 +74,7 @@ pub(crate) async fn serve<G, B>(
     policy: HttpPolicy,
     shutdown: impl Future<Output = ()>,
 ) where
-    G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible>
-        + Clone
-        + Send
-        + 'static,
+    G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible> + Clone + Send + 'static,
     G::Future: Send,
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<BoxError> + Send + Sync,
@@ -136,8 +133,7 @@ where
         return rejection.map(ResponseBody::Page);
     }
     let remote = call_metrics::remote(request.extensions());
-    let (request, started) =
-        call_metrics::start(request.map(BodySource::Client), remote, &*provider);
+    let (request, started) = call_metrics::start(request.map(BodySource::Client), remote, &*provider);
     let Ok(()) = std::future::poll_fn(|context| grpc.poll_ready(context)).await;
     let Ok(response) = started.traced(grpc.call(request)).await;
     started.wrap_response(response).map(ResponseBody::Call)
@@ -235,8 +231,7 @@ fn malformed_call(request: &Request<RequestBody>) -> Option<Response<Full<Bytes>
     let (code, status) = match grpc_subtype(request)? {
         [] | [b'+' | b';', ..] if method == Method::POST => return None,
         [] | [b'+' | b';', ..] => {
-            let text =
-                format!("Received a HEADERS frame with :method \"{method}\" which should be POST");
+            let text = format!("Received a HEADERS frame with :method \"{method}\" which should be POST");
             (StatusCode::METHOD_NOT_ALLOWED, Status::internal(text))
         }
         subtype => {
@@ -281,16 +276,11 @@ where
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
             ResponseBody::Call(body) => Pin::new(body).poll_frame(context).map_err(Into::into),
             ResponseBody::Gateway(body) => Pin::new(body).poll_frame(context),
-            ResponseBody::Page(body) => Pin::new(body)
-                .poll_frame(context)
-                .map_err(|never| match never {}),
+            ResponseBody::Page(body) => Pin::new(body).poll_frame(context).map_err(|never| match never {}),
         }
     }
 

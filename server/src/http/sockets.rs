@@ -5,9 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::config::{Address, BindAddress};
-use crate::http::{
-    ConnectionLimits, ConnectionSlots, ConnectionWorkers, Encryption, Listener, ListenerConfig, Tls,
-};
+use crate::http::{ConnectionLimits, ConnectionSlots, ConnectionWorkers, Encryption, Listener, ListenerConfig, Tls};
 
 /// An open socket.
 pub(crate) struct Socket {
@@ -30,10 +28,7 @@ pub(crate) struct SocketOptions {
 ///
 /// # Errors
 /// The error holds the URLs of the socket that could not be opened, and the cause.
-pub(crate) async fn open(
-    urls: &[&Address],
-    options: &SocketOptions,
-) -> Result<Vec<Socket>, (String, io::Error)> {
+pub(crate) async fn open(urls: &[&Address], options: &SocketOptions) -> Result<Vec<Socket>, (String, io::Error)> {
     let mut sockets = Vec::new();
     for (bind_address, urls) in group_by_address(urls) {
         let names: Vec<&str> = urls.iter().map(|url| url.as_str()).collect();
@@ -49,10 +44,7 @@ pub(crate) async fn open(
             limits: options.limits,
             workers: options.workers.clone(),
         };
-        sockets.push(Socket {
-            listening,
-            urls: names,
-        });
+        sockets.push(Socket { listening, urls: names });
     }
     Ok(sockets)
 }
@@ -61,8 +53,7 @@ fn group_by_address<'u>(urls: &[&'u Address]) -> Vec<(BindAddress, Vec<&'u Addre
     let mut groups: Vec<(BindAddress, Vec<&Address>)> = Vec::new();
     for url in urls {
         let bind_address = url.bind_address();
-        let bind_address =
-            bind_address.expect("a URL to listen on has an IP address, localhost or a file");
+        let bind_address = bind_address.expect("a URL to listen on has an IP address, localhost or a file");
         match groups.iter_mut().find(|(other, _)| *other == bind_address) {
             Some((_, urls)) => urls.push(url),
             None => groups.push((bind_address, vec![url])),
@@ -105,15 +96,11 @@ mod tests {
             };
             let expected: Vec<(BindAddress, usize)> = expected.iter().map(bind_address).collect();
             let groups = group_by_address(&urls).into_iter();
-            let groups: Vec<(BindAddress, usize)> = groups
-                .map(|(bind_address, urls)| (bind_address, urls.len()))
-                .collect();
+            let groups: Vec<(BindAddress, usize)> =
+                groups.map(|(bind_address, urls)| (bind_address, urls.len())).collect();
             assert_eq!(groups, expected);
         };
-        check(
-            &["http://localhost:1", "https://127.0.0.1:1"],
-            &[("127.0.0.1:1", 2)],
-        );
+        check(&["http://localhost:1", "https://127.0.0.1:1"], &[("127.0.0.1:1", 2)]);
         check(
             &["http://0.0.0.0:1", "http://[::1]:1", "http://[::1]:2"],
             &[("[::1]:1", 1), ("[::1]:2", 1), ("0.0.0.0:1", 1)],

@@ -57,10 +57,7 @@ impl StatusProvider for FakeMember {
     }
 
     fn refresh_metrics(&self) {
-        self.metrics
-            .server
-            .has_leader
-            .set(i64::from(self.has_leader()));
+        self.metrics.server.has_leader.set(i64::from(self.has_leader()));
     }
 
     fn has_leader(&self) -> bool {
@@ -121,8 +118,7 @@ struct FakeHealth {
     entered: Arc<Notify>,
 }
 
-type ResponseStream =
-    Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, tonic::Status>> + Send>>;
+type ResponseStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, tonic::Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Health for FakeHealth {
@@ -370,10 +366,7 @@ async fn health_reports_first_failure_reason() {
     assert_unhealthy("/health?exclude=NOSPACE&exclude=CORRUPT", "RAFT NO LEADER").await;
 
     let response = server.request(Method::GET, "/health").await;
-    assert_eq!(
-        response.headers()["content-type"],
-        "text/plain; charset=utf-8"
-    );
+    assert_eq!(response.headers()["content-type"], "text/plain; charset=utf-8");
     assert_eq!(response.headers()["x-content-type-options"], "nosniff");
     let counts = &server.member.metrics.server;
     assert_eq!(counts.health_success.get(), 2);
@@ -473,13 +466,7 @@ async fn client_listener_allows_cors_requests() {
 #[tokio::test]
 async fn metrics_listener_serves_only_metrics_and_health() {
     let server = start(ListenerKind::Monitoring).await;
-    for path in [
-        "/metrics",
-        "/health",
-        "/livez",
-        "/readyz",
-        "/readyz/non_learner",
-    ] {
+    for path in ["/metrics", "/health", "/livez", "/readyz", "/readyz/non_learner"] {
         assert_eq!(server.get(path).await.0, 200, "{path}");
     }
     assert_eq!(server.get("/version").await.0, 404);
@@ -520,8 +507,7 @@ async fn calls_are_counted_by_method_code_message_and_byte() {
     while with_timeout(stream.message()).await.unwrap().is_some() {}
     drop(stream);
     let check = "grpc_method=\"Check\",grpc_service=\"grpc.health.v1.Health\",grpc_type=\"unary\"";
-    let watch =
-        "grpc_method=\"Watch\",grpc_service=\"grpc.health.v1.Health\",grpc_type=\"server_stream\"";
+    let watch = "grpc_method=\"Watch\",grpc_service=\"grpc.health.v1.Health\",grpc_type=\"server_stream\"";
     // `status: SERVING` takes two bytes, `service: "other"` seven.
     wait_for_lines(
         &server,
@@ -535,8 +521,7 @@ async fn calls_are_counted_by_method_code_message_and_byte() {
             format!("grpc_server_msg_sent_total{{{watch}}} 3"),
             "etcd_network_client_grpc_sent_bytes_total 8".to_owned(),
             "etcd_network_client_grpc_received_bytes_total 7".to_owned(),
-            "etcd_server_client_requests_total{type=\"unary\",client_api_version=\"unknown\"} 2"
-                .to_owned(),
+            "etcd_server_client_requests_total{type=\"unary\",client_api_version=\"unknown\"} 2".to_owned(),
         ],
     )
     .await;
@@ -591,20 +576,14 @@ async fn shutdown_closes_idle_connections_and_stuck_calls() {
     let mut rest = Vec::new();
     let _ = with_timeout(silent.read_to_end(&mut rest)).await;
     assert!(rest.is_empty());
-    assert!(
-        TcpStream::connect(address).await.is_err(),
-        "the port is closed"
-    );
+    assert!(TcpStream::connect(address).await.is_err(), "the port is closed");
 }
 
 #[tokio::test]
 async fn server_survives_rejecting_oversized_headers() {
     let server = start_client_listener().await;
     let mut stream = TcpStream::connect(server.address).await.expect("connect");
-    let head = format!(
-        "GET /version HTTP/1.1\r\nhost: h\r\nx: {}\r\n\r\n",
-        "y".repeat(200_000)
-    );
+    let head = format!("GET /version HTTP/1.1\r\nhost: h\r\nx: {}\r\n\r\n", "y".repeat(200_000));
     // The server may close the connection before it has read everything, so a write error is ignored.
     let _ = with_timeout(stream.write_all(head.as_bytes())).await;
     let mut response = Vec::new();
@@ -630,9 +609,7 @@ async fn garbage_input_does_not_affect_other_clients() {
 async fn message_larger_than_a_frame_is_received() {
     let server = start_client_listener().await;
     let mut client = server.health_client().await;
-    let status = check(&mut client, &"x".repeat(3 << 20))
-        .await
-        .expect_err("unknown");
+    let status = check(&mut client, &"x".repeat(3 << 20)).await.expect_err("unknown");
     assert_eq!(status.code(), tonic::Code::NotFound, "{status}");
     server.stop().await;
 }

@@ -147,10 +147,7 @@ impl Tls {
 impl TlsSettings {
     /// Returns the identity in a certificate whose chain is valid, or the reason why the certificate is rejected
     /// anyway.
-    pub(super) fn check_allowed_names(
-        &self,
-        leaf: &CertificateDer<'_>,
-    ) -> Result<Option<ClientCertificate>, String> {
+    pub(super) fn check_allowed_names(&self, leaf: &CertificateDer<'_>) -> Result<Option<ClientCertificate>, String> {
         if !self.allowed_hostnames.is_empty() && !self.has_allowed_hostname(leaf) {
             return Err("the certificate has none of the allowed host names".to_owned());
         }
@@ -158,13 +155,11 @@ impl TlsSettings {
         if allowed.is_empty() && !self.client_auth {
             return Ok(None);
         }
-        let (_, parsed) = X509Certificate::from_der(leaf)
-            .map_err(|error| format!("cannot parse the certificate: {error}"))?;
+        let (_, parsed) =
+            X509Certificate::from_der(leaf).map_err(|error| format!("cannot parse the certificate: {error}"))?;
         // If there are several common names, the last one wins, as in etcd.
         let common_name = parsed.subject().iter_common_name().last();
-        let common_name = common_name
-            .and_then(|name| name.as_str().ok())
-            .unwrap_or("");
+        let common_name = common_name.and_then(|name| name.as_str().ok()).unwrap_or("");
         if !allowed.is_empty() && !allowed.iter().any(|name| name == common_name) {
             return Err(format!(
                 "the common name {common_name:?} of the certificate is not allowed"
@@ -177,8 +172,7 @@ impl TlsSettings {
 
     fn has_allowed_hostname(&self, leaf: &CertificateDer<'_>) -> bool {
         let names = &self.allowed_hostnames;
-        LeafCertificate::parse(leaf)
-            .is_ok_and(|leaf| names.iter().any(|name| leaf.is_valid_for(name)))
+        LeafCertificate::parse(leaf).is_ok_and(|leaf| names.iter().any(|name| leaf.is_valid_for(name)))
     }
 
     fn stamps(&self) -> Vec<FileStamp> {
@@ -270,25 +264,18 @@ impl TlsSettings {
             path: path.to_owned(),
             source,
         })?;
-        let lists: Result<Vec<_>, _> =
-            CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
+        let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
         match lists {
             Ok(lists) if !lists.is_empty() => Ok(lists),
             Ok(_) => Ok(vec![CertificateRevocationListDer::from(bytes)]),
-            Err(error) => {
-                Err(FileError::content(path, format!("not a revocation list: {error}")).into())
-            }
+            Err(error) => Err(FileError::content(path, format!("not a revocation list: {error}")).into()),
         }
     }
 }
 
 /// Generates a self-signed certificate for `hosts` as `cert.pem` and `key.pem` in `dir`, unless the certificate already
 /// exists.
-pub(crate) fn self_signed(
-    dir: &Path,
-    hosts: Vec<String>,
-    years: u64,
-) -> io::Result<(PathBuf, PathBuf)> {
+pub(crate) fn self_signed(dir: &Path, hosts: Vec<String>, years: u64) -> io::Result<(PathBuf, PathBuf)> {
     let (certificate, key) = (dir.join("cert.pem"), dir.join("key.pem"));
     if certificate.exists() && key.exists() {
         return Ok((certificate, key));
@@ -301,8 +288,7 @@ pub(crate) fn self_signed(
         let pair = rcgen::KeyPair::generate()?;
         Ok((parameters.self_signed(&pair)?.pem(), pair.serialize_pem()))
     })();
-    let (certificate_pem, key_pem) =
-        generated.map_err(|error: rcgen::Error| io::Error::other(error))?;
+    let (certificate_pem, key_pem) = generated.map_err(|error: rcgen::Error| io::Error::other(error))?;
     std::fs::create_dir_all(dir)?;
     std::fs::write(&certificate, certificate_pem)?;
     write_secret(&key, key_pem.as_bytes())?;

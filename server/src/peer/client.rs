@@ -155,11 +155,7 @@ impl PeerClient {
 
     /// Sends a POST request. The peer may receive the request twice, because the request is sent again if a pooled
     /// connection breaks.
-    pub(crate) async fn post(
-        &self,
-        url: &str,
-        peer_request: &PeerRequest,
-    ) -> Result<Response<Bytes>, DialError> {
+    pub(crate) async fn post(&self, url: &str, peer_request: &PeerRequest) -> Result<Response<Bytes>, DialError> {
         let mut request = Request::post(&peer_request.path).header(HOST, authority(url));
         if !peer_request.content_type.is_empty() {
             request = request.header(CONTENT_TYPE, peer_request.content_type);
@@ -172,20 +168,13 @@ impl PeerClient {
             PeerRequest::RENEWAL => &self.renewals,
             _ => &self.calls,
         };
-        self.send(pool, url, request, peer_request.body.clone())
-            .await
+        self.send(pool, url, request, peer_request.body.clone()).await
     }
 
     /// Sends a GET request with a timeout.
-    pub(crate) async fn get(
-        &self,
-        url: &str,
-        path: &str,
-        timeout: Duration,
-    ) -> Result<Response<Bytes>, String> {
+    pub(crate) async fn get(&self, url: &str, path: &str, timeout: Duration) -> Result<Response<Bytes>, String> {
         let request = Request::get(path).header(HOST, authority(url));
-        self.send_with_timeout(url, request, Bytes::new(), timeout)
-            .await
+        self.send_with_timeout(url, request, Bytes::new(), timeout).await
     }
 
     /// Sends a GET request with a JSON body and a timeout. Fails if the peer is in another cluster, which may have
@@ -228,13 +217,7 @@ impl PeerClient {
 
     /// Sends a request. The connection returns to the pool only after a complete response; cancelling the request
     /// closes the connection.
-    async fn send(
-        &self,
-        pool: &Pool,
-        url: &str,
-        request: Builder,
-        body: Bytes,
-    ) -> Result<Response<Bytes>, DialError> {
+    async fn send(&self, pool: &Pool, url: &str, request: Builder, body: Bytes) -> Result<Response<Bytes>, DialError> {
         let request = request.body(body);
         let request = request.map_err(|error| DialError::permanent(error.to_string()))?;
         let _permit = pool.permits.acquire().await.expect("never closed");

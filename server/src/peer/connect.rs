@@ -59,10 +59,7 @@ impl Dialer {
 
     /// Sets the local address to connect from. The other member may check this address against the certificate.
     pub(crate) fn with_local_address(self, local_address: Option<IpAddr>) -> Dialer {
-        Dialer {
-            local_address,
-            ..self
-        }
+        Dialer { local_address, ..self }
     }
 
     /// For small requests, which the peer's kernel acknowledges at once. If it does not within the dial timeout, the
@@ -81,17 +78,12 @@ impl Dialer {
     }
 
     /// Like [`Dialer::connect`]. After the handshake, the connection runs on `runtime`.
-    pub(crate) async fn connect_on(
-        &self,
-        runtime: &Handle,
-        url: &str,
-    ) -> Result<SendRequest<BoxBody>, DialError> {
+    pub(crate) async fn connect_on(&self, runtime: &Handle, url: &str) -> Result<SendRequest<BoxBody>, DialError> {
         let url = PeerUrl::to_advertise(url).map_err(|error| error.to_string())?;
         let attempt = Attempt::new(self.timeout).with_local_address(self.local_address);
         let mut stream = dial(&attempt, url.target()).await?;
         if let Connection::Left(stream) = &stream {
-            set_socket_options(stream, self.tcp_user_timeout_ms)
-                .map_err(|error| error.to_string())?;
+            set_socket_options(stream, self.tcp_user_timeout_ms).map_err(|error| error.to_string())?;
         }
         if !url.is_secure() {
             reregister(&mut stream, runtime).map_err(|error| error.to_string())?;
@@ -139,9 +131,7 @@ impl From<ConnectError> for DialError {
         let reason = match (&error.stage, error.cause.kind()) {
             // A server removes the file of its Unix socket when it stops, so a missing file counts as a refused
             // connection.
-            (_, ErrorKind::ConnectionRefused) | (Stage::Unix(_), ErrorKind::NotFound) => {
-                DialFailure::Refused
-            }
+            (_, ErrorKind::ConnectionRefused) | (Stage::Unix(_), ErrorKind::NotFound) => DialFailure::Refused,
             (Stage::Tls, kind) if kind != ErrorKind::TimedOut => DialFailure::Rejected,
             _ => DialFailure::Other,
         };

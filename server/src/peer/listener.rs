@@ -18,8 +18,8 @@ use storage::wal;
 use super::streams::{self, StreamKind};
 use super::transport::{Transport, TransportState};
 use super::{
-    BoxBody, BoxError, CLUSTER_ID, MIN_CLUSTER_VERSION, PEER_URLS, RAFT_TO, SERVER_FROM,
-    SERVER_VERSION, TransportSettings, full_body,
+    BoxBody, BoxError, CLUSTER_ID, MIN_CLUSTER_VERSION, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION,
+    TransportSettings, full_body,
 };
 use crate::config::ETCD_VERSION;
 use crate::http::{HalfClose, ListenerConfig, RequestBody, accept_all, plain_error, redirect};
@@ -43,11 +43,7 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 const VERSION_MIN: (u64, u64) = (3, 0);
 
 /// Serves the other members until `shutdown` completes.
-pub(crate) async fn serve(
-    listener_config: ListenerConfig,
-    transport: Transport,
-    shutdown: impl Future<Output = ()>,
-) {
+pub(crate) async fn serve(listener_config: ListenerConfig, transport: Transport, shutdown: impl Future<Output = ()>) {
     let slots = listener_config.slots.clone();
     let handle = move |request: Request<RequestBody>| {
         let is_stream = request.uri().path().starts_with("/raft/stream/");
@@ -108,10 +104,7 @@ async fn route(transport: Transport, request: Request<RequestBody>) -> Response<
     response
 }
 
-async fn handle_non_raft(
-    shared: &TransportState,
-    request: Request<RequestBody>,
-) -> Response<BoxBody> {
+async fn handle_non_raft(shared: &TransportState, request: Request<RequestBody>) -> Response<BoxBody> {
     let (head, body) = request.into_parts();
     let Ok(body) = Limited::new(body, REQUEST_BYTES_MAX).collect().await else {
         return error_response(StatusCode::PAYLOAD_TOO_LARGE, "request body too large");
@@ -149,8 +142,7 @@ fn header_value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 
 /// Records the URLs announced by a sender that is not a known member, so that responses can reach it.
 fn register_remote(transport: &Transport, headers: &HeaderMap) {
-    let from =
-        header_value(headers, SERVER_FROM).and_then(|from| u64::from_str_radix(from, 16).ok());
+    let from = header_value(headers, SERVER_FROM).and_then(|from| u64::from_str_radix(from, 16).ok());
     let urls = header_value(headers, PEER_URLS).unwrap_or_default();
     if let Some(from) = from
         && !urls.is_empty()
@@ -189,10 +181,7 @@ fn handle_stream(transport: &Transport, request: &Request<RequestBody>) -> Respo
     Response::new(streams::write(shared.clone(), &peer, kind))
 }
 
-async fn handle_message(
-    shared: &TransportState,
-    request: Request<RequestBody>,
-) -> Response<BoxBody> {
+async fn handle_message(shared: &TransportState, request: Request<RequestBody>) -> Response<BoxBody> {
     let bad = |text| error_response(StatusCode::BAD_REQUEST, text);
     if request.body().size_hint().lower() > POST_BYTES_MAX as u64 {
         return bad("error reading raft message");
@@ -227,10 +216,7 @@ fn is_acceptable(shared: &TransportState, envelope: &Envelope) -> bool {
 
 /// Receives a snapshot from the leader. The database is stored and synced next to this member's own database before the
 /// raft message is processed.
-async fn handle_snapshot(
-    shared: &TransportState,
-    request: Request<RequestBody>,
-) -> Response<BoxBody> {
+async fn handle_snapshot(shared: &TransportState, request: Request<RequestBody>) -> Response<BoxBody> {
     let mut body = request.into_body();
     let (envelope, rest) = match read_snapshot_message(&mut body).await {
         Ok(read) => read,
@@ -350,10 +336,7 @@ async fn store_database(
     .await
 }
 
-async fn write_chunk(
-    mut receiving: IncomingSnapshot,
-    chunk: Bytes,
-) -> Result<IncomingSnapshot, BoxError> {
+async fn write_chunk(mut receiving: IncomingSnapshot, chunk: Bytes) -> Result<IncomingSnapshot, BoxError> {
     blocking(move || {
         receiving.write(&chunk)?;
         Ok(receiving)

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use consensus::{
-    AppendReader, AppendWriter, Envelope, EnvelopeKind, Frame, MalformedMessage,
-    read_length_prefixed, write_length_prefixed, write_length_prefixed_heartbeat,
+    AppendReader, AppendWriter, Envelope, EnvelopeKind, Frame, MalformedMessage, read_length_prefixed,
+    write_length_prefixed, write_length_prefixed_heartbeat,
 };
 use futures_util::stream;
 use http::header::HOST;
@@ -23,8 +23,8 @@ use super::connect::{DialError, DialFailure, authority};
 use super::queue::{Receiver, Sender, queue};
 use super::transport::{Peer, TransportState};
 use super::{
-    BoxBody, BoxError, CLUSTER_ID, MIN_CLUSTER, MIN_CLUSTER_VERSION, PEER_URLS, RAFT_TO,
-    SERVER_FROM, SERVER_VERSION, full_body,
+    BoxBody, BoxError, CLUSTER_ID, MIN_CLUSTER, MIN_CLUSTER_VERSION, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION,
+    full_body,
 };
 use crate::config::ETCD_VERSION;
 
@@ -249,9 +249,7 @@ async fn dial(
             Err(reason.to_owned().into())
         }
         // The peer is in another cluster or has an incompatible version.
-        status @ StatusCode::PRECONDITION_FAILED => {
-            Err(DialError::rejected(describe_error(status, response).await))
-        }
+        status @ StatusCode::PRECONDITION_FAILED => Err(DialError::rejected(describe_error(status, response).await)),
         status => Err(describe_error(status, response).await.into()),
     }
 }
@@ -284,12 +282,7 @@ pub(super) fn with_raft_headers(
 }
 
 /// Handles all messages of a stream, and returns the reason why the stream ended.
-async fn receive_messages(
-    shared: &TransportState,
-    peer: &Peer,
-    kind: StreamKind,
-    mut body: Incoming,
-) -> String {
+async fn receive_messages(shared: &TransportState, peer: &Peer, kind: StreamKind, mut body: Incoming) -> String {
     if kind == StreamKind::Messages {
         shared.set_active(peer, true, "");
     }
@@ -315,9 +308,7 @@ async fn receive_messages(
                 Ok(Some(Frame::Heartbeat)) => {}
                 // A snapshot must not be applied without its database, so snapshot messages are not accepted from a
                 // stream.
-                Ok(Some(Frame::Envelope(envelope)))
-                    if envelope.kind() == EnvelopeKind::Snapshot =>
-                {
+                Ok(Some(Frame::Envelope(envelope))) if envelope.kind() == EnvelopeKind::Snapshot => {
                     break Some("a snapshot without a database".to_owned());
                 }
                 Ok(Some(Frame::Envelope(envelope))) => envelopes.push(envelope),

@@ -88,12 +88,7 @@ impl TestPeer {
         TestPeer::start_with(id, listener, TIMEOUT, Arc::new(RealDisk))
     }
 
-    fn start_with(
-        id: u64,
-        listener: TcpListener,
-        snapshot_timeout: Duration,
-        disk: Arc<dyn Disk>,
-    ) -> TestPeer {
+    fn start_with(id: u64, listener: TcpListener, snapshot_timeout: Duration, disk: Arc<dyn Disk>) -> TestPeer {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let dir = tempfile::tempdir().unwrap();
         let handler = Arc::new(RecordingHandler::default());
@@ -200,18 +195,14 @@ fn raft_request(line: &str, overrides: &[(&str, &str)], body: BoxBody) -> Reques
 
 /// `MsgHeartbeat` as bytes, with `number` as its commit index, to tell messages apart.
 fn heartbeat(from: u64, to: u64, number: u8) -> Envelope {
-    let bytes = [
-        8, 8, 0x10, to as u8, 0x18, from as u8, 0x20, 1, 0x40, number,
-    ];
+    let bytes = [8, 8, 0x10, to as u8, 0x18, from as u8, 0x20, 1, 0x40, number];
     Envelope::decode(Bytes::copy_from_slice(&bytes)).unwrap()
 }
 
 /// `MsgApp` with one entry after `index`.
 fn append(from: u64, to: u64, index: u8) -> Envelope {
     let entry = [0x10, 1, 0x18, index + 1, 0x22, 1, b'x'];
-    let mut bytes = vec![
-        8, 3, 0x10, to as u8, 0x18, from as u8, 0x20, 1, 0x28, 1, 0x30, index,
-    ];
+    let mut bytes = vec![8, 3, 0x10, to as u8, 0x18, from as u8, 0x20, 1, 0x28, 1, 0x30, index];
     bytes.extend([0x3a, entry.len() as u8]);
     bytes.extend(entry);
     Envelope::decode(bytes.into()).unwrap()
@@ -234,8 +225,7 @@ async fn connect_pair(one: TestPeer, two: TestPeer) -> (TestPeer, TestPeer) {
 async fn messages_of_each_kind_arrive_in_order() {
     let (one, two) = connected_pair().await;
     for number in 1..100 {
-        one.transport
-            .send(vec![append(1, 2, number), heartbeat(1, 2, number)]);
+        one.transport.send(vec![append(1, 2, number), heartbeat(1, 2, number)]);
         two.transport.send(vec![heartbeat(2, 1, number)]);
     }
     for (peer, count) in [(&two, 198), (&one, 99)] {
@@ -259,8 +249,7 @@ async fn restarted_peer_is_redialed() {
     let (one, two) = connected_pair().await;
     let address = two.url.trim_start_matches("http://").to_owned();
     two.shutdown().await;
-    one.wait_until("it is inactive", |_| !one.is_active(2))
-        .await;
+    one.wait_until("it is inactive", |_| !one.is_active(2)).await;
     one.wait_until("the loss is reported", |handler| {
         // A message that is still queued on the broken stream is lost without a report.
         one.transport.send(vec![heartbeat(1, 2, 1)]);
@@ -313,10 +302,7 @@ async fn invalid_requests_get_same_responses_as_etcd() {
     for (header, expected) in [
         (("x-server-version", "2.3.0"), "412 incompatible version"),
         (("x-server-version", ""), "412 incompatible version"),
-        (
-            ("x-min-cluster-version", "9.0.0"),
-            "412 incompatible version",
-        ),
+        (("x-min-cluster-version", "9.0.0"), "412 incompatible version"),
         (("x-etcd-cluster-id", "abd"), "412 cluster ID mismatch"),
     ] {
         check("POST /raft", &[header], &valid, expected).await;
@@ -338,10 +324,7 @@ async fn invalid_requests_get_same_responses_as_etcd() {
         ("GET /raft/stream/other/2", "404 invalid path"),
         ("GET /raft/stream/message/x", "404 invalid from"),
         ("GET /raft/stream/msgapp/7", "404 error sender not found"),
-        (
-            "POST /raft/snapshot",
-            "400 failed to decode raft message (EOF)",
-        ),
+        ("POST /raft/snapshot", "400 failed to decode raft message (EOF)"),
         ("GET /members", "200 /members"),
     ] {
         check(line, &[], b"", expected).await;
@@ -616,10 +599,7 @@ async fn probe_measures_clock_difference() {
     let respond = async {
         let mut stream = silent.accept_request("GET /raft/probing").await;
         let body = "{\"OK\":true,\"Now\":\"2001-02-03T04:05:06.789Z\"}\n";
-        let head = format!(
-            "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
+        let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         stream.write_all(head.as_bytes()).await.unwrap();
         stream
     };
@@ -672,9 +652,7 @@ async fn connections_idle_after_a_lease_call_do_not_exhaust_the_peer_connection_
     let peer = TestPeer::start(1).await;
     let mut idle = Vec::new();
     for _ in 0..150 {
-        let mut stream = TcpStream::connect(&peer.url["http://".len()..])
-            .await
-            .unwrap();
+        let mut stream = TcpStream::connect(&peer.url["http://".len()..]).await.unwrap();
         let request = b"POST /leases HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n";
         stream.write_all(request).await.unwrap();
         assert_eq!(stream.read_u8().await.expect("a response"), b'H');

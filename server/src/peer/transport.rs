@@ -102,9 +102,8 @@ impl Transport {
 
     /// Makes a peer listener serve streams and batches of renewals on the runtime of consensus.
     pub(crate) fn connection_workers(&self) -> ConnectionWorkers {
-        let selects = |start: &[u8]| {
-            start.starts_with(b"GET /raft/stream/") || start.starts_with(b"POST /leases/batch")
-        };
+        let selects =
+            |start: &[u8]| start.starts_with(b"GET /raft/stream/") || start.starts_with(b"POST /leases/batch");
         ConnectionWorkers::on_runtime(self.shared.stream_runtime.clone(), selects)
     }
 
@@ -112,16 +111,14 @@ impl Transport {
     /// last one is sent, as it includes the earlier ones. Never blocks: if a queue is full, the message is dropped and
     /// reported.
     pub(crate) fn send(&self, mut envelopes: Vec<Envelope>) {
-        let is_append_response =
-            |envelope: &Envelope| envelope.kind() == EnvelopeKind::AppendResponse;
+        let is_append_response = |envelope: &Envelope| envelope.kind() == EnvelopeKind::AppendResponse;
         let mut lost = Vec::new();
         let peers = self.shared.peers();
         // Messages that remain after the loop are addressed to removed members, so they are dropped.
         for peer in peers.values() {
             let mut own: Vec<_> = envelopes.extract_if(.., |it| it.to() == peer.id).collect();
             if let Some(last) = own.iter().rposition(is_append_response) {
-                own.extract_if(..last, |it| is_append_response(it))
-                    .for_each(drop);
+                own.extract_if(..last, |it| is_append_response(it)).for_each(drop);
             }
             if !own.is_empty() {
                 lost.extend(std::iter::repeat_n(peer.id, peer.send(own)));
@@ -261,12 +258,7 @@ impl TransportState {
         self.peers().get(&id).cloned()
     }
 
-    fn new_peer(
-        self: &Arc<TransportState>,
-        id: NodeId,
-        urls: &[String],
-        is_remote: bool,
-    ) -> Arc<Peer> {
+    fn new_peer(self: &Arc<TransportState>, id: NodeId, urls: &[String], is_remote: bool) -> Arc<Peer> {
         let (posts, queue) = mpsc::channel(PIPELINE_QUEUE_MAX);
         let peer = Arc::new(Peer {
             id,
@@ -309,8 +301,7 @@ impl TransportState {
                 "peer became inactive (message send to peer failed)"
             );
         }
-        self.metrics()
-            .set_active(self.settings.id, peer.id, is_active);
+        self.metrics().set_active(self.settings.id, peer.id, is_active);
     }
 
     fn peers(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<Peer>>> {
@@ -327,9 +318,7 @@ impl Peer {
         let others_lost = match self.messages.sender() {
             Some(stream) => stream.send(envelopes),
             None => {
-                let posted = envelopes
-                    .into_iter()
-                    .map(|it| self.posts.try_send(it).is_ok());
+                let posted = envelopes.into_iter().map(|it| self.posts.try_send(it).is_ok());
                 posted.filter(|is_queued| !is_queued).count()
             }
         };
@@ -346,10 +335,7 @@ impl Peer {
 
     /// The URL for the next attempt.
     pub(super) fn url(&self) -> Option<String> {
-        self.url_health
-            .ordered(&lock(&self.urls))
-            .into_iter()
-            .next()
+        self.url_health.ordered(&lock(&self.urls)).into_iter().next()
     }
 
     /// Runs a task until it completes or the peer is removed.

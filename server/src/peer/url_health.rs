@@ -53,9 +53,7 @@ impl UrlHealth {
     /// Whether a connection that has been idle since that time may be used. After a failure it is probably dead too,
     /// and finding that out would cost a request its timeout.
     pub(super) fn allows_reuse(&self, url: &str, idle_since: Instant) -> bool {
-        self.lock()
-            .get(url)
-            .is_none_or(|failure| failure.at < idle_since)
+        self.lock().get(url).is_none_or(|failure| failure.at < idle_since)
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, LastFailure>> {

@@ -44,11 +44,7 @@ impl Record for AuthorRun {
     const NUMBERS: usize = 3;
 
     fn to_numbers(&self) -> Vec<u64> {
-        vec![
-            self.first.cast_unsigned(),
-            self.last.cast_unsigned(),
-            self.user,
-        ]
+        vec![self.first.cast_unsigned(), self.last.cast_unsigned(), self.user]
     }
 
     fn from_numbers(numbers: &[u64]) -> AuthorRun {
@@ -257,10 +253,7 @@ mod tests {
         assert_eq!(initials(&open_on(&disk), 11), ".aaa\"..aac.");
         authors.record(written(20, 20, "cleo"));
         authors.flush();
-        assert_eq!(
-            initials(&open_on(&disk), 21),
-            format!(".aaa\"..aac{}c.", ".".repeat(9))
-        );
+        assert_eq!(initials(&open_on(&disk), 21), format!(".aaa\"..aac{}c.", ".".repeat(9)));
     }
 
     #[test]

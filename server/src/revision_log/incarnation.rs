@@ -39,9 +39,7 @@ impl Incarnation {
     pub(super) fn open(disk: Arc<dyn Disk>, directory: &Path, last_index: u64) -> Incarnation {
         let found = read(&*disk, &directory.join(FILE_NAME));
         // If the index in the file is beyond the end of the log, the file belongs to another log.
-        let (id, since_index) = found
-            .filter(|(_, index)| *index <= last_index)
-            .unwrap_or_default();
+        let (id, since_index) = found.filter(|(_, index)| *index <= last_index).unwrap_or_default();
         Incarnation {
             disk,
             directory: directory.to_owned(),

@@ -57,18 +57,9 @@ pub(crate) struct RevisionMetadata {
 
 impl RevisionLog {
     /// Opens the metadata files in `directory`.
-    pub(crate) fn open(
-        disk: &Arc<dyn Disk>,
-        directory: &Path,
-        recovered: RecoveredPosition,
-    ) -> RevisionLog {
+    pub(crate) fn open(disk: &Arc<dyn Disk>, directory: &Path, recovered: RecoveredPosition) -> RevisionLog {
         RevisionLog {
-            times: RevisionTimes::open(
-                disk.clone(),
-                directory,
-                recovered.applied_index,
-                recovered.revision,
-            ),
+            times: RevisionTimes::open(disk.clone(), directory, recovered.applied_index, recovered.revision),
             authors: Authors::open(disk.clone(), directory),
             incarnation: Incarnation::open(disk.clone(), directory, recovered.last_index),
             recovered_index: recovered.last_index,

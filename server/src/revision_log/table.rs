@@ -51,12 +51,7 @@ struct TableFile {
 
 impl<R: Record> RecordTable<R> {
     /// Opens the files `name` and `name.old`. If they cannot be read, the table is empty.
-    pub(super) fn open(
-        disk: Arc<dyn Disk>,
-        dir: &Path,
-        name: &'static str,
-        records_max: u64,
-    ) -> RecordTable<R> {
+    pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, name: &'static str, records_max: u64) -> RecordTable<R> {
         let mut table = RecordTable {
             disk,
             dir: dir.to_owned(),
@@ -85,9 +80,7 @@ impl<R: Record> RecordTable<R> {
             };
             // A power loss can leave zeros at the end of the file, so trailing records that start with zeros are
             // ignored.
-            while part.records > 0
-                && Self::read_bytes(&part, part.records - 1..part.records)?[..NUMBER_BYTES]
-                    == [0; 8]
+            while part.records > 0 && Self::read_bytes(&part, part.records - 1..part.records)?[..NUMBER_BYTES] == [0; 8]
             {
                 part.records -= 1;
             }
@@ -105,10 +98,7 @@ impl<R: Record> RecordTable<R> {
     }
 
     /// Runs `action`. A failure is only logged, because it does not affect clients.
-    pub(super) fn best_effort(
-        &mut self,
-        action: impl FnOnce(&mut RecordTable<R>) -> io::Result<()>,
-    ) {
+    pub(super) fn best_effort(&mut self, action: impl FnOnce(&mut RecordTable<R>) -> io::Result<()>) {
         if let Err(error) = action(self) {
             let dir = self.dir.display();
             tracing::warn!(%error, folder = %dir, name = self.name, "cannot write revision metadata");
@@ -154,11 +144,7 @@ impl<R: Record> RecordTable<R> {
     }
 
     /// Like [`Self::find_first`], but within a range of indexes. Returns the end of the range if no record matches.
-    pub(super) fn find_first_in(
-        &self,
-        indexes: Range<u64>,
-        predicate: impl Fn(&R) -> bool,
-    ) -> io::Result<u64> {
+    pub(super) fn find_first_in(&self, indexes: Range<u64>, predicate: impl Fn(&R) -> bool) -> io::Result<u64> {
         let (mut from, mut to) = (indexes.start, indexes.end);
         while from < to {
             let middle = from.midpoint(to);
@@ -235,8 +221,7 @@ impl<R: Record> RecordTable<R> {
     fn read_bytes(part: &TableFile, indexes: Range<u64>) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; indexes.end.saturating_sub(indexes.start) as usize * R::BYTES];
         if !bytes.is_empty() {
-            part.file
-                .read_at(&mut bytes, indexes.start * R::BYTES as u64)?;
+            part.file.read_at(&mut bytes, indexes.start * R::BYTES as u64)?;
         }
         Ok(bytes)
     }

@@ -72,12 +72,7 @@ struct TimeFiles {
 
 impl RevisionTimes {
     /// Opens the timestamp files in `directory`, for a database that has applied `index` and is at `revision`.
-    pub(super) fn open(
-        disk: Arc<dyn Disk>,
-        directory: &Path,
-        index: u64,
-        revision: i64,
-    ) -> RevisionTimes {
+    pub(super) fn open(disk: Arc<dyn Disk>, directory: &Path, index: u64, revision: i64) -> RevisionTimes {
         let mut table = RecordTable::open(disk.clone(), directory, FILE_NAME, RECORDS_MAX);
         table.best_effort(|table| table.trim(index, revision));
         let old = RecordTable::open(disk, directory, FILE_NAME_V2, RECORDS_MAX);
@@ -144,9 +139,7 @@ impl RevisionTimes {
     pub(crate) fn revision_at(&self, second: u64, now: u64, newest: i64) -> io::Result<RevisionAt> {
         let mut stored = self.flush_and_lock();
         stored.extend_timeline()?;
-        let TimeFiles {
-            table, timeline, ..
-        } = &*stored;
+        let TimeFiles { table, timeline, .. } = &*stored;
         let last = table.last()?.flatten();
         let mut timeline = timeline.clone();
         if last.is_none_or(|last| last.last_revision < newest) {
@@ -154,8 +147,7 @@ impl RevisionTimes {
         }
         let next = match timeline.locate(second, now) {
             Ok(Range { start, end }) => {
-                let is_later =
-                    |record: &Option<TimeRecord>| record.is_none_or(|it| it.time.second >= second);
+                let is_later = |record: &Option<TimeRecord>| record.is_none_or(|it| it.time.second >= second);
                 table.get(table.find_first_in(start as u64..end as u64, is_later)?)?
             }
             Err(LocateError::Before) => match table.get(0)?.flatten() {
@@ -325,18 +317,10 @@ impl RecordTable<Option<TimeRecord>> {
 
     /// Migrates the records of format version 2 into this table. Their timestamps say when this member applied the
     /// entries.
-    fn migrate(
-        &mut self,
-        old: RecordTable<TimeRecordV2>,
-        index: u64,
-        revision: i64,
-    ) -> io::Result<()> {
+    fn migrate(&mut self, old: RecordTable<TimeRecordV2>, index: u64, revision: i64) -> io::Result<()> {
         let known = self.last()?.flatten().map_or(0, |last| last.last_index);
         let old_records = old.read(0..old.len())?;
-        let ends = old_records
-            .iter()
-            .skip(1)
-            .map(|next| (next.index, next.revision));
+        let ends = old_records.iter().skip(1).map(|next| (next.index, next.revision));
         let ends = ends.chain([(index, revision)]);
         for (old_record, (last_index, last_revision)) in old_records.iter().zip(ends) {
             let record = TimeRecord {

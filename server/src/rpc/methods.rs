@@ -11,9 +11,8 @@ use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
 use proto::Rules;
 
 /// All messages and services.
-static DESCRIPTOR_POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    DescriptorPool::decode(proto::DESCRIPTORS).expect("the descriptors were built with this code")
-});
+static DESCRIPTOR_POOL: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("the descriptors were built with this code"));
 
 static METHODS: LazyLock<HashMap<String, RpcMethod, RandomState>> = LazyLock::new(|| {
     let methods = DESCRIPTOR_POOL
@@ -96,8 +95,7 @@ pub(crate) fn find(path: &str) -> Option<&'static RpcMethod> {
 /// The method at this path of the JSON gateway, such as `/v3/kv/put`.
 pub(crate) fn find_by_gateway_path(path: &str) -> Option<&'static RpcMethod> {
     static PATHS: LazyLock<HashMap<&str, &RpcMethod, RandomState>> = LazyLock::new(|| {
-        let paths =
-            |call: &'static RpcMethod| call.rules.paths.iter().map(move |path| (*path, call));
+        let paths = |call: &'static RpcMethod| call.rules.paths.iter().map(move |path| (*path, call));
         all().flat_map(paths).collect()
     });
     PATHS.get(path).copied()

@@ -28,9 +28,9 @@ pub(crate) trait RangeEncoding {
 
     /// The size of the message.
     fn encoded_len(&self) -> usize {
-        let header = self.header().map_or(0, |header| {
-            prost::encoding::message::encoded_len(HEADER, &header)
-        });
+        let header = self
+            .header()
+            .map_or(0, |header| prost::encoding::message::encoded_len(HEADER, &header));
         let records = self.records().map(|record| {
             let length = record.len();
             1 + encoded_len_varint(length as u64) + length
@@ -169,9 +169,7 @@ mod tests {
     fn stored_pairs_encode_to_valid_range_response() {
         let disk = std::sync::Arc::new(storage::disk::simulated::SimulatedDisk::new());
         let store = storage::Store::create(disk, std::path::Path::new("/db")).expect("a store");
-        let mut store = mvcc::Store::open(store.committed().clone())
-            .expect("open")
-            .store;
+        let mut store = mvcc::Store::open(store.committed().clone()).expect("open").store;
         for (key, value) in [("a", "1"), ("b", ""), ("b", "2"), ("c", "3")] {
             let mut change = store.write_txn();
             change.put(key.as_bytes(), value.as_bytes(), None);
@@ -198,10 +196,7 @@ mod tests {
             assert_eq!(rest.is_some(), pairs == 1);
             let message = [&message[..], &rest.unwrap_or_default()].concat();
             assert_eq!(message.len(), length);
-            assert_eq!(
-                RangeResponse::decode(&message[..]).expect("valid"),
-                expected
-            );
+            assert_eq!(RangeResponse::decode(&message[..]).expect("valid"), expected);
 
             let view = store.view();
             let list = BorrowedRange {
@@ -211,10 +206,7 @@ mod tests {
             assert_eq!(list.encoded_len(), length);
             let mut message = headers.encoded(list.header).to_vec();
             list.encode_content(&mut message);
-            assert_eq!(
-                RangeResponse::decode(&message[..]).expect("valid"),
-                expected
-            );
+            assert_eq!(RangeResponse::decode(&message[..]).expect("valid"), expected);
         }
     }
 }

@@ -153,9 +153,7 @@ impl InFlightResponses {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.in_flight
-            .lock()
-            .remove(&std::ptr::from_ref(self).addr());
+        self.in_flight.lock().remove(&std::ptr::from_ref(self).addr());
     }
 }
 
@@ -196,10 +194,7 @@ impl ResponseMemory {
     ///
     /// # Errors
     /// If the response is too large for any client.
-    pub(crate) fn try_acquire(
-        &self,
-        bytes: u64,
-    ) -> Result<Option<MemoryPermit>, ResponseMemoryError> {
+    pub(crate) fn try_acquire(&self, bytes: u64) -> Result<Option<MemoryPermit>, ResponseMemoryError> {
         let Some(units) = self.units(bytes)? else {
             return Ok(Some(MemoryPermit::default()));
         };
@@ -241,10 +236,7 @@ impl ResponseMemory {
     ///
     /// # Errors
     /// If the response is too large for any client.
-    pub(crate) async fn acquire_with_retry(
-        &self,
-        bytes: u64,
-    ) -> Result<MemoryPermit, ResponseMemoryError> {
+    pub(crate) async fn acquire_with_retry(&self, bytes: u64) -> Result<MemoryPermit, ResponseMemoryError> {
         loop {
             match self.acquire(bytes).await {
                 Err(ResponseMemoryError::Exhausted { .. }) => time::sleep(CHECK_INTERVAL).await,
@@ -255,13 +247,8 @@ impl ResponseMemory {
 
     /// The pool in whose queue a response waits.
     fn pool_for(&self, units: u32) -> &Pool {
-        let is_small =
-            units <= self.reserve.units / 2 && u64::from(units) * UNIT_BYTES <= SMALL_BYTES_MAX;
-        if is_small {
-            &self.reserve
-        } else {
-            &self.shared
-        }
+        let is_small = units <= self.reserve.units / 2 && u64::from(units) * UNIT_BYTES <= SMALL_BYTES_MAX;
+        if is_small { &self.reserve } else { &self.shared }
     }
 
     fn wrap_permit(&self, permit: OwnedSemaphorePermit) -> MemoryPermit {
@@ -353,9 +340,7 @@ pub(crate) async fn detect_slow_reader(late: &Notify, sent: &AtomicU64) {
         time::sleep(RATE_INTERVAL).await;
         // Discard any earlier notification, because only a new notification shows that a response is still late.
         let _earlier = late.notified().now_or_never();
-        let is_late = time::timeout(2 * CHECK_INTERVAL, late.notified())
-            .await
-            .is_ok();
+        let is_late = time::timeout(2 * CHECK_INTERVAL, late.notified()).await.is_ok();
         let bytes = sent.load(Ordering::Relaxed) - before;
         if is_late && bytes < BYTES_PER_SECOND_MIN * start.elapsed().as_secs() {
             return;
@@ -392,10 +377,7 @@ mod tests {
         assert_eq!(part, "of");
         assert!(memory.try_acquire(2 * MIB).expect("valid").is_none());
         drop(part);
-        let all = memory
-            .try_acquire(100 * MIB)
-            .expect("alone")
-            .expect("all of it");
+        let all = memory.try_acquire(100 * MIB).expect("alone").expect("all of it");
         assert!(all.covers(100 * MIB, &memory));
         assert!(memory.try_acquire(MIB).expect("valid").is_none());
         let refused = memory.acquire(1 << 31).await.expect_err("too large");
@@ -462,9 +444,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn connection_with_overdue_response_is_closed_only_if_the_client_reads_slowly() {
-        for (bytes_per_second, late_seconds, is_closed) in
-            [(2 * MIB, 60, false), (MIB / 2, 60, true), (0, 1, false)]
-        {
+        for (bytes_per_second, late_seconds, is_closed) in [(2 * MIB, 60, false), (MIB / 2, 60, true), (0, 1, false)] {
             let (late, sent) = (Notify::new(), AtomicU64::new(0));
             let client = async {
                 for second in 0..60 {

@@ -3,14 +3,10 @@
 use mvcc::{Event, EventKind, KeyValue, RangeResult, Revision};
 use prost::Message;
 use proto::etcdserverpb::response_op::Response as Operation;
-use proto::etcdserverpb::{
-    DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
-};
+use proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse};
 use proto::mvccpb;
 use proto::mvccpb::event::EventType;
-use state_machine::{
-    AppliedEntry, CommandResult, DeleteRangeResult, OperationResult, PutResult, TxnResult,
-};
+use state_machine::{AppliedEntry, CommandResult, DeleteRangeResult, OperationResult, PutResult, TxnResult};
 
 pub(crate) fn key_value(pair: &KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
@@ -51,10 +47,7 @@ pub(crate) fn put(result: &PutResult, header: Option<ResponseHeader>) -> PutResp
     }
 }
 
-pub(crate) fn delete_range(
-    result: &DeleteRangeResult,
-    header: Option<ResponseHeader>,
-) -> DeleteRangeResponse {
+pub(crate) fn delete_range(result: &DeleteRangeResult, header: Option<ResponseHeader>) -> DeleteRangeResponse {
     DeleteRangeResponse {
         header,
         deleted: i64::try_from(result.deleted).expect("fewer keys than 2^63"),
@@ -81,9 +74,7 @@ fn operation(result: &OperationResult) -> ResponseOp {
         })
     };
     let response = match result {
-        OperationResult::Range(result) => {
-            Operation::ResponseRange(range(result, at(&result.revision)))
-        }
+        OperationResult::Range(result) => Operation::ResponseRange(range(result, at(&result.revision))),
         // This empty response is a placeholder: if a range was skipped, the client gets an error instead of the
         // transaction's response.
         OperationResult::SkippedRange => Operation::ResponseRange(RangeResponse::default()),
@@ -91,9 +82,7 @@ fn operation(result: &OperationResult) -> ResponseOp {
         OperationResult::DeleteRange(result, revision) => {
             Operation::ResponseDeleteRange(delete_range(result, at(revision)))
         }
-        OperationResult::Txn(result) => {
-            Operation::ResponseTxn(txn(result, Some(ResponseHeader::default())))
-        }
+        OperationResult::Txn(result) => Operation::ResponseTxn(txn(result, Some(ResponseHeader::default()))),
     };
     ResponseOp {
         response: Some(response),

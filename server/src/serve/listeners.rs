@@ -18,10 +18,7 @@ use crate::api::member_pages::MemberPages;
 use crate::config::{Address, Config};
 use crate::handle::local_member::LocalMember;
 use crate::http::sockets::{self, Socket, SocketOptions};
-use crate::http::{
-    self, ConnectionBudget, ConnectionLimits, ConnectionWorkers, HttpPolicy, Protocols,
-    StatusProvider,
-};
+use crate::http::{self, ConnectionBudget, ConnectionLimits, ConnectionWorkers, HttpPolicy, Protocols, StatusProvider};
 use crate::peer;
 use crate::sys::service_notify::ServiceNotify;
 use crate::tasks::{corruption, publish};
@@ -94,9 +91,7 @@ pub(super) async fn listen_to_peers(
         },
         workers: Some(member.transport().connection_workers()),
     };
-    for Socket { listening, urls } in
-        open_sockets(&config.listen_peer_urls, &options, notify).await?
-    {
+    for Socket { listening, urls } in open_sockets(&config.listen_peer_urls, &options, notify).await? {
         let shutdown_signal = listeners.shutdown_signal();
         let transport = member.transport().clone();
         let served = peer::serve(listening, transport, shutdown_signal);
@@ -156,8 +151,7 @@ pub(super) async fn listen_and_publish(
     // Clients are served once there is a leader and the cluster knows this member.
     notify.status("waiting for a leader");
     let mut published = pin!(publish_with_quorum(config, member, notify));
-    let in_time =
-        tokio::time::timeout(config.election_timeout * CATCH_UP_ELECTIONS, &mut published).await;
+    let in_time = tokio::time::timeout(config.election_timeout * CATCH_UP_ELECTIONS, &mut published).await;
     warn_on_peer_url_mismatch(config, member);
     match in_time {
         Ok(published) => published?,
@@ -218,9 +212,7 @@ async fn open_health_socket(options: &SocketOptions) -> Vec<Socket> {
         return Vec::new();
     }
     let opened = match Address::parse_remote(&format!("unix://{path}")) {
-        Ok(url) => sockets::open(&[&url], options)
-            .await
-            .map_err(|(_, error)| error),
+        Ok(url) => sockets::open(&[&url], options).await.map_err(|(_, error)| error),
         Err(error) => Err(io::Error::other(error)),
     };
     opened.unwrap_or_else(|error| {
@@ -230,11 +222,7 @@ async fn open_health_socket(options: &SocketOptions) -> Vec<Socket> {
 }
 
 /// Publishes this member, waiting indefinitely for a quorum.
-async fn publish_with_quorum(
-    config: &Config,
-    member: &LocalMember,
-    notify: &ServiceNotify,
-) -> Result<(), ServeError> {
+async fn publish_with_quorum(config: &Config, member: &LocalMember, notify: &ServiceNotify) -> Result<(), ServeError> {
     let mut published = pin!(publish::publish(config, member));
     loop {
         if let Ok(result) = tokio::time::timeout(START_EXTENSION / 2, &mut published).await {

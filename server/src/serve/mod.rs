@@ -23,9 +23,7 @@ use crate::startup::settings_log;
 use crate::startup::start_error::StartError;
 use crate::sys::own_address::own_address;
 use crate::sys::service_notify::ServiceNotify;
-use crate::tasks::{
-    auto_compaction, change_times, cluster_version, corruption, lease_expiry, nospace_disarm,
-};
+use crate::tasks::{auto_compaction, change_times, cluster_version, corruption, lease_expiry, nospace_disarm};
 use crate::telemetry::logging::{self, format_size};
 use crate::telemetry::metrics::Metrics;
 use crate::threads::failure::NodeFailure;
@@ -148,20 +146,12 @@ fn serve_on_runtimes(config: Config, signals: &Signals) -> Result<(), ServeError
 }
 
 fn runtime(name: &str) -> Result<Runtime, ServeError> {
-    let runtime = Builder::new_multi_thread()
-        .thread_name(name)
-        .enable_all()
-        .build();
+    let runtime = Builder::new_multi_thread().thread_name(name).enable_all().build();
     runtime.map_err(ServeError::system("start the runtime"))
 }
 
-async fn serve(
-    config: Config,
-    runtimes: &ClientRuntimes,
-    signals: &Signals,
-) -> Result<(), ServeError> {
-    let notify =
-        ServiceNotify::from_env().map_err(ServeError::system("reach the service manager"))?;
+async fn serve(config: Config, runtimes: &ClientRuntimes, signals: &Signals) -> Result<(), ServeError> {
+    let notify = ServiceNotify::from_env().map_err(ServeError::system("reach the service manager"))?;
     settings_log::log(&config);
 
     // 1. Open the data directory and start the threads.
@@ -194,15 +184,7 @@ async fn serve(
             let budget = ConnectionBudget::from_rlimit().map_err(io::Error::other);
             let budget = budget.map_err(ServeError::system("serve"))?;
             listen_to_peers(&config, &member, &notify, &budget, &mut peer_listeners).await?;
-            listen_and_publish(
-                &config,
-                &member,
-                &notify,
-                &budget,
-                runtimes,
-                &mut client_listeners,
-            )
-            .await?;
+            listen_and_publish(&config, &member, &notify, &budget, runtimes, &mut client_listeners).await?;
             Box::pin(run_background_tasks(&config, &member, &notify)).await
         };
         tokio::select! {

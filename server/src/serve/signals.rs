@@ -65,11 +65,7 @@ impl Signals {
         let mut received = self.received.clone();
         async move {
             let signal = received.wait_for(Option::is_some).await;
-            signal
-                .ok()
-                .and_then(|it| *it)
-                .expect("the thread never ends")
-                .as_str()
+            signal.ok().and_then(|it| *it).expect("the thread never ends").as_str()
         }
     }
 }

@@ -44,10 +44,8 @@ fn load_tls(
         Some(ListenTls::SelfSigned(years)) => {
             let dir = config.data_dir.join("fixtures").join(dir);
             let made = http::self_signed(&dir, hosts, *years);
-            let (certificate, key) = made.map_err(ServeError::system(format!(
-                "create a certificate in {}",
-                dir.display()
-            )))?;
+            let (certificate, key) =
+                made.map_err(ServeError::system(format!("create a certificate in {}", dir.display())))?;
             TlsSettings {
                 certificate,
                 key,

@@ -8,12 +8,8 @@ use std::time::Duration;
 
 use consensus::EntryKind;
 pub(crate) use member::DataDirPaths;
-use member::{
-    DataDirError, RecoveredDataDir, StartupNotice, clean_snapshot_dir, to_wal_entry, to_wal_state,
-};
-use state_machine::{
-    Command, LogPosition, Member, MemberId, StateMachine, StateMachineSettings, read_position,
-};
+use member::{DataDirError, RecoveredDataDir, StartupNotice, clean_snapshot_dir, to_wal_entry, to_wal_state};
+use state_machine::{Command, LogPosition, Member, MemberId, StateMachine, StateMachineSettings, read_position};
 use storage::disk::Disk;
 use storage::{StorageError, Store, wal};
 
@@ -105,10 +101,7 @@ fn create(
     })
 }
 
-fn refuse_database_without_log(
-    paths: &DataDirPaths,
-    disk: &Arc<dyn Disk>,
-) -> Result<(), StartError> {
+fn refuse_database_without_log(paths: &DataDirPaths, disk: &Arc<dyn Disk>) -> Result<(), StartError> {
     let (committed, _lock) = storage::open_read_only(&**disk, &paths.db)?;
     let position = read_position(&committed).map_err(|source| DataDirError::Database {
         path: paths.db.clone(),
@@ -133,12 +126,8 @@ fn refuse_truncated_database(paths: &DataDirPaths, disk: &dyn Disk) -> Result<()
     let default_log = DataDirPaths::in_dir(&paths.data, None).wal;
     let mut evidence = wal::Log::exists(disk, &default_log)?.then_some(default_log);
     for directory in [&paths.data.join("member"), &paths.snap] {
-        let names = disk
-            .list(directory)
-            .map_err(StorageError::io("list", directory))?;
-        let others = names
-            .iter()
-            .filter(|name| !FIRST_START_FILES.contains(&name.as_str()));
+        let names = disk.list(directory).map_err(StorageError::io("list", directory))?;
+        let others = names.iter().filter(|name| !FIRST_START_FILES.contains(&name.as_str()));
         let mut others = others.map(|name| directory.join(name));
         evidence = evidence.or_else(|| others.find(|path| *path != paths.wal));
     }
@@ -158,11 +147,7 @@ fn refuse_truncated_database(paths: &DataDirPaths, disk: &dyn Disk) -> Result<()
     Err(StartError::refused(&paths.data, reason))
 }
 
-fn reopen(
-    config: &Config,
-    paths: &DataDirPaths,
-    disk: &Arc<dyn Disk>,
-) -> Result<OpenedDataDir, StartError> {
+fn reopen(config: &Config, paths: &DataDirPaths, disk: &Arc<dyn Disk>) -> Result<OpenedDataDir, StartError> {
     let reopened = member::reopen(disk, paths, settings(config), ETCD_VERSION, log_notice)?;
     let found = reopened.initial();
     let RecoveredDataDir {
@@ -204,8 +189,7 @@ fn reopen(
     let applied = wal::Index(machine.applied().index);
     log_removed(&clean_snapshot_dir(&**disk, &paths.snap, applied)?);
     let mut normal = initial.entries.iter();
-    let has_v2_requests =
-        normal.any(|entry| entry.kind == EntryKind::Normal && Command::is_v2_request(&entry.data));
+    let has_v2_requests = normal.any(|entry| entry.kind == EntryKind::Normal && Command::is_v2_request(&entry.data));
     Ok(OpenedDataDir {
         identity,
         store,
@@ -225,16 +209,15 @@ fn log_notice(notice: &StartupNotice<'_>) {
         StartupNotice::UnreadableSnapshot { path, reason: why } => {
             tracing::warn!(path = %path.display(), why, "skipping an unreadable raft snapshot");
         }
-        StartupNotice::AdoptedSnapshotDb(index) => tracing::info!(
-            index = index.0,
-            "switched to the database received from a leader"
-        ),
+        StartupNotice::AdoptedSnapshotDb(index) => {
+            tracing::info!(index = index.0, "switched to the database received from a leader")
+        }
         StartupNotice::DiscardedCheckpoint(why) => {
             tracing::info!(%why, "discarded the index checkpoint; reading the whole database");
         }
-        StartupNotice::CorrectedMembers => tracing::info!(
-            "the members in the database differ from those in the log; corrected the database"
-        ),
+        StartupNotice::CorrectedMembers => {
+            tracing::info!("the members in the database differ from those in the log; corrected the database")
+        }
     }
 }
 

@@ -34,10 +34,7 @@ impl DiscoveryClient<'_> {
     }
 
     /// Tries the endpoints in order until one responds.
-    fn try_endpoints<T>(
-        &self,
-        send: impl AsyncFn(DiscoveryConnection) -> Result<T, Status>,
-    ) -> Result<T, String> {
+    fn try_endpoints<T>(&self, send: impl AsyncFn(DiscoveryConnection) -> Result<T, Status>) -> Result<T, String> {
         let mut failures = Vec::new();
         for endpoint in &self.discovery.endpoints {
             let result = self.runtime.block_on(async {
@@ -135,10 +132,7 @@ impl DiscoveryService for DiscoveryClient<'_> {
                 value: Bytes::copy_from_slice(value.as_bytes()),
                 ..PutRequest::default()
             });
-            KvClient::new(connection.channel)
-                .put(request)
-                .await
-                .map(drop)
+            KvClient::new(connection.channel).put(request).await.map(drop)
         })
     }
 

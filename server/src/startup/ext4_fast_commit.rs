@@ -25,8 +25,7 @@ fn advice(path: &Path, root: &Path) -> Option<String> {
     let release = release.trim();
     let device = device_of(path, root)?;
     let statistics = root.join("proc/fs/ext4").join(&device).join("fc_info");
-    let is_affected =
-        is_affected_kernel(release) && makes_fast_commits(&fs::read_to_string(statistics).ok()?);
+    let is_affected = is_affected_kernel(release) && makes_fast_commits(&fs::read_to_string(statistics).ok()?);
     is_affected.then(|| {
         let (path, device) = (path.display(), device.display());
         format!(
@@ -65,9 +64,7 @@ fn is_affected_kernel(release: &str) -> bool {
 /// Whether ext4 has counted any fast commits since the file system was mounted. Without `fast_commit`, the count is 0.
 /// With that feature, every sync after a file has grown is a fast commit, unless ext4 falls back to a full commit.
 fn makes_fast_commits(statistics: &str) -> bool {
-    let counted = statistics
-        .lines()
-        .find_map(|line| line.trim().strip_suffix(" commits"));
+    let counted = statistics.lines().find_map(|line| line.trim().strip_suffix(" commits"));
     counted.is_some_and(|count| count.parse::<u64>().is_ok_and(|count| count > 0))
 }
 
@@ -111,9 +108,7 @@ mod tests {
     }
 
     fn statistics(commits: &str) -> String {
-        format!(
-            "fc stats:\n{commits} commits\n7 ineligible\n0 numblks\n0us avg_commit_time\nIneligible reasons:\n"
-        )
+        format!("fc stats:\n{commits} commits\n7 ineligible\n0 numblks\n0us avg_commit_time\nIneligible reasons:\n")
     }
 
     #[test]

@@ -12,9 +12,7 @@ use tokio::runtime::Runtime;
 use crate::config::identity::ClusterId;
 use crate::config::{Discovery, ListenTls};
 use crate::peer::{CLUSTER_ID, PeerClient};
-use crate::startup::bootstrap::{
-    ClusterQuerier, DiscoveryService, QueryError, RemoteMembers, SrvRecord,
-};
+use crate::startup::bootstrap::{ClusterQuerier, DiscoveryService, QueryError, RemoteMembers, SrvRecord};
 use crate::startup::discovery_client::DiscoveryClient;
 
 /// Timeout for version queries; a running member answers immediately.
@@ -36,9 +34,7 @@ impl NetworkQuerier {
     /// # Errors
     /// If the system has no resources for a runtime.
     pub(crate) fn new(tls: Option<ListenTls>) -> std::io::Result<NetworkQuerier> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         Ok(NetworkQuerier { tls, runtime })
     }
 
@@ -68,8 +64,8 @@ impl ClusterQuerier for NetworkQuerier {
         let response = self.get(url, "/members", timeout)?;
         let failed = |reason: String| query_error(format!("{url}/members"), reason);
         let cluster = response.cluster.as_deref().unwrap_or_default();
-        let cluster = u64::from_str_radix(cluster, 16)
-            .map_err(|_| failed(format!("invalid cluster id {cluster:?}")))?;
+        let cluster =
+            u64::from_str_radix(cluster, 16).map_err(|_| failed(format!("invalid cluster id {cluster:?}")))?;
         let members = serde_json::from_slice(&response.body);
         Ok(RemoteMembers {
             cluster: ClusterId(cluster),
@@ -226,9 +222,7 @@ mod tests {
         // Query a server that does not answer, and a server that does not exist.
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", silent.local_addr().unwrap());
-        let error = querier
-            .members(&url, Duration::from_millis(50))
-            .unwrap_err();
+        let error = querier.members(&url, Duration::from_millis(50)).unwrap_err();
         assert!(error.reason.starts_with("no answer within"), "{error}");
         drop(silent);
         querier.members(&url, TIMEOUT).unwrap_err();

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::config::{
-    AutoCompaction, Config, ETCD_VERSION, HOLDFAST_VERSION, InitialClusterState, KeepFiles, Quota,
-};
+use crate::config::{AutoCompaction, Config, ETCD_VERSION, HOLDFAST_VERSION, InitialClusterState, KeepFiles, Quota};
 use crate::startup::data_dir::data_paths;
 
 /// Logs the settings.

@@ -3,19 +3,13 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The wall-clock time, which an operator may set back. Use it for logs and ids, never for timeouts.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the only place that reads the clock"
-)]
+#[expect(clippy::disallowed_methods, reason = "the only place that reads the clock")]
 pub(crate) fn wall() -> SystemTime {
     SystemTime::now()
 }
 
 /// The monotonic time, which never decreases. Use it for measurements and timeouts.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the only place that reads the clock"
-)]
+#[expect(clippy::disallowed_methods, reason = "the only place that reads the clock")]
 pub(crate) fn monotonic() -> Instant {
     Instant::now()
 }

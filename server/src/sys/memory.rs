@@ -23,9 +23,7 @@ pub(crate) fn available_bytes() -> u64 {
 
 fn machine_bytes() -> Option<u64> {
     let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
-    let total = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kibibytes: u64 = total.trim().strip_suffix(" kB")?.parse().ok()?;
     Some(kibibytes << 10)
 }

@@ -8,8 +8,7 @@ use nix::ifaddrs::getifaddrs;
 /// The address, if there is a default route. IPv4 is preferred, as in etcd.
 pub(crate) fn own_address() -> Option<IpAddr> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let ipv4 =
-        default_ipv4_interface(&read("/proc/net/route")).and_then(|name| address(&name, true));
+    let ipv4 = default_ipv4_interface(&read("/proc/net/route")).and_then(|name| address(&name, true));
     ipv4.or_else(|| {
         let name = default_ipv6_interface(&read("/proc/net/ipv6_route"))?;
         address(&name, false)
@@ -62,8 +61,7 @@ mod tests {
 
     #[test]
     fn default_route_with_lowest_metric_wins() {
-        let head =
-            "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n";
+        let head = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n";
         let local = "eth1\t000200C0\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n";
         let wireless = "wlan0\t00000000\t010200C0\t0003\t0\t0\t600\t00000000\t0\t0\t0\n";
         let wired = "eth0\t00000000\t010200C0\t0003\t0\t0\t100\t00000000\t0\t0\t0\n";
@@ -77,9 +75,7 @@ mod tests {
         let none = "0".repeat(32);
         let hop = "fd000000000000000000000000000001";
         let route = |prefix: &str, interface: &str| {
-            format!(
-                "{none} {prefix} {none} 00 {hop} 00000400 00000002 00000000 00000003 {interface}\n"
-            )
+            format!("{none} {prefix} {none} 00 {hop} 00000400 00000002 00000000 00000003 {interface}\n")
         };
         let check = |routes: &str, expected: Option<&str>| {
             assert_eq!(default_ipv6_interface(routes).as_deref(), expected);

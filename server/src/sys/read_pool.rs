@@ -100,10 +100,7 @@ fn next_job(queue: &Mutex<Queue>) -> Option<Job> {
         queue.spare_workers += 1;
         return None;
     };
-    let jobs = queue
-        .jobs
-        .get_mut(&client)
-        .expect("a client in `round_robin` has jobs");
+    let jobs = queue.jobs.get_mut(&client).expect("a client in `round_robin` has jobs");
     let job = jobs.pop_front();
     if jobs.is_empty() {
         queue.jobs.remove(&client);
@@ -135,8 +132,7 @@ mod tests {
             let client = SocketAddr::from(([127, 0, 0, 1], port));
             pool.submit(Some(client), move || order.lock().unwrap().push(name))
         };
-        let [a, b, c, x] =
-            [(1, 'a'), (1, 'b'), (1, 'c'), (2, 'x')].map(|(port, name)| submit(port, name));
+        let [a, b, c, x] = [(1, 'a'), (1, 'b'), (1, 'c'), (2, 'x')].map(|(port, name)| submit(port, name));
         drop((b, release));
         assert!(blocker.await.is_err());
         for result in [a, c, x] {

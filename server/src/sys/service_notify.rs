@@ -36,15 +36,9 @@ impl ServiceNotify {
     ///
     /// # Errors
     /// As [`ServiceNotify::from_env`].
-    pub(crate) fn connect(
-        address: Option<OsString>,
-        watchdog: Option<Duration>,
-    ) -> io::Result<ServiceNotify> {
+    pub(crate) fn connect(address: Option<OsString>, watchdog: Option<Duration>) -> io::Result<ServiceNotify> {
         let Some(address) = address.filter(|address| !address.is_empty()) else {
-            return Ok(ServiceNotify {
-                socket: None,
-                watchdog,
-            });
+            return Ok(ServiceNotify { socket: None, watchdog });
         };
         let address = match address.as_bytes() {
             [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
@@ -126,9 +120,7 @@ mod tests {
 
     fn received(socket: &UnixDatagram) -> String {
         let mut buffer = [0; 1024];
-        socket
-            .set_read_timeout(Some(Duration::from_secs(10)))
-            .expect("timeout");
+        socket.set_read_timeout(Some(Duration::from_secs(10))).expect("timeout");
         let length = socket.recv(&mut buffer).expect("a datagram");
         String::from_utf8(buffer[..length].to_vec()).expect("text")
     }
@@ -163,9 +155,7 @@ mod tests {
 
     #[test]
     fn missing_socket_or_listener_is_ignored() {
-        ServiceNotify::connect(None, None)
-            .expect("no socket")
-            .ready("serves");
+        ServiceNotify::connect(None, None).expect("no socket").ready("serves");
         let dir = tempfile::tempdir().expect("temporary directory");
         let gone = dir.path().join("gone");
         ServiceNotify::connect(Some(gone.into()), None)
@@ -184,9 +174,6 @@ mod tests {
         assert_eq!(interval(Some("soon"), None), None);
         assert_eq!(interval(None, Some("7")), None);
         let notify = ServiceNotify::connect(None, two_seconds).expect("no socket");
-        assert_eq!(
-            notify.watchdog_ping_interval(),
-            Some(Duration::from_secs(1))
-        );
+        assert_eq!(notify.watchdog_ping_interval(), Some(Duration::from_secs(1)));
     }
 }

@@ -40,31 +40,19 @@ pub enum Tool {
 pub fn split_command(arguments: &[OsString]) -> Option<(&str, Vec<OsString>)> {
     let is_flag = |word: &OsString| word.as_encoded_bytes().starts_with(b"-");
     let takes_value = |word: &OsString| {
-        is_flag(word)
-            && !word.as_encoded_bytes().contains(&b'=')
-            && !SWITCHES.iter().any(|switch| word == switch)
+        is_flag(word) && !word.as_encoded_bytes().contains(&b'=') && !SWITCHES.iter().any(|switch| word == switch)
     };
-    let is_command = |index: &usize| {
-        !is_flag(&arguments[*index]) && !arguments[..*index].last().is_some_and(takes_value)
-    };
+    let is_command =
+        |index: &usize| !is_flag(&arguments[*index]) && !arguments[..*index].last().is_some_and(takes_value);
     let index = (0..arguments.len()).find(is_command)?;
-    let (flags, word, rest) = (
-        &arguments[..index],
-        arguments[index].to_str()?,
-        &arguments[index + 1..],
-    );
+    let (flags, word, rest) = (&arguments[..index], arguments[index].to_str()?, &arguments[index + 1..]);
     // etcdctl's names of two tools.
     let is_endpoint_tool = |next: &&str| word == "endpoint" && ["health", "status"].contains(next);
-    if let Some(tool) = rest
-        .first()
-        .and_then(|next| next.to_str())
-        .filter(is_endpoint_tool)
-    {
+    if let Some(tool) = rest.first().and_then(|next| next.to_str()).filter(is_endpoint_tool) {
         return Some((tool, [flags, &rest[1..]].concat()));
     }
     // The flags of `snapshot` belong to its subcommands.
-    let has_subcommand =
-        word == Tool::Snapshot.name() && rest.first().is_some_and(|next| !is_flag(next));
+    let has_subcommand = word == Tool::Snapshot.name() && rest.first().is_some_and(|next| !is_flag(next));
     let (subcommand, rest) = rest.split_at(usize::from(has_subcommand));
     Some((word, [subcommand, flags, rest].concat()))
 }
@@ -72,15 +60,14 @@ pub fn split_command(arguments: &[OsString]) -> Option<(&str, Vec<OsString>)> {
 /// A hint for a command that users may try with `holdfast`, but that is misspelled or belongs to another program.
 #[must_use]
 pub fn advice_for(word: &str) -> Option<String> {
-    const ETCDCTL: &str = "etcdctl works with Holdfast unchanged; it is in the package etcd-client and in etcd's releases";
+    const ETCDCTL: &str =
+        "etcdctl works with Holdfast unchanged; it is in the package etcd-client and in etcd's releases";
     let command = match word {
-        "txn" | "lease" | "lock" | "elect" | "member" | "alarm" | "auth" | "user" | "role"
-        | "compaction" | "move-leader" | "make-mirror" | "downgrade" => format!("`etcdctl {word}`"),
+        "txn" | "lease" | "lock" | "elect" | "member" | "alarm" | "auth" | "user" | "role" | "compaction"
+        | "move-leader" | "make-mirror" | "downgrade" => format!("`etcdctl {word}`"),
         "endpoint" => "`holdfast status`, or `etcdctl endpoint`".to_owned(),
         "delete" | "rm" => {
-            return Some(format!(
-                "there is no command \"{word}\"; use `holdfast del`"
-            ));
+            return Some(format!("there is no command \"{word}\"; use `holdfast del`"));
         }
         "set" => return Some("there is no command \"set\"; use `holdfast put`".to_owned()),
         _ => {
@@ -89,17 +76,13 @@ pub fn advice_for(word: &str) -> Option<String> {
             return Some(format!("\"{word}\": no such command; did you mean {name}?"));
         }
     };
-    Some(format!(
-        "there is no command \"{word}\"; use {command}. {ETCDCTL}"
-    ))
+    Some(format!("there is no command \"{word}\"; use {command}. {ETCDCTL}"))
 }
 
 /// Whether `word` is `name` with one letter added, missing or replaced, or with two adjacent letters swapped.
 fn is_typo(word: &[u8], name: &[u8]) -> bool {
     match (word, name) {
-        ([a, word @ ..], [b, name @ ..]) | ([word @ .., a], [name @ .., b]) if a == b => {
-            is_typo(word, name)
-        }
+        ([a, word @ ..], [b, name @ ..]) | ([word @ .., a], [name @ .., b]) if a == b => is_typo(word, name),
         ([a, b], [c, d]) => (a, b) == (d, c),
         _ => word.len() <= 1 && name.len() <= 1,
     }
@@ -168,10 +151,7 @@ impl Tool {
                 "hashkv",
                 "print the hash of a stopped member's keys, to compare members",
             ),
-            Tool::Inspect => (
-                "inspect",
-                "show pages, keys and log records of a stopped member",
-            ),
+            Tool::Inspect => ("inspect", "show pages, keys and log records of a stopped member"),
             Tool::Settings => (
                 "settings",
                 "show the settings that flags, variables and a configuration file give a server",
@@ -192,22 +172,15 @@ mod tests {
                 "--endpoints=a --user put --json get k",
                 Some("get --endpoints=a --user put --json k"),
             ),
-            (
-                "-w json snapshot status f",
-                Some("snapshot status -w json f"),
-            ),
+            ("-w json snapshot status f", Some("snapshot status -w json f")),
             ("--user a endpoint health -x", Some("health --user a -x")),
             ("endpoint hashkv", Some("endpoint hashkv")),
             ("--name get", None),
             ("--client-cert-auth --data-dir status", None),
         ] {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            let split = split_command(&words).map(|(word, rest)| {
-                format!(
-                    "{word} {}",
-                    rest.join(" ".as_ref() as &std::ffi::OsStr).display()
-                )
-            });
+            let split = split_command(&words)
+                .map(|(word, rest)| format!("{word} {}", rest.join(" ".as_ref() as &std::ffi::OsStr).display()));
             assert_eq!(split.as_deref(), expected, "{line}");
         }
     }

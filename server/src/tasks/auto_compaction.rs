@@ -79,11 +79,7 @@ async fn compact(revision: Revision, member: &LocalMember) -> bool {
         Err(status) if status.code() == Code::OutOfRange => true,
         Err(status) => {
             let error = status.message();
-            tracing::warn!(
-                revision = revision.0,
-                error,
-                "auto compaction failed; will retry"
-            );
+            tracing::warn!(revision = revision.0, error, "auto compaction failed; will retry");
             false
         }
     }
@@ -118,9 +114,7 @@ impl RevisionSamples {
             self.samples.pop_front();
         }
         let (at, old) = *self.samples.front().filter(|sample| old_enough(sample))?;
-        let due = self
-            .last
-            .is_none_or(|last| now.duration_since(last.0) >= self.interval);
+        let due = self.last.is_none_or(|last| now.duration_since(last.0) >= self.interval);
         let new = self.last.is_none_or(|last| last.1 != old);
         if !due || !new {
             return None;

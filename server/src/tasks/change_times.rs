@@ -63,9 +63,7 @@ impl LocalMember {
         }
         // For entries without stamps, each member knows only a lower bound, and the highest bound is the exact
         // revision. Any member may hold that bound, so all must respond, and a majority must have records.
-        let all_responded = !responses
-            .iter()
-            .any(|it| matches!(it, PeerResponse::Failed));
+        let all_responded = !responses.iter().any(|it| matches!(it, PeerResponse::Failed));
         let is_majority = bounds.len() * 2 > responses.len() + 1;
         Ok(match bounds.into_iter().max() {
             Some(revision) if all_responded && is_majority => own.with_outcome(Ok(revision)),
@@ -75,10 +73,7 @@ impl LocalMember {
     }
 
     /// Like [`Self::revision_at`], but uses only this member's records.
-    pub(crate) async fn own_revision_at(
-        &self,
-        second: u64,
-    ) -> Result<PastRevisionResponse, Status> {
+    pub(crate) async fn own_revision_at(&self, second: u64) -> Result<PastRevisionResponse, Status> {
         let now = self.transport.cluster_time().as_secs();
         let newest = self.linearizable_state().await?.view.revision();
         let revision_log = self.revision_log.clone();
@@ -130,9 +125,9 @@ impl LocalMember {
     async fn get(&self, urls: &[String], route: &str, number: u64) -> PeerResponse {
         for url in &self.peer_client.ordered(urls) {
             let (cluster, body) = (self.identity.cluster, number.to_string().into());
-            let response =
-                self.peer_client
-                    .get_from_member(url, route, cluster, body, PEER_TIMEOUT);
+            let response = self
+                .peer_client
+                .get_from_member(url, route, cluster, body, PEER_TIMEOUT);
             match response.await.map(|it| (it.status(), it.into_body())) {
                 Ok((StatusCode::OK, body)) => return PeerResponse::Body(body),
                 Ok((StatusCode::NOT_FOUND, _)) => return PeerResponse::Unsupported,
@@ -149,8 +144,7 @@ impl LocalMember {
         for other in members.filter(|it| it.id != self.identity.member) {
             if let PeerResponse::Body(body) = self.get(&other.peer_urls, TIMES_ROUTE, index).await {
                 let revision_log = self.revision_log.clone();
-                match run_blocking(move || revision_log.times.import(&body, index, revision)).await
-                {
+                match run_blocking(move || revision_log.times.import(&body, index, revision)).await {
                     Ok(true) => return true,
                     Ok(false) => {}
                     Err(status) => tracing::warn!("{}", status.message()),
@@ -200,7 +194,5 @@ async fn run_blocking<T: Send + 'static>(
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
     let done = done.map_err(|lost| from_join_error(&lost))?;
-    done.map_err(|error| {
-        Status::internal(format!("cannot access the revision timestamps: {error}"))
-    })
+    done.map_err(|error| Status::internal(format!("cannot access the revision timestamps: {error}")))
 }

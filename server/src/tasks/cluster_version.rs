@@ -87,17 +87,13 @@ pub(crate) async fn start_downgrade(member: &LocalMember) {
 
 fn is_settled(members: &Members) -> bool {
     let version = members.version_numbers();
-    let settled = members
-        .settled_numbers()
-        .max(Some(CURRENT_ENTRY_FORMAT_SINCE));
+    let settled = members.settled_numbers().max(Some(CURRENT_ENTRY_FORMAT_SINCE));
     version != Some(PLACEHOLDER_VERSION) && version >= settled
 }
 
 /// The next version of a cluster whose oldest member is at `oldest`; `None` if the version stays.
 fn next_version(members: &Members, oldest: Version) -> Option<Version> {
-    let now = members
-        .version_numbers()
-        .filter(|now| *now != PLACEHOLDER_VERSION);
+    let now = members.version_numbers().filter(|now| *now != PLACEHOLDER_VERSION);
     let next = match now {
         None => oldest,
         Some(_) => members
@@ -127,11 +123,7 @@ async fn raise_if_supported(member: &LocalMember) {
 }
 
 /// Why the cluster cannot move to the requested version, and what to do about it.
-fn rejection_reason(
-    members: &Members,
-    versions: &[ServerVersion],
-    target: Version,
-) -> Option<String> {
+fn rejection_reason(members: &Members, versions: &[ServerVersion], target: Version) -> Option<String> {
     let name = |server: &ServerVersion| match server.member.name.as_str() {
         "" => server.member.id.to_string(),
         name => name.to_owned(),
@@ -158,8 +150,7 @@ fn rejection_reason(
         ));
     }
     let is_lower = Some(target) < members.version_numbers();
-    let raises =
-        |server: &&ServerVersion| !server.is_holdfast && server.major_minor() > Some(target);
+    let raises = |server: &&ServerVersion| !server.is_holdfast && server.major_minor() > Some(target);
     let raising = versions.iter().find(raises).filter(|_| is_lower)?;
     Some(format!(
         "member {} does not run a holdfast that supports levels, and would raise it again; use \
@@ -218,11 +209,7 @@ async fn advance_downgrade(member: &LocalMember, version: Version, target: Versi
     }
 }
 
-async fn set_version(
-    member: &LocalMember,
-    version: Version,
-    oldest: Option<Version>,
-) -> Result<(), Status> {
+async fn set_version(member: &LocalMember, version: Version, oldest: Option<Version>) -> Result<(), Status> {
     let version = format_full(version);
     let result = publish_update(member, ClusterUpdate::Version(version.clone()), oldest).await;
     match &result {
@@ -259,10 +246,7 @@ pub(crate) async fn server_versions(member: &LocalMember) -> Vec<ServerVersion> 
 }
 
 /// The release of etcd that a member reports, and whether it runs Holdfast.
-async fn server_version(
-    member: &LocalMember,
-    server: &state_machine::Member,
-) -> Option<(String, bool)> {
+async fn server_version(member: &LocalMember, server: &state_machine::Member) -> Option<(String, bool)> {
     #[derive(Deserialize)]
     struct Versions {
         etcdserver: String,

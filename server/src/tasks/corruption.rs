@@ -135,13 +135,10 @@ fn suspects(
     responses: &[(MemberId, PeerHash)],
 ) -> Vec<MemberId> {
     let (before, after) = hashes;
-    let has_changed =
-        before.compact_revision == after.compact_revision && before.hash != after.hash;
+    let has_changed = before.compact_revision == after.compact_revision && before.hash != after.hash;
     let others = responses.iter().filter(|(_, response)| {
-        let is_ahead = response.header.revision > newest.revision
-            || response.compact_revision > newest.compacted;
-        let differs =
-            response.compact_revision == before.compact_revision && response.hash != before.hash;
+        let is_ahead = response.header.revision > newest.revision || response.compact_revision > newest.compacted;
+        let differs = response.compact_revision == before.compact_revision && response.hash != before.hash;
         is_ahead || differs
     });
     let own = has_changed.then_some(own);
@@ -180,10 +177,7 @@ async fn compare_compactions(member: &LocalMember, compared: &mut Revision) {
             break;
         }
     }
-    tracing::info!(
-        "number-of-hashes-checked" = checked,
-        "finished compaction hash check"
-    );
+    tracing::info!("number-of-hashes-checked" = checked, "finished compaction hash check");
 }
 
 /// The members whose hash differs from the hash of a majority of the cluster. If no hash has a majority, returns id 0,

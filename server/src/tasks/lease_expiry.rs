@@ -10,9 +10,7 @@ use std::time::Duration;
 use consensus::Term;
 use futures_util::future::join_all;
 use mvcc::LeaseId;
-use proto::etcdserverpb::{
-    InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest,
-};
+use proto::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest};
 use state_machine::{Lease, RequestError};
 
 use crate::handle::local_member::LocalMember;
@@ -69,8 +67,7 @@ async fn revoke(member: &LocalMember, term: Term, mut leases: &[LeaseId]) -> boo
         let requests = &member.requests;
         let mut pending = Vec::new();
         requests.batch(&mut || {
-            let submit =
-                |id| requests.enqueue_as_leader(term, root.as_ref(), revocation(id).into());
+            let submit = |id| requests.enqueue_as_leader(term, root.as_ref(), revocation(id).into());
             pending.extend(batch.iter().copied().map(submit));
         });
         let results = join_all(pending.into_iter().map(|it| async { it?.wait().await })).await;
@@ -93,11 +90,7 @@ fn batch_length(member: &LocalMember, leases: &[LeaseId]) -> usize {
 }
 
 /// Logs and counts the result of a revocation; returns whether the lease is gone.
-fn report(
-    member: &LocalMember,
-    id: LeaseId,
-    result: Result<Result<(), RequestError>, SubmitError>,
-) -> bool {
+fn report(member: &LocalMember, id: LeaseId, result: Result<Result<(), RequestError>, SubmitError>) -> bool {
     match result {
         // Another caller may have revoked the lease first, so a missing lease counts as success.
         Ok(Ok(()) | Err(RequestError::LeaseNotFound)) => {
@@ -128,11 +121,7 @@ fn revocation(id: LeaseId) -> InternalRaftRequest {
 
 /// Stores the remaining time of leases, as measured by the leader of `term`. A remaining time of 0 removes the lease's
 /// checkpoint.
-pub(crate) async fn checkpoint(
-    member: &LocalMember,
-    term: Term,
-    leases: &[(LeaseId, i64)],
-) -> Result<(), SubmitError> {
+pub(crate) async fn checkpoint(member: &LocalMember, term: Term, leases: &[(LeaseId, i64)]) -> Result<(), SubmitError> {
     let checkpoints = leases.iter().map(|&(id, remaining)| LeaseCheckpoint {
         id: id.0,
         remaining_ttl: remaining,
@@ -143,8 +132,6 @@ pub(crate) async fn checkpoint(
         }),
         ..Default::default()
     };
-    let pending = member
-        .requests
-        .enqueue_as_leader(term, None, request.into())?;
+    let pending = member.requests.enqueue_as_leader(term, None, request.into())?;
     pending.wait().await.map(drop)
 }

@@ -44,11 +44,7 @@ pub(crate) async fn publish_update(
 impl ClusterUpdate {
     fn into_v3_request(self) -> InternalRaftRequest {
         match self {
-            ClusterUpdate::Attributes {
-                id,
-                name,
-                client_urls,
-            } => InternalRaftRequest {
+            ClusterUpdate::Attributes { id, name, client_urls } => InternalRaftRequest {
                 cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
                     member_id: id.0,
                     member_attributes: Some(Attributes { name, client_urls }),
@@ -64,11 +60,7 @@ impl ClusterUpdate {
 
     fn into_v2_request(self) -> Request {
         let (path, value) = match self {
-            ClusterUpdate::Attributes {
-                id,
-                name,
-                client_urls,
-            } => {
+            ClusterUpdate::Attributes { id, name, client_urls } => {
                 let attributes = json!({ "name": name, "clientURLs": client_urls });
                 (format!("/0/members/{id}/attributes"), go_json(&attributes))
             }
@@ -98,9 +90,7 @@ mod tests {
             client_urls: vec!["http://a:2379".to_owned()],
         };
         for update in [attributes, ClusterUpdate::Version("3.4.0".to_owned())] {
-            let read = |bytes: Vec<u8>| -> Request {
-                Command::decode(&bytes.into()).expect("a request").request
-            };
+            let read = |bytes: Vec<u8>| -> Request { Command::decode(&bytes.into()).expect("a request").request };
             let old = read(update.clone().into_v2_request().encode_to_vec());
             let v3 = read(update.into_v3_request().encode_to_vec());
             assert_eq!(old, v3);

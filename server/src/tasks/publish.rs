@@ -22,13 +22,11 @@ pub(crate) async fn publish(config: &Config, member: &LocalMember) -> Result<(),
     loop {
         let members = member.state().members.clone();
         let update = match members.get(id) {
-            Some(own) if own.name != config.name || own.client_urls != urls => {
-                ClusterUpdate::Attributes {
-                    id,
-                    name: config.name.clone(),
-                    client_urls: urls.clone(),
-                }
-            }
+            Some(own) if own.name != config.name || own.client_urls != urls => ClusterUpdate::Attributes {
+                id,
+                name: config.name.clone(),
+                client_urls: urls.clone(),
+            },
             Some(_) if member.linearizable_state().await.is_ok() => {
                 if member.is_leader() && member.cluster_version().is_none() {
                     cluster_version::reconcile(member).await;

@@ -45,17 +45,13 @@ impl LogQueue {
     /// Waits until all lines are written, or for `timeout`.
     pub(super) fn flush(&self, timeout: Duration) {
         let is_busy = |state: &mut State| state.bytes > 0;
-        let waited = self
-            .changed
-            .wait_timeout_while(self.lock(), timeout, is_busy);
+        let waited = self.changed.wait_timeout_while(self.lock(), timeout, is_busy);
         drop(waited);
     }
 
     fn write_to(&self, mut output: impl Write) {
         loop {
-            let waited = self
-                .changed
-                .wait_while(self.lock(), |it| it.lines.is_empty());
+            let waited = self.changed.wait_while(self.lock(), |it| it.lines.is_empty());
             let lines = std::mem::take(&mut waited.unwrap_or_else(PoisonError::into_inner).lines);
             for line in &lines {
                 // One call for each line. If the log cannot be written, there is nowhere to report it.
@@ -67,10 +63,7 @@ impl LogQueue {
             let dropped = has_capacity.then(|| std::mem::take(&mut state.dropped));
             drop(state);
             if let Some(lines @ 1..) = dropped {
-                tracing::error!(
-                    lines,
-                    "dropped log lines, because a log output was too slow"
-                );
+                tracing::error!(lines, "dropped log lines, because a log output was too slow");
             }
             self.changed.notify_all();
         }

@@ -59,11 +59,7 @@ impl Drop for LogGuard {
 ///
 /// # Errors
 /// If the log is already running, or a file cannot be opened.
-pub(crate) fn start(
-    level: LogLevel,
-    format: LogFormat,
-    outputs: &[LogOutput],
-) -> Result<LogGuard, LogError> {
+pub(crate) fn start(level: LogLevel, format: LogFormat, outputs: &[LogOutput]) -> Result<LogGuard, LogError> {
     let mut guard = LogGuard(Vec::new());
     let outputs = outputs.iter().map(|output| {
         let (target, to_journal) = open(output)?;
@@ -101,8 +97,7 @@ fn open(output: &LogOutput) -> Result<(LogWriter, bool), LogError> {
         LogOutput::Stdout => Ok((Box::new(io::stdout()), false)),
         LogOutput::File(path) => {
             let directory = path.parent().map_or(Ok(()), std::fs::create_dir_all);
-            let file =
-                directory.and_then(|()| File::options().create(true).append(true).open(path));
+            let file = directory.and_then(|()| File::options().create(true).append(true).open(path));
             let file = file.map_err(|source| LogError::Output {
                 path: path.clone(),
                 source,
@@ -147,8 +142,7 @@ struct LineLayer {
 impl<S: Subscriber> Layer<S> for LineLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         if let Some(suppressed) = self.limit.admit(event.metadata(), clock::monotonic()) {
-            self.queue
-                .push(self.line(event, suppressed, clock::since_unix_epoch()));
+            self.queue.push(self.line(event, suppressed, clock::since_unix_epoch()));
         }
     }
 }
@@ -162,12 +156,7 @@ impl LineLayer {
         }
         let written = match self.format {
             LogFormat::Json => write_json(&mut line, event, suppressed, now),
-            LogFormat::Text => write_text(
-                &mut line,
-                event,
-                suppressed,
-                (!self.to_journal).then_some(now),
-            ),
+            LogFormat::Text => write_text(&mut line, event, suppressed, (!self.to_journal).then_some(now)),
         };
         written.expect("writing to a String succeeds");
         line.push('\n');
@@ -216,12 +205,7 @@ fn write_json(line: &mut String, event: &Event<'_>, suppressed: u64, now: Durati
 }
 
 /// Writes an event as `2026-01-01T00:00:00.000000Z info msg key=value`. The time is omitted if `now` is `None`.
-fn write_text(
-    line: &mut String,
-    event: &Event<'_>,
-    suppressed: u64,
-    now: Option<Duration>,
-) -> fmt::Result {
+fn write_text(line: &mut String, event: &Event<'_>, suppressed: u64, now: Option<Duration>) -> fmt::Result {
     let parts = EventFields::of(event, suppressed, as_text);
     if let Some(now) = now {
         write_time(line, now)?;
@@ -255,11 +239,7 @@ struct EventFields {
 }
 
 impl EventFields {
-    fn of(
-        event: &Event<'_>,
-        suppressed: u64,
-        format_value: fn(&FieldValue<'_>) -> String,
-    ) -> EventFields {
+    fn of(event: &Event<'_>, suppressed: u64, format_value: fn(&FieldValue<'_>) -> String) -> EventFields {
         let mut parts = EventFields {
             message: String::new(),
             fields: Vec::new(),
@@ -267,9 +247,7 @@ impl EventFields {
         };
         event.record(&mut parts);
         if suppressed > 0 {
-            parts
-                .fields
-                .push(("suppressed".into(), suppressed.to_string()));
+            parts.fields.push(("suppressed".into(), suppressed.to_string()));
         }
         parts
     }
@@ -455,13 +433,7 @@ mod tests {
     #[test]
     fn json_log_line_starts_with_level_and_ts_fields_as_in_etcd() {
         let text = logged(LogLevel::Info, LogFormat::Json, false, || {
-            tracing::warn!(
-                "took-ms" = 7u64,
-                ok = true,
-                ratio = 0.5,
-                path = "a\"b\nc",
-                "slow disk"
-            );
+            tracing::warn!("took-ms" = 7u64, ok = true, ratio = 0.5, path = "a\"b\nc", "slow disk");
         });
         assert_eq!(text.matches('\n').count(), 1, "{text}");
         assert!(text.starts_with("{\"level\":\"warn\",\"ts\":\"2"), "{text}");
@@ -495,9 +467,7 @@ mod tests {
     #[test]
     fn size_format_matches_etcd() {
         let texts = [0, 9, 10, 999, 1000, 20_480, 1_000_000, 82_854_982].map(format_size);
-        let expected = [
-            "0 B", "9 B", "10 B", "999 B", "1.0 kB", "20 kB", "1.0 MB", "83 MB",
-        ];
+        let expected = ["0 B", "9 B", "10 B", "999 B", "1.0 kB", "20 kB", "1.0 MB", "83 MB"];
         assert_eq!(texts, expected);
     }
 

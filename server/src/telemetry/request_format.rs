@@ -60,9 +60,7 @@ fn write_fields(text: &mut String, message: &DynamicMessage) -> fmt::Result {
     if message.descriptor().name() == "TxnRequest" {
         return write_txn(text, message);
     }
-    let (header, others): (Vec<_>, Vec<_>) = message
-        .fields()
-        .partition(|(field, _)| field.name() == "header");
+    let (header, others): (Vec<_>, Vec<_>) = message.fields().partition(|(field, _)| field.name() == "header");
     for (field, value) in header.into_iter().chain(others) {
         let one = std::slice::from_ref(value);
         for value in value.as_list().unwrap_or(one) {
@@ -119,12 +117,10 @@ fn write_field(text: &mut String, name: &str, kind: &Kind, value: &Value) -> fmt
         Value::Bytes(bytes) => write_text(text, name, bytes),
         Value::String(string) => write_text(text, name, string.as_bytes()),
         Value::List(_) | Value::Map(_) => Ok(()),
-        Value::EnumNumber(number) => {
-            match kind.as_enum().and_then(|kind| kind.get_value(*number)) {
-                Some(value) => write!(text, "{name}:{}", value.name()),
-                None => write!(text, "{name}:{number}"),
-            }
-        }
+        Value::EnumNumber(number) => match kind.as_enum().and_then(|kind| kind.get_value(*number)) {
+            Some(value) => write!(text, "{name}:{}", value.name()),
+            None => write!(text, "{name}:{number}"),
+        },
         Value::Bool(value) => write!(text, "{name}:{value}"),
         Value::I32(value) => write!(text, "{name}:{value}"),
         Value::I64(value) => write!(text, "{name}:{value}"),
@@ -156,8 +152,8 @@ mod tests {
     use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
     use proto::etcdserverpb::request_op::Request as Operation;
     use proto::etcdserverpb::{
-        AuthUserAddRequest, Compare, InternalAuthenticateRequest, InternalRaftRequest, PutRequest,
-        RangeRequest, RequestHeader, RequestOp, TxnRequest,
+        AuthUserAddRequest, Compare, InternalAuthenticateRequest, InternalRaftRequest, PutRequest, RangeRequest,
+        RequestHeader, RequestOp, TxnRequest,
     };
 
     use super::*;
@@ -228,10 +224,7 @@ mod tests {
             }),
             ..Default::default()
         };
-        assert_eq!(
-            format_entry(&request.encode_to_vec()),
-            "authenticate:<name:\"u\">"
-        );
+        assert_eq!(format_entry(&request.encode_to_vec()), "authenticate:<name:\"u\">");
     }
 
     #[test]

@@ -18,12 +18,7 @@ use crate::telemetry::request_format::{format_entry, format_message};
 use crate::telemetry::trace::{Stage, Trace, TracedRequest};
 
 /// Logs an entry that was slow to apply.
-pub(crate) fn log_apply(
-    took: Duration,
-    expected: Duration,
-    entry: &Entry,
-    applied: Option<&AppliedEntry>,
-) {
+pub(crate) fn log_apply(took: Duration, expected: Duration, entry: &Entry, applied: Option<&AppliedEntry>) {
     let error = applied.and_then(|applied| applied.result.as_ref().err());
     let size = applied.and_then(wire::response_size);
     tracing::warn!(
@@ -69,12 +64,7 @@ pub(crate) fn log_range(
 }
 
 /// Logs a slow read-only transaction, like [`log_range`].
-pub(crate) fn log_txn(
-    took: Duration,
-    expected: Duration,
-    request: &TxnRequest,
-    response: Option<&TxnResponse>,
-) {
+pub(crate) fn log_txn(took: Duration, expected: Duration, request: &TxnRequest, response: Option<&TxnResponse>) {
     let response = response.map(|response| {
         let counts = response.responses.iter().map(|one| match &one.response {
             Some(Response::ResponseRange(range)) => {
@@ -89,13 +79,7 @@ pub(crate) fn log_txn(
     log_read(took, expected, "read-only txn ", &request, response);
 }
 
-fn log_read(
-    took: Duration,
-    expected: Duration,
-    prefix: &str,
-    request: &str,
-    response: Option<String>,
-) {
+fn log_read(took: Duration, expected: Duration, prefix: &str, request: &str, response: Option<String>) {
     tracing::warn!(
         took = ?took,
         "expected-duration" = ?expected,
@@ -285,10 +269,7 @@ mod tests {
             key: "k".into(),
             ..Default::default()
         };
-        assert_eq!(
-            stats(TracedRequest::Range(range), 5),
-            (0, 3, 5, "key:\"k\"".to_owned())
-        );
+        assert_eq!(stats(TracedRequest::Range(range), 5), (0, 3, 5, "key:\"k\"".to_owned()));
         let txn = TxnRequest {
             failure: vec![RequestOp::default(); 2],
             ..Default::default()
@@ -296,9 +277,6 @@ mod tests {
         let (count, bytes, response_count, _) = stats(TracedRequest::Txn(Arc::new(txn)), 0);
         assert_eq!((count, bytes, response_count), (2, 0, 0));
         let trace = Trace::new(clock::monotonic());
-        assert_eq!(
-            RequestStats::from_trace(&trace),
-            RequestStats::other(String::new())
-        );
+        assert_eq!(RequestStats::from_trace(&trace), RequestStats::other(String::new()));
     }
 }

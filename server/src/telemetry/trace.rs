@@ -205,8 +205,7 @@ impl Trace {
 
     /// Records that `raft_thread` has passed the request to consensus.
     pub(crate) fn record_proposed(&self, at: Instant) {
-        self.proposed_nanos
-            .store(self.offset(at), Ordering::Relaxed);
+        self.proposed_nanos.store(self.offset(at), Ordering::Relaxed);
     }
 
     /// Records that a request, submitted to the log at `submitted`, was applied.
@@ -216,8 +215,7 @@ impl Trace {
             committed,
             applied,
         } = passed;
-        let taken =
-            self.started + Duration::from_nanos(self.proposed_nanos.load(Ordering::Relaxed));
+        let taken = self.started + Duration::from_nanos(self.proposed_nanos.load(Ordering::Relaxed));
         let taken = taken.max(submitted);
         if self.applied.load(Ordering::Relaxed) == 0 {
             self.add(Stage::Receive, submitted - self.started);
@@ -228,8 +226,7 @@ impl Trace {
         let until_commit = committed.saturating_duration_since(logged.synced);
         self.add(Stage::Quorum, until_log + until_commit);
         self.add(Stage::Apply, *applied - *committed);
-        self.applied
-            .store(self.offset(*applied).max(1), Ordering::Relaxed);
+        self.applied.store(self.offset(*applied).max(1), Ordering::Relaxed);
     }
 
     /// Adds to the time of a stage.
@@ -304,10 +301,7 @@ mod tests {
         assert_eq!(uncommitted.take_committed(Index(5)), [batch(6)]);
         // A new leader replaces the uncommitted entries.
         uncommitted.push(Index(6), batch(8));
-        assert_eq!(
-            uncommitted.take_committed(Index(8)),
-            [batch(5), batch(5), batch(8)]
-        );
+        assert_eq!(uncommitted.take_committed(Index(8)), [batch(5), batch(5), batch(8)]);
         assert_eq!(uncommitted.take_committed(Index(9)), []);
     }
 }

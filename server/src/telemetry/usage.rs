@@ -112,9 +112,7 @@ impl UsageByDir {
             let end = (0..depth).fold(0, |end, _| segment_end(dir, end));
             rows.entry(&dir[..end]).or_default().add(*usage);
         }
-        let rows = rows
-            .into_iter()
-            .map(|(prefix, usage)| (prefix.to_vec(), usage));
+        let rows = rows.into_iter().map(|(prefix, usage)| (prefix.to_vec(), usage));
         let mut rows: Vec<_> = rows.collect();
         rows.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.all_bytes()));
         rows
@@ -123,9 +121,7 @@ impl UsageByDir {
     /// The usage of each prefix one level below `prefix`, and of the keys directly in `prefix`.
     fn children(&self, prefix: &[u8]) -> BTreeMap<Vec<u8>, KeyUsage> {
         let mut children: BTreeMap<Vec<u8>, KeyUsage> = BTreeMap::new();
-        let below = self
-            .0
-            .range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        let below = self.0.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
         for (dir, usage) in below.take_while(|(dir, _)| dir.starts_with(prefix)) {
             let end = segment_end(dir, prefix.len());
             children.entry(dir[..end].to_vec()).or_default().add(*usage);
@@ -180,11 +176,7 @@ mod tests {
     fn key_prefix_holding_most_of_the_bytes_is_reported_by_its_subprefixes() {
         let of = |keys: &[&str]| prefixes(&keys.iter().map(|key| (*key, 1)).collect::<Vec<_>>());
         let (pods, secrets) = ("/registry/pods/", "/registry/secrets/");
-        let keys = [
-            "/registry/pods/a/x",
-            "/registry/pods/b/x",
-            "/registry/secrets/a/x",
-        ];
+        let keys = ["/registry/pods/a/x", "/registry/pods/b/x", "/registry/secrets/a/x"];
         assert_eq!(of(&keys), [pods, secrets]);
         assert_eq!(of(&keys[..2]), ["/registry/pods/a/", "/registry/pods/b/"]);
         assert_eq!(of(&keys[..1]), ["/registry/pods/a/"]);
@@ -198,13 +190,7 @@ mod tests {
     #[test]
     fn usage_at_a_fixed_depth_groups_keys_by_leading_path_segments_regardless_of_size() {
         let mut dirs = UsageByDir::default();
-        for (key, bytes) in [
-            ("k", 1),
-            ("/a/k", 2),
-            ("/a/b/k", 9),
-            ("/a/b/c/d", 4),
-            ("x/y/z/k", 3),
-        ] {
+        for (key, bytes) in [("k", 1), ("/a/k", 2), ("/a/b/k", 9), ("/a/b/c/d", 4), ("x/y/z/k", 3)] {
             let usage = KeyUsage {
                 bytes,
                 ..KeyUsage::default()
@@ -221,14 +207,7 @@ mod tests {
 
     #[test]
     fn small_key_outside_the_largest_prefix_does_not_stop_its_split_into_subprefixes() {
-        let keys = [
-            ("k", 20),
-            ("/registry/pods/a/x", 600),
-            ("/registry/leases/a/x", 400),
-        ];
-        assert_eq!(
-            prefixes(&keys),
-            ["", "/registry/leases/", "/registry/pods/"]
-        );
+        let keys = [("k", 20), ("/registry/pods/a/x", 600), ("/registry/leases/a/x", 400)];
+        assert_eq!(prefixes(&keys), ["", "/registry/leases/", "/registry/pods/"]);
     }
 }

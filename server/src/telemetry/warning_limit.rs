@@ -25,9 +25,7 @@ struct Bucket {
 impl WarningLimit {
     /// `None` if an event must be dropped; otherwise the number of those that were dropped since the last one.
     pub(super) fn admit(&self, event: &Metadata<'_>, now: Instant) -> Option<u64> {
-        if *event.level() != Level::WARN
-            || UNLIMITED.iter().any(|it| event.target().starts_with(it))
-        {
+        if *event.level() != Level::WARN || UNLIMITED.iter().any(|it| event.target().starts_with(it)) {
             return Some(0);
         }
         // A panic cannot leave a bucket inconsistent, so a poisoned lock can be used.

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use consensus::{Entry, SnapshotReceived};
 use member::{
-    AfterCommit, AppliedChanges, ApplyLoop, ApplyOutcome, CompactionAction, CompactionProgress,
-    PendingChange, PendingCommit, ReplacedState,
+    AfterCommit, AppliedChanges, ApplyLoop, ApplyOutcome, CompactionAction, CompactionProgress, PendingChange,
+    PendingCommit, ReplacedState,
 };
 use mvcc::{CompactionStep, EventKind, RevisionEvents, ScanResult};
 use state_machine::{AlarmKind, AppliedEntry, AuthChange, MemberId, StateMachineError};
@@ -224,14 +224,9 @@ impl ApplyThread {
         } else {
             self.space_return.next_due(now)
         };
-        let checkpoint_due = self
-            .checkpoints
-            .next_due(self.apply_loop.machine_mut().store());
+        let checkpoint_due = self.checkpoints.next_due(self.apply_loop.machine_mut().store());
         let others = vacuum_due.into_iter().chain(checkpoint_due);
-        let shortest = others
-            .map(|due| due.saturating_duration_since(now))
-            .chain(wait)
-            .min();
+        let shortest = others.map(|due| due.saturating_duration_since(now)).chain(wait).min();
         shortest.unwrap_or(IDLE_TIMEOUT)
     }
 
@@ -340,8 +335,7 @@ impl ApplyThread {
             }
             if is_new {
                 let revision = self.revision();
-                self.revision_log
-                    .record_entry(entry, revision_before, revision);
+                self.revision_log.record_entry(entry, revision_before, revision);
             }
             let ended = clock::monotonic();
             let took = ended - started;
@@ -430,8 +424,7 @@ impl ApplyThread {
         self.job = None;
 
         // 2. Load the state from the new database.
-        let ReplacedState { revision, members } =
-            self.apply_loop.install_snapshot(received, committed)?;
+        let ReplacedState { revision, members } = self.apply_loop.install_snapshot(received, committed)?;
         self.compaction_report.reset();
         self.space_return.reset();
         self.checkpoints.reset();
@@ -441,13 +434,11 @@ impl ApplyThread {
             .apply_snapshot(&members, &self.apply_loop.machine().members());
         self.lessor.reset(self.apply_loop.machine().leases());
         // The validity of tokens depends on entries that this member will never receive, so all tokens are revoked.
-        self.tokens
-            .apply_changes(vec![AuthChange::AllTokensRevoked]);
+        self.tokens.apply_changes(vec![AuthChange::AllTokensRevoked]);
         self.alarms.update(self.apply_loop.machine().alarms());
         self.publish();
         let current_revision = self.apply_loop.machine().view().revision();
-        self.revision_log
-            .record_snapshot(mark.index.0, current_revision.0);
+        self.revision_log.record_snapshot(mark.index.0, current_revision.0);
         self.watches.skip_to(revision.next(), current_revision);
         self.consensus.set_applied(mark.index);
         self.raft.send(RaftInput::Installed(mark.index));
@@ -604,13 +595,8 @@ impl ApplyThread {
     fn finish_compaction_step(&mut self, scanned: ScanResult) {
         let started = clock::monotonic();
         let now = self.now();
-        let CompactionProgress {
-            at,
-            records,
-            is_last,
-        } = self.apply_loop.finish_compaction_step(scanned, now);
-        self.compaction_report
-            .record_deletions(at, started, records);
+        let CompactionProgress { at, records, is_last } = self.apply_loop.finish_compaction_step(scanned, now);
+        self.compaction_report.record_deletions(at, started, records);
         if is_last {
             self.publish();
             self.compaction_report.record_finished(&self.views.load());
@@ -644,8 +630,7 @@ impl ApplyThread {
     /// and the next start replays them from the log.
     fn stop(mut self) -> Result<(), StateMachineError> {
         if self.commit_all()? {
-            self.checkpoints
-                .write_before_stop(self.apply_loop.machine_mut());
+            self.checkpoints.write_before_stop(self.apply_loop.machine_mut());
             self.commit_all()?;
         }
         self.requests.stop();
@@ -655,9 +640,7 @@ impl ApplyThread {
     /// Returns whether everything is committed.
     fn commit_all(&mut self) -> Result<bool, StateMachineError> {
         while !self.is_consensus_stopped
-            && (self.job.is_some()
-                || self.apply_loop.machine().has_batch()
-                || self.checkpoints.wants_commit())
+            && (self.job.is_some() || self.apply_loop.machine().has_batch() || self.checkpoints.wants_commit())
         {
             if self.job.is_none() {
                 let commit = self.apply_loop.commit();

@@ -187,12 +187,7 @@ impl CheckpointThread {
             match &written {
                 Ok((_, bytes)) => {
                     let took = clock::monotonic() - started;
-                    tracing::debug!(
-                        revision = index.revision().0,
-                        bytes,
-                        ?took,
-                        "wrote an index checkpoint"
-                    );
+                    tracing::debug!(revision = index.revision().0, bytes, ?took, "wrote an index checkpoint");
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot write an index checkpoint; the next start may take longer");

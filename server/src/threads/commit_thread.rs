@@ -60,9 +60,7 @@ impl CommitThread {
                     }
                     (committed, None)
                 }
-                CommitJob::Vacuum(mut vacuum, pages) => {
-                    (self.store.vacuum(&mut vacuum, pages), Some(vacuum))
-                }
+                CommitJob::Vacuum(mut vacuum, pages) => (self.store.vacuum(&mut vacuum, pages), Some(vacuum)),
                 CommitJob::Replace(path) => (self.store.replace(&path), None),
             };
             self.consensus.database.set_writing_since(None);
@@ -85,19 +83,13 @@ impl CommitThread {
         }
     }
 
-    fn commit(
-        &mut self,
-        batch: Batch,
-        checkpoint: Option<CheckpointId>,
-    ) -> Result<Committed, StorageError> {
+    fn commit(&mut self, batch: Batch, checkpoint: Option<CheckpointId>) -> Result<Committed, StorageError> {
         if let Some(id) = checkpoint {
             self.store.set_checkpoint(id);
         }
         let started = clock::monotonic();
         let mut prepared = started;
-        let committed = self
-            .store
-            .commit_with_progress(batch, || prepared = clock::monotonic());
+        let committed = self.store.commit_with_progress(batch, || prepared = clock::monotonic());
         let disk = &self.metrics.disk;
         let spill = (prepared - started).as_secs_f64();
         disk.backend_commit_spill_duration.observe(spill);

@@ -25,10 +25,7 @@ struct RunningCompaction {
 
 impl CompactionReport {
     pub(crate) fn new(metrics: Arc<Metrics>) -> CompactionReport {
-        CompactionReport {
-            metrics,
-            running: None,
-        }
+        CompactionReport { metrics, running: None }
     }
 
     /// Records one step of compacting the index at revision `at`. No entries were applied during the step.
@@ -44,9 +41,7 @@ impl CompactionReport {
         self.running(at, since).deleted += records;
         let metrics = &self.metrics.compaction;
         metrics.keys.inc_by(records);
-        metrics
-            .pause
-            .observe(milliseconds(clock::monotonic() - since));
+        metrics.pause.observe(milliseconds(clock::monotonic() - since));
     }
 
     /// Records the end of the compaction; `state` is the state after it.

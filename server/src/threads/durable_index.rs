@@ -44,10 +44,7 @@ impl DurableIndex {
         let mut state = self.lock();
         while state.index < index && !state.is_closed {
             state.awaited = Some(index);
-            state = self
-                .reached
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            state = self.reached.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         state.index >= index
     }

@@ -90,11 +90,7 @@ mod tests {
             username: "u".to_owned(),
             auth_revision: 3,
         };
-        let entries = [
-            EncodedRequest::from(&put),
-            (&delete_range).into(),
-            (&txn).into(),
-        ];
+        let entries = [EncodedRequest::from(&put), (&delete_range).into(), (&txn).into()];
         let whole = InternalRaftRequest {
             header: Some(header.clone()),
             ..Default::default()

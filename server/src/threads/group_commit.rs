@@ -86,9 +86,7 @@ mod tests {
             }
         }
         let last = start + step * proposals as u32;
-        let wait = group_commit
-            .remaining_wait(proposals, last)
-            .unwrap_or_default();
+        let wait = group_commit.remaining_wait(proposals, last).unwrap_or_default();
         if !wait.is_zero() {
             assert_eq!(group_commit.remaining_wait(proposals, last + wait), None);
         }

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
-use consensus::{
-    ConfState, ConfigurationChange, Envelope, Index, NodeId, Progress, SnapshotReceived, Term,
-};
+use consensus::{ConfState, ConfigurationChange, Envelope, Index, NodeId, Progress, SnapshotReceived, Term};
 use mvcc::Revision;
 use storage::raft_snapshot::RaftSnapshot;
 use storage::{Batch, CheckpointId, Committed, Vacuum};

@@ -93,8 +93,7 @@ impl LogWriter {
     fn write(&mut self, batch: &LogBatch) -> Result<Option<SyncTimes>, StorageError> {
         let mut started = clock::monotonic();
         for write in &batch.writes {
-            self.journal
-                .write(write, snapshot_metrics(&self.metrics, started))?;
+            self.journal.write(write, snapshot_metrics(&self.metrics, started))?;
             if let Some(received) = &write.snapshot {
                 let (index, term) = (received.mark.index.0, received.mark.term.0);
                 tracing::info!(index, term, "received a snapshot");
@@ -106,8 +105,7 @@ impl LogWriter {
         }
         let written = clock::monotonic();
         let disk = &self.metrics.disk;
-        disk.wal_write_duration
-            .observe((written - started).as_secs_f64());
+        disk.wal_write_duration.observe((written - started).as_secs_f64());
         disk.wal_write_bytes.set(self.journal.bytes_written());
         self.journal.sync()?;
         let synced = clock::monotonic();
@@ -126,8 +124,7 @@ impl LogWriter {
     fn save_snapshot(&mut self, snapshot: &RaftSnapshot) -> Result<Index, StorageError> {
         let on_step = snapshot_metrics(&self.metrics, clock::monotonic());
         let needed_from = self.journal.save_snapshot(snapshot, on_step)?;
-        self.purge_due
-            .get_or_insert_with(|| clock::monotonic() + PURGE_AFTER);
+        self.purge_due.get_or_insert_with(|| clock::monotonic() + PURGE_AFTER);
         self.remove_received(snapshot.index)?;
         tracing::info!(
             "snapshot-index" = snapshot.index.0,
@@ -140,8 +137,7 @@ impl LogWriter {
     /// Removes databases that leaders have sent and consensus did not need.
     fn remove_received(&self, applied: wal::Index) -> Result<(), StorageError> {
         let files = self.journal.files();
-        let removed =
-            member::remove_stale_snapshot_dbs(&*files.disk, &files.snapshot_dir, applied)?;
+        let removed = member::remove_stale_snapshot_dbs(&*files.disk, &files.snapshot_dir, applied)?;
         log_removed(&removed);
         Ok(())
     }

@@ -272,10 +272,7 @@ impl RaftDriver {
         if !self.state.is_sole_leader() {
             return None;
         }
-        while let Some(wait) = self
-            .group_commit
-            .remaining_wait(proposed, clock::monotonic())
-        {
+        while let Some(wait) = self.group_commit.remaining_wait(proposed, clock::monotonic()) {
             let missing = self.group_commit.missing(proposed);
             if let Ok(input) = self.inbox.recv(missing, wait) {
                 return Some(input);
@@ -304,9 +301,7 @@ impl RaftDriver {
         // Propose one no-op with the old timestamp and one with the new. The pair records the time range that the clock
         // step affects, even in an idle cluster.
         if stamp.is_after_step {
-            tracing::warn!(
-                "the clock was stepped; undo and restore refuse times in the skipped or repeated range"
-            );
+            tracing::warn!("the clock was stepped; undo and restore refuse times in the skipped or repeated range");
             self.propose_no_op();
         }
         self.raft.set_stamp(stamp.field);
@@ -361,18 +356,14 @@ impl RaftDriver {
     /// Takes the output of consensus, and executes all effects.
     fn process_ready(&mut self, now: Instant) {
         let is_waiting = |id| self.requests.is_waiting(id);
-        self.raft
-            .process(now - self.started, &is_waiting, &mut self.effects);
+        self.raft.process(now - self.started, &is_waiting, &mut self.effects);
         // The vector is drained and then put back, so that its allocation is reused.
         let mut effects = std::mem::take(&mut self.effects);
         for effect in effects.drain(..) {
             self.execute(effect);
         }
         self.effects = effects;
-        let due = self
-            .pending
-            .commit_due
-            .unwrap_or(now + COMMIT_BROADCAST_DELAY);
+        let due = self.pending.commit_due.unwrap_or(now + COMMIT_BROADCAST_DELAY);
         self.pending.commit_due = self.raft.has_unsent_commit().then_some(due);
     }
 
@@ -448,9 +439,7 @@ impl RaftDriver {
         }
         match (before, status.leader) {
             (Some(before), Some(leader)) if before != leader => {
-                tracing::info!(
-                    "raft.node: {id} changed leader from {before} to {leader} at term {term}"
-                );
+                tracing::info!("raft.node: {id} changed leader from {before} to {leader} at term {term}");
             }
             (None, Some(leader)) => {
                 tracing::info!("raft.node: {id} elected leader {leader} at term {term}");
@@ -463,10 +452,7 @@ impl RaftDriver {
         if status.leader.is_some() && before != status.leader {
             self.metrics.server.leader_changes_seen.inc();
         }
-        self.metrics
-            .disk
-            .wal_unsynced_bytes
-            .set(status.unsynced_bytes as u64);
+        self.metrics.disk.wal_unsynced_bytes.set(status.unsynced_bytes as u64);
         self.state.store(status);
     }
 
@@ -491,9 +477,9 @@ impl RaftDriver {
             _ => {}
         }
         match (before.is_refusing, health.is_refusing) {
-            (false, true) => tracing::warn!(
-                "refusing writes and linearizable reads until this member's disk has caught up"
-            ),
+            (false, true) => {
+                tracing::warn!("refusing writes and linearizable reads until this member's disk has caught up")
+            }
             (true, false) => tracing::info!("accepting requests again"),
             _ => {}
         }
@@ -508,8 +494,7 @@ impl RaftDriver {
         let is_waiting = |id| self.requests.is_waiting(id);
         self.raft.report_database(self.state.database.activity(now));
         self.raft.retain_readers(|reader| !reader.is_closed());
-        self.raft
-            .tick(now - self.started, &is_waiting, &mut self.effects);
+        self.raft.tick(now - self.started, &is_waiting, &mut self.effects);
         // Ticks that were missed during a pause of the thread are skipped, because catching up would only cause
         // elections.
         self.pending.tick_due = Some(now + self.heartbeat_interval);

@@ -80,11 +80,7 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn add(
-        &self,
-        mut state: MutexGuard<'_, QueueState>,
-        inputs: impl IntoIterator<Item = RaftInput>,
-    ) {
+    fn add(&self, mut state: MutexGuard<'_, QueueState>, inputs: impl IntoIterator<Item = RaftInput>) {
         for input in inputs {
             match &input {
                 RaftInput::Propose(_) => state.proposals += 1,
@@ -222,11 +218,7 @@ impl RaftReceiver {
     ///
     /// # Errors
     /// If nothing has arrived, or all senders are dropped.
-    pub(crate) fn recv(
-        &mut self,
-        proposals: usize,
-        wait: Duration,
-    ) -> Result<RaftInput, RecvTimeoutError> {
+    pub(crate) fn recv(&mut self, proposals: usize, wait: Duration) -> Result<RaftInput, RecvTimeoutError> {
         if let Some(input) = self.taken.pop_front() {
             return Ok(input);
         }

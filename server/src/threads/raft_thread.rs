@@ -57,10 +57,7 @@ struct EventLoop {
     runtime: Arc<Runtime>,
 }
 
-pub(crate) fn raft_threads(
-    driver: RaftDriver,
-    runtime: Runtime,
-) -> io::Result<(RaftThread, StandbyThread)> {
+pub(crate) fn raft_threads(driver: RaftDriver, runtime: Runtime) -> io::Result<(RaftThread, StandbyThread)> {
     let timer = {
         let _entered = runtime.enter();
         Box::pin(tokio::time::sleep(Duration::ZERO))
@@ -168,11 +165,7 @@ impl Shared {
 
 impl EventLoop {
     /// Reports the `finished` work, and processes inputs until there is more. The work is empty if the thread must end.
-    async fn next_disk_work(
-        &mut self,
-        finished: Option<(DiskWork, Written)>,
-        writer: &LogWriter,
-    ) -> DiskWork {
+    async fn next_disk_work(&mut self, finished: Option<(DiskWork, Written)>, writer: &LogWriter) -> DiskWork {
         if let Some((work, written)) = finished {
             self.driver.finish_disk_work(&work, &written);
             if !self.driver.state.is_sole_leader() {

@@ -220,10 +220,7 @@ impl RequestTracker {
     }
 
     /// Like [`RequestTracker::submit`], but for a request in the format of etcd's v2 API.
-    pub(crate) async fn submit_v2(
-        &self,
-        mut request: OldRequest,
-    ) -> Result<AppliedEntry, SubmitError> {
+    pub(crate) async fn submit_v2(&self, mut request: OldRequest) -> Result<AppliedEntry, SubmitError> {
         let id = self.new_id();
         request.id = Some(id.0);
         let data = ProposalContent::Request(request.encode_to_vec().into());
@@ -232,10 +229,7 @@ impl RequestTracker {
 
     /// Assigns an id to the membership change `change`, submits it to the log, and waits until this member has applied
     /// it. There is no timeout, because only the caller knows when to give up.
-    pub(crate) async fn submit_change(
-        &self,
-        mut change: ConfigurationChange,
-    ) -> Result<AppliedEntry, SubmitError> {
+    pub(crate) async fn submit_change(&self, mut change: ConfigurationChange) -> Result<AppliedEntry, SubmitError> {
         let id = self.new_id();
         change.id = id.0;
         let pending = self.send(id, ProposalContent::Configuration(change), None)?;
@@ -436,9 +430,7 @@ impl PendingRequest<'_> {
 
     /// Waits until this member has applied the request, without a timeout.
     async fn wait_without_timeout(mut self) -> Result<AppliedEntry, SubmitError> {
-        let (applied, timings) = (&mut self.receiver)
-            .await
-            .unwrap_or(Err(SubmitError::Stopped))?;
+        let (applied, timings) = (&mut self.receiver).await.unwrap_or(Err(SubmitError::Stopped))?;
         self.guard.is_completed = true;
         if let Some(timings) = timings {
             trace::with_current(|trace| trace.record_timings(self.guard.submitted, &timings));
@@ -535,11 +527,7 @@ mod tests {
         let (requests, mut raft) = requests(8, Duration::from_secs(60));
         let [given_up, second, third] = batched_reads(&requests);
         let mut later = batched_reads(&requests);
-        let [
-            Some(RaftInput::Read(first)),
-            Some(RaftInput::Read(next)),
-            None,
-        ] = [(); 3].map(|()| raft.try_recv())
+        let [Some(RaftInput::Read(first)), Some(RaftInput::Read(next)), None] = [(); 3].map(|()| raft.try_recv())
         else {
             panic!("expected one ReadIndex request per batch");
         };
@@ -601,10 +589,7 @@ mod tests {
         requests.submit_all(vec![proposal], &outcomes);
         let mut received = Vec::new();
         outcomes.take(&mut received, std::task::Waker::noop());
-        let received: Vec<_> = received
-            .into_iter()
-            .map(|(id, it)| (id, it.err()))
-            .collect();
+        let received: Vec<_> = received.into_iter().map(|(id, it)| (id, it.err())).collect();
         assert_eq!(received, [(id, Some(SubmitError::Stopped))]);
         assert!(raft.try_recv().is_none());
     }

@@ -136,11 +136,7 @@ impl VacuumScheduler {
     }
 
     /// The vacuum pass to continue now, with the number of pages for its next commit.
-    pub(crate) fn take_due_pass(
-        &mut self,
-        now: Instant,
-        committed: &Committed,
-    ) -> Option<(Vacuum, u64)> {
+    pub(crate) fn take_due_pass(&mut self, now: Instant, committed: &Committed) -> Option<(Vacuum, u64)> {
         self.record_size(committed);
         let due = match self.vacuum.take() {
             Some((vacuum, due)) if due <= now => Some(vacuum),
@@ -176,8 +172,7 @@ impl VacuumScheduler {
                 FREE_BYTES_MIN.max(part)
             }
         };
-        let needs_packing =
-            self.reclaimable_slack(committed) > threshold(committed.size_in_use() / SLACK_DIVISOR);
+        let needs_packing = self.reclaimable_slack(committed) > threshold(committed.size_in_use() / SLACK_DIVISOR);
         let enough = threshold(self.size / FREE_DIVISOR);
         let may_pack = self.pack_not_before.is_none_or(|from| from <= now);
         if self.pace.enabled && needs_packing && may_pack {
@@ -198,13 +193,7 @@ impl VacuumScheduler {
     }
 
     /// Takes a vacuum pass back after a commit that lasted `took`, and schedules its next step.
-    pub(crate) fn finish_step(
-        &mut self,
-        now: Instant,
-        vacuum: Vacuum,
-        took: Duration,
-        committed: &Committed,
-    ) {
+    pub(crate) fn finish_step(&mut self, now: Instant, vacuum: Vacuum, took: Duration, committed: &Committed) {
         self.is_in_flight = false;
         self.record_size(committed);
         if self.defrag.is_none() && !self.defrag_waiters.is_empty() {
@@ -294,8 +283,7 @@ impl VacuumScheduler {
         self.metrics.space.truncated_bytes.inc_by(cut);
         self.size = size;
         let free = size - committed.size_in_use();
-        let to_go =
-            i64::try_from(free + self.reclaimable_slack(committed)).expect("no file is that large");
+        let to_go = i64::try_from(free + self.reclaimable_slack(committed)).expect("no file is that large");
         self.metrics.space.reclaimable_bytes.set(to_go);
     }
 }

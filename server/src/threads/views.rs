@@ -106,10 +106,7 @@ impl Views {
     }
 
     /// Waits for a state in which the entry at `index` is applied. Fails if no such state will be published soon.
-    pub(crate) async fn wait_applied(
-        &self,
-        index: Index,
-    ) -> Result<Arc<AppliedState>, SubmitError> {
+    pub(crate) async fn wait_applied(&self, index: Index) -> Result<Arc<AppliedState>, SubmitError> {
         let is_refusing = || self.is_refusing.load(Ordering::Acquire);
         let state = self.load();
         if state.applied.index >= index.0 && !is_refusing() {
@@ -138,8 +135,7 @@ impl Views {
 
     /// Notifies waiters that there will be no later state.
     pub(crate) fn close(&self) {
-        self.progress
-            .send_modify(|progress| progress.is_closed = true);
+        self.progress.send_modify(|progress| progress.is_closed = true);
     }
 
     pub(crate) fn publish(&self, state: AppliedState) {

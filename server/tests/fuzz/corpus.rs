@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use consensus::{
-    AppendWriter, ConfigurationChange, ConfigurationChangeKind, Envelope, NodeId,
-    write_length_prefixed, write_length_prefixed_heartbeat,
+    AppendWriter, ConfigurationChange, ConfigurationChangeKind, Envelope, NodeId, write_length_prefixed,
+    write_length_prefixed_heartbeat,
 };
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
-    AuthUserAddRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
-    PutRequest, RequestOp, TxnRequest,
+    AuthUserAddRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RequestOp,
+    TxnRequest,
 };
 use state_machine::{StateMachine, StateMachineSettings};
 use storage::Store;
@@ -55,9 +55,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
             op(Operation::RequestPut(put.clone())),
             op(Operation::RequestTxn(TxnRequest::default())),
         ],
-        failure: vec![op(Operation::RequestDeleteRange(
-            DeleteRangeRequest::default(),
-        ))],
+        failure: vec![op(Operation::RequestDeleteRange(DeleteRangeRequest::default()))],
     };
     let requests = [
         InternalRaftRequest {
@@ -106,10 +104,7 @@ pub(crate) fn database(path: &Path) -> Vec<u8> {
     drop(store);
     let mut bytes = fs::read(path).expect("readable");
     // The file is extended in advance, so the unused pages at its end are cut off.
-    let used = bytes
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .expect("not empty");
+    let used = bytes.iter().rposition(|byte| *byte != 0).expect("not empty");
     bytes.truncate((used + 1).next_multiple_of(PAGE_BYTES));
     assert!(bytes.len() <= INPUT_BYTES_MAX, "{} bytes", bytes.len());
     bytes

@@ -39,10 +39,7 @@ fn take<'a>(bytes: &mut &'a [u8], length: usize) -> &'a [u8] {
 }
 
 fn read_le(bytes: &[u8]) -> usize {
-    bytes
-        .iter()
-        .rev()
-        .fold(0, |sum, byte| sum << 8 | usize::from(*byte))
+    bytes.iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte))
 }
 
 /// A segment of the log without its frames: for each record `kind u8, length u16, data`.
@@ -109,11 +106,9 @@ pub(crate) fn frame_database(mut database: Vec<u8>, page_bytes: usize) -> Vec<u8
         let Some(body) = database.get_mut(start..start + 64) else {
             continue;
         };
-        let sum = body[..56]
-            .iter()
-            .fold(0xcbf2_9ce4_8422_2325, |sum: u64, byte| {
-                (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
-            });
+        let sum = body[..56].iter().fold(0xcbf2_9ce4_8422_2325, |sum: u64, byte| {
+            (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
+        });
         body[56..].copy_from_slice(&sum.to_le_bytes());
     }
     database
@@ -143,11 +138,7 @@ pub(crate) fn pack_dir<'a>(files: impl IntoIterator<Item = (&'a str, Vec<u8>)>) 
 /// Creates a directory from an input in the format of [`pack_dir`], replacing the existing directory. `frame` wraps
 /// each file's content in frames. Returns whether the result has subdirectories, which may be named like the expected
 /// files.
-pub(crate) fn unpack_dir(
-    dir: &Path,
-    mut packed: &[u8],
-    mut frame: impl FnMut(&[u8]) -> Vec<u8>,
-) -> bool {
+pub(crate) fn unpack_dir(dir: &Path, mut packed: &[u8], mut frame: impl FnMut(&[u8]) -> Vec<u8>) -> bool {
     let mut has_dirs = false;
     let _ = fs::remove_dir_all(dir);
     fs::create_dir_all(dir).expect("created");
@@ -156,11 +147,7 @@ pub(crate) fn unpack_dir(
         let size = read_le(take(&mut packed, 2));
         let name = take(&mut packed, usize::from(*name_length));
         let content = frame(take(&mut packed, size));
-        if name.is_empty()
-            || name == b"."
-            || name == b".."
-            || name.iter().any(|byte| b"/\0".contains(byte))
-        {
+        if name.is_empty() || name == b"." || name == b".." || name.iter().any(|byte| b"/\0".contains(byte)) {
             continue;
         }
         let path = dir.join(OsStr::from_bytes(name));

@@ -35,10 +35,7 @@ const MEMORY_BYTES_BASE: usize = (1 << 20) + (64 << 10);
 /// [X7]
 #[test]
 #[expect(clippy::print_stdout, reason = "reports how much was tested")]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the given time decides how much is tested"
-)]
+#[expect(clippy::disallowed_methods, reason = "the given time decides how much is tested")]
 fn decoders_survive_mutated_input() {
     let number = |name| {
         std::env::var(name).ok().map(|text| {

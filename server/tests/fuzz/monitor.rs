@@ -39,17 +39,10 @@ struct CurrentInput {
     clippy::disallowed_methods,
     reason = "it only detects hangs; no result depends on the time"
 )]
-pub(crate) fn monitored<T>(
-    target: &'static str,
-    seed: u64,
-    read: impl FnOnce() -> T,
-) -> (T, usize) {
+pub(crate) fn monitored<T>(target: &'static str, seed: u64, read: impl FnOnce() -> T) -> (T, usize) {
     let before = LIVE.load(Ordering::Relaxed);
     PEAK.store(before, Ordering::Relaxed);
-    LIMIT.store(
-        before.saturating_add(ALLOCATION_BYTES_MAX),
-        Ordering::Relaxed,
-    );
+    LIMIT.store(before.saturating_add(ALLOCATION_BYTES_MAX), Ordering::Relaxed);
     *CURRENT_INPUT.lock().expect("not poisoned") = Some(CurrentInput {
         target,
         seed,
@@ -68,9 +61,7 @@ pub(crate) fn start_watchdog() {
         loop {
             thread::sleep(Duration::from_secs(1));
             let current = *CURRENT_INPUT.lock().expect("not poisoned");
-            if let Some(current) =
-                current.filter(|current| current.started.elapsed() > HANG_TIMEOUT)
-            {
+            if let Some(current) = current.filter(|current| current.started.elapsed() > HANG_TIMEOUT) {
                 current.report("hangs");
                 std::process::abort();
             }
@@ -92,9 +83,7 @@ impl CurrentInput {
 
 /// Records an allocation. Returns false if the allocation exceeds the memory limit.
 fn record_alloc(bytes: usize) -> bool {
-    let live = LIVE
-        .fetch_add(bytes, Ordering::Relaxed)
-        .saturating_add(bytes);
+    let live = LIVE.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
     PEAK.fetch_max(live, Ordering::Relaxed);
     let is_within = live <= LIMIT.load(Ordering::Relaxed);
     if !is_within {

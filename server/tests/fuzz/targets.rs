@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use consensus::{
-    AppendReader, ConfState, ConfigurationChange, Entry, EntryKind, Envelope, Frame, HardState,
-    Index, InitialState, MalformedMessage, Node, NodeId, Options, SnapshotMark, Term,
-    read_length_prefixed,
+    AppendReader, ConfState, ConfigurationChange, Entry, EntryKind, Envelope, Frame, HardState, Index, InitialState,
+    MalformedMessage, Node, NodeId, Options, SnapshotMark, Term, read_length_prefixed,
 };
 use holdfast::commands::{HashCheck, check_backup};
 use holdfast::config::Config;
@@ -23,8 +22,7 @@ use tempfile::TempDir;
 
 use crate::corpus::{self, LOG_OPTIONS, PAGE_BYTES, SETTINGS};
 use crate::framing::{
-    frame_backup, frame_database, frame_log, frame_snapshot, pack_dir, unframe_log,
-    unframe_snapshot, unpack_dir,
+    frame_backup, frame_database, frame_log, frame_snapshot, pack_dir, unframe_log, unframe_snapshot, unpack_dir,
 };
 
 /// A function that decodes an input, and returns false if the input is rejected.
@@ -46,11 +44,7 @@ const MEMORY_PER_BYTE: usize = 16;
 const MEMORY_PER_BYTE_NESTED: usize = 300;
 
 impl FuzzTarget {
-    fn new(
-        name: &'static str,
-        corpus: Vec<Vec<u8>>,
-        read: impl Fn(&[u8]) -> bool + 'static,
-    ) -> FuzzTarget {
+    fn new(name: &'static str, corpus: Vec<Vec<u8>>, read: impl Fn(&[u8]) -> bool + 'static) -> FuzzTarget {
         FuzzTarget {
             name,
             corpus,
@@ -112,7 +106,10 @@ fn messages() -> Vec<FuzzTarget> {
         FuzzTarget::new(
             "a checkpoint of the index",
             // Revision 5; `a` put at 2 and 5; `ab` put at 3 and deleted at 4; `a` has lease 7.
-            vec![b"holdfast index 1\n\x05\x02\0\x01a\x02\x02\x02\0\x03\0\x02\x01\x01b\0\0\x03\0\x01\x01\0\x07\x01\0\0".to_vec()],
+            vec![
+                b"holdfast index 1\n\x05\x02\0\x01a\x02\x02\x02\0\x03\0\x02\x01\x01b\0\0\x03\0\x01\x01\0\x07\x01\0\0"
+                    .to_vec(),
+            ],
             |bytes| mvcc::Checkpoint::decode(bytes).is_some(),
         )
         .with_nested_messages(),
@@ -124,8 +121,7 @@ fn messages() -> Vec<FuzzTarget> {
                     return false;
                 };
                 let context = change.context.unwrap_or_default();
-                state_machine::decode_member_change(change.kind as i32, change.node_id.0, &context)
-                    .is_ok()
+                state_machine::decode_member_change(change.kind as i32, change.node_id.0, &context).is_ok()
             },
         ),
     ]
@@ -156,23 +152,19 @@ fn http2_frames() -> FuzzTarget {
         connection_window: 1 << 17,
         head_bytes: 1 << 14,
     };
-    FuzzTarget::new(
-        "a client's HTTP/2 frames",
-        vec![calls.concat()],
-        move |bytes| {
-            let mut connection = transport::Connection::new(limits);
-            let (mut input, mut events) = (BytesMut::from(bytes), Vec::new());
-            let is_good = connection.receive(&mut input, &mut events).is_ok();
-            for event in events {
-                if let transport::Event::Request { stream, .. } = event {
-                    connection.send_headers(stream, 200, std::iter::empty(), false);
-                    connection.send_data(stream, Bytes::from_static(&[7; 100]), true);
-                }
+    FuzzTarget::new("a client's HTTP/2 frames", vec![calls.concat()], move |bytes| {
+        let mut connection = transport::Connection::new(limits);
+        let (mut input, mut events) = (BytesMut::from(bytes), Vec::new());
+        let is_good = connection.receive(&mut input, &mut events).is_ok();
+        for event in events {
+            if let transport::Event::Request { stream, .. } = event {
+                connection.send_headers(stream, 200, std::iter::empty(), false);
+                connection.send_data(stream, Bytes::from_static(&[7; 100]), true);
             }
-            connection.fill(1 << 16);
-            is_good
-        },
-    )
+        }
+        connection.fill(1 << 16);
+        is_good
+    })
     .with_nested_messages()
 }
 
@@ -184,31 +176,23 @@ fn peer_messages(scratch: &ScratchDir) -> Vec<FuzzTarget> {
         move |received: &mut BytesMut| reader.read(received)
     };
     vec![
-        FuzzTarget::new(
-            "a message of a member",
-            corpus::peer_messages(&snapshot),
-            |bytes| {
-                let Ok(envelope) = Envelope::decode(Bytes::copy_from_slice(bytes)) else {
-                    return false;
-                };
-                let encoded = envelope.encode();
-                let again = Envelope::decode(encoded.clone()).expect("a round trip");
-                assert_eq!(again.encode(), encoded);
-                step(envelope)
-            },
-        )
+        FuzzTarget::new("a message of a member", corpus::peer_messages(&snapshot), |bytes| {
+            let Ok(envelope) = Envelope::decode(Bytes::copy_from_slice(bytes)) else {
+                return false;
+            };
+            let encoded = envelope.encode();
+            let again = Envelope::decode(encoded.clone()).expect("a round trip");
+            assert_eq!(again.encode(), encoded);
+            step(envelope)
+        })
         .with_nested_messages(),
-        FuzzTarget::new(
-            "the stream for entries",
-            corpus::append_streams(),
-            move |bytes| read_stream(bytes, append_reader),
-        )
+        FuzzTarget::new("the stream for entries", corpus::append_streams(), move |bytes| {
+            read_stream(bytes, append_reader)
+        })
         .with_nested_messages(),
-        FuzzTarget::new(
-            "the stream of messages",
-            corpus::message_streams(&snapshot),
-            |bytes| read_stream(bytes, || read_length_prefixed),
-        )
+        FuzzTarget::new("the stream of messages", corpus::message_streams(&snapshot), |bytes| {
+            read_stream(bytes, || read_length_prefixed)
+        })
         .with_nested_messages(),
     ]
 }
@@ -344,11 +328,7 @@ fn raft_snapshots(scratch: &ScratchDir) -> Vec<FuzzTarget> {
             read_snapshots(&dir, has_dirs)
         }
     };
-    let unrelated = [
-        "db",
-        "1-1.snap",
-        "tmp-0000000000000001-0000000000000009.snap",
-    ];
+    let unrelated = ["db", "1-1.snap", "tmp-0000000000000001-0000000000000009.snap"];
     let pack = |content| pack_corpus(&corpus, content, unrelated.map(|name| (name, "database")));
     vec![
         FuzzTarget::new(
@@ -410,11 +390,7 @@ fn ignore_dir_error<T>(result: Result<T, StorageError>, has_dirs: bool) -> Optio
 fn logs(scratch: &ScratchDir) -> Vec<FuzzTarget> {
     let corpus = corpus::log(&scratch.path("s-wal"));
     let segment = corpus[0].1.clone();
-    let unrelated = [
-        "0.tmp",
-        "x.wal",
-        "0000000000000000-0000000000000000.wal.broken",
-    ];
+    let unrelated = ["0.tmp", "x.wal", "0000000000000000-0000000000000000.wal.broken"];
     let pack = |content| pack_corpus(&corpus, content, unrelated.map(|name| (name, "odd")));
     let raw = scratch.path("f-wal");
     let framed = raw.clone();
@@ -427,14 +403,10 @@ fn logs(scratch: &ScratchDir) -> Vec<FuzzTarget> {
             fs::write(file, bytes).expect("written");
             read_log(&alone, false)
         }),
-        FuzzTarget::new(
-            "a directory of the log",
-            pack(<[u8]>::to_vec),
-            move |packed| {
-                let has_dirs = unpack_dir(&raw, packed, <[u8]>::to_vec);
-                read_log(&raw, has_dirs)
-            },
-        ),
+        FuzzTarget::new("a directory of the log", pack(<[u8]>::to_vec), move |packed| {
+            let has_dirs = unpack_dir(&raw, packed, <[u8]>::to_vec);
+            read_log(&raw, has_dirs)
+        }),
         FuzzTarget::new(
             "a directory of the log with right checksums",
             pack(unframe_log),
@@ -475,10 +447,7 @@ fn read_log(dir: &Path, has_dirs: bool) -> bool {
         assert_eq!(found.entries, seen.entries);
         assert_eq!(found.hard_state, seen.hard_state);
         drop(seen);
-        let last = found
-            .entries
-            .last()
-            .map_or(start.index, |entry| entry.index);
+        let last = found.entries.last().map_or(start.index, |entry| entry.index);
         if last >= LAST_INDEX {
             continue;
         }
@@ -496,10 +465,7 @@ fn read_log(dir: &Path, has_dirs: bool) -> bool {
         drop(log);
         let again = wal::Log::open(Arc::new(RealDisk), dir, start, LOG_OPTIONS);
         let (_, again) = again.expect("what was just written");
-        assert_eq!(
-            again.entries.split_last(),
-            Some((&entry, &found.entries[..]))
-        );
+        assert_eq!(again.entries.split_last(), Some((&entry, &found.entries[..])));
         assert_eq!(again.hard_state, found.hard_state);
         assert_eq!(again.metadata, found.metadata);
         assert_eq!(again.repaired, None);
@@ -516,29 +482,19 @@ fn databases(scratch: &ScratchDir) -> Vec<FuzzTarget> {
         FuzzTarget::new("a database", vec![corpus.clone()], move |bytes| {
             open_database(&raw, bytes)
         }),
-        FuzzTarget::new(
-            "a database with right checksums",
-            vec![corpus.clone()],
-            move |bytes| open_database(&framed, &frame_database(bytes.to_vec(), PAGE_BYTES)),
-        ),
-        FuzzTarget::new(
-            "a backup",
-            vec![frame_backup(corpus.clone())],
-            move |bytes| {
-                fs::write(&backup, bytes).expect("written");
-                let _ = check_backup(&RealDisk, &backup, HashCheck::Skipped);
-                check_backup(&RealDisk, &backup, HashCheck::Required).is_ok()
-            },
-        ),
-        FuzzTarget::new(
-            "a backup with right checksums",
-            vec![corpus],
-            move |bytes| {
-                let bytes = frame_backup(frame_database(bytes.to_vec(), PAGE_BYTES));
-                fs::write(&framed_backup, bytes).expect("written");
-                check_backup(&RealDisk, &framed_backup, HashCheck::Required).is_ok()
-            },
-        ),
+        FuzzTarget::new("a database with right checksums", vec![corpus.clone()], move |bytes| {
+            open_database(&framed, &frame_database(bytes.to_vec(), PAGE_BYTES))
+        }),
+        FuzzTarget::new("a backup", vec![frame_backup(corpus.clone())], move |bytes| {
+            fs::write(&backup, bytes).expect("written");
+            let _ = check_backup(&RealDisk, &backup, HashCheck::Skipped);
+            check_backup(&RealDisk, &backup, HashCheck::Required).is_ok()
+        }),
+        FuzzTarget::new("a backup with right checksums", vec![corpus], move |bytes| {
+            let bytes = frame_backup(frame_database(bytes.to_vec(), PAGE_BYTES));
+            fs::write(&framed_backup, bytes).expect("written");
+            check_backup(&RealDisk, &framed_backup, HashCheck::Required).is_ok()
+        }),
     ]
 }
 

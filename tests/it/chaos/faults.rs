@@ -226,8 +226,7 @@ impl<'n> FaultInjector<'n> {
             InjectedFault::Replace => self.cluster.replace(victim, self.options).await,
             InjectedFault::RollingRestart => {
                 for index in 0..self.cluster.members.len() {
-                    self.restart_as(index, self.cluster.members[index].product())
-                        .await;
+                    self.restart_as(index, self.cluster.members[index].product()).await;
                 }
             }
             InjectedFault::SwapProduct => {

@@ -43,12 +43,7 @@ pub(super) struct WatchChecker {
 
 impl WatchChecker {
     /// Creates all checkers. The first checker watches all changes.
-    pub(super) fn all(
-        urls: &[String],
-        token: &str,
-        seed: u64,
-        start: Instant,
-    ) -> Vec<WatchChecker> {
+    pub(super) fn all(urls: &[String], token: &str, seed: u64, start: Instant) -> Vec<WatchChecker> {
         let clients: Vec<Client> = urls.iter().map(|url| Client::new(url)).collect();
         let compacted = Arc::new(AtomicI64::new(0));
         let checker = |number: u64, keys: Keys, prev_kv| WatchChecker {
@@ -111,8 +106,7 @@ impl WatchChecker {
             let client = self.rng.pick(&self.clients);
             let compact = Action::Compact { revision };
             self.compacted.store(revision, Ordering::Relaxed);
-            self.calls
-                .push(call(&client, &self.token, compact, self.start).await);
+            self.calls.push(call(&client, &self.token, compact, self.start).await);
         }
     }
 
@@ -128,9 +122,7 @@ impl WatchChecker {
             prev_kv: self.prev_kv,
             ..WatchCreateRequest::default()
         };
-        let mut watching = WatchSession::try_open(client, &self.token, first)
-            .await
-            .ok()?;
+        let mut watching = WatchSession::try_open(client, &self.token, first).await.ok()?;
         let mut progress = tokio::time::interval(PROGRESS_EVERY);
         while self.part().until < *last.borrow() {
             tokio::select! {
@@ -145,8 +137,7 @@ impl WatchChecker {
     fn record(&mut self, response: &WatchResponse) -> Option<()> {
         if response.canceled {
             if response.compact_revision > 0 {
-                self.parts
-                    .push(WatchRecord::from(response.compact_revision));
+                self.parts.push(WatchRecord::from(response.compact_revision));
             }
             return None;
         }
@@ -156,10 +147,7 @@ impl WatchChecker {
         let until = match (received.first(), received.last()) {
             (Some(WatchEvent { change: first, .. }), Some(WatchEvent { change: last, .. })) => {
                 let until = self.part().until;
-                assert!(
-                    first.revision > until,
-                    "{first:?} after progress up to {until}"
-                );
+                assert!(first.revision > until, "{first:?} after progress up to {until}");
                 last.revision
             }
             _ if response.created => return Some(()),

@@ -14,8 +14,8 @@ use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::response_op::Response as Outcome;
 use proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
-    LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
+    PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
 };
 use proto::mvccpb::KeyValue;
 use tokio::time::Instant;
@@ -65,21 +65,12 @@ struct HeldLease {
 }
 
 impl WorkloadClient {
-    pub(super) fn new(
-        number: u64,
-        urls: &[String],
-        token: &str,
-        seed: u64,
-        start: Instant,
-    ) -> WorkloadClient {
+    pub(super) fn new(number: u64, urls: &[String], token: &str, seed: u64, start: Instant) -> WorkloadClient {
         WorkloadClient {
             number,
             rng: Rng::new(seed ^ (number + 1) << 32),
             start,
-            clients: urls
-                .iter()
-                .map(|url| Client::with_timeout(url, TIMEOUT))
-                .collect(),
+            clients: urls.iter().map(|url| Client::with_timeout(url, TIMEOUT)).collect(),
             token: token.to_owned(),
             calls: Vec::new(),
             seen: HashMap::new(),
@@ -114,9 +105,7 @@ impl WorkloadClient {
             (
                 action,
                 Some(CallResult::Written {
-                    revision,
-                    done: true,
-                    ..
+                    revision, done: true, ..
                 }),
             ) => {
                 for step in action.steps() {
@@ -137,18 +126,12 @@ impl WorkloadClient {
             }
             (Action::Grant { lease, .. }, Some(_)) => {
                 let renewed = self.start + call.begin;
-                self.lease = Some(HeldLease {
-                    id: *lease,
-                    renewed,
-                });
+                self.lease = Some(HeldLease { id: *lease, renewed });
             }
             (Action::KeepAlive { .. }, Some(CallResult::LeaseNotFound)) => self.lease = None,
             (Action::KeepAlive { lease }, Some(_)) => {
                 let renewed = self.start + call.begin;
-                self.lease = Some(HeldLease {
-                    id: *lease,
-                    renewed,
-                });
+                self.lease = Some(HeldLease { id: *lease, renewed });
             }
             _ => {}
         }
@@ -190,8 +173,7 @@ impl WorkloadClient {
     /// A transaction that puts or deletes one to three keys. The first operation is always a put.
     fn transaction(&mut self) -> Action {
         let first = self.rng.below(SHARED);
-        let several =
-            (first..=first + self.rng.below(3)).map(|number| format!("s{}", number % SHARED));
+        let several = (first..=first + self.rng.below(3)).map(|number| format!("s{}", number % SHARED));
         let mut steps = Vec::new();
         for key in several {
             let is_put = steps.is_empty() || !self.rng.one_in(3);
@@ -278,9 +260,7 @@ pub(super) async fn call(client: &Client, token: &str, action: Action, start: In
 async fn execute(client: &Client, token: &str, action: &Action) -> Result<CallResult, Status> {
     let mut lease_client = client.lease.clone();
     match action {
-        Action::Write { only_if, steps } => {
-            execute_write(client, token, only_if.as_ref(), steps).await
-        }
+        Action::Write { only_if, steps } => execute_write(client, token, only_if.as_ref(), steps).await,
         Action::Read { keys, at } => {
             let request = RangeRequest {
                 key: keys.first.clone().into(),
@@ -309,9 +289,7 @@ async fn execute(client: &Client, token: &str, action: &Action) -> Result<CallRe
         }
         Action::KeepAlive { lease } => {
             let requests = tokio_stream::once(LeaseKeepAliveRequest { id: *lease });
-            let responses = lease_client
-                .lease_keep_alive(with_token(requests, token))
-                .await;
+            let responses = lease_client.lease_keep_alive(with_token(requests, token)).await;
             let response = responses?.into_inner().message().await?;
             match response.ok_or_else(|| Status::unknown("no answer"))?.ttl {
                 ..=0 => Ok(CallResult::LeaseNotFound),
@@ -329,11 +307,7 @@ async fn execute(client: &Client, token: &str, action: &Action) -> Result<CallRe
                 revision: *at,
                 physical: false,
             };
-            let compacted = client
-                .kv
-                .clone()
-                .compact(with_token(request, token))
-                .await?;
+            let compacted = client.kv.clone().compact(with_token(request, token)).await?;
             let revision = revision(compacted.into_inner().header);
             Ok(CallResult::Done { revision })
         }
@@ -353,9 +327,7 @@ async fn execute_write(
             (put.into_inner().header, true, 0)
         }
         (None, [Step::Delete(keys)]) => {
-            let deleted = kv
-                .delete_range(with_token(delete_request(keys), token))
-                .await?;
+            let deleted = kv.delete_range(with_token(delete_request(keys), token)).await?;
             let deleted = deleted.into_inner();
             (deleted.header, true, deleted.deleted)
         }
@@ -366,13 +338,10 @@ async fn execute_write(
                 failure: vec![],
             };
             let txn_response = kv.txn(with_token(request, token)).await?.into_inner();
-            let deleted = txn_response
-                .responses
-                .iter()
-                .map(|response| match &response.response {
-                    Some(Outcome::ResponseDeleteRange(deleted)) => deleted.deleted,
-                    _ => 0,
-                });
+            let deleted = txn_response.responses.iter().map(|response| match &response.response {
+                Some(Outcome::ResponseDeleteRange(deleted)) => deleted.deleted,
+                _ => 0,
+            });
             (txn_response.header, txn_response.succeeded, deleted.sum())
         }
     };

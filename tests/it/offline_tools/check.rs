@@ -18,11 +18,7 @@ use super::{ETCD_3_5, FIXTURE, path_str, size, write};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_accepts_data_dirs_of_all_products() {
     require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
-    for product in [
-        Product::subject(),
-        ETCD_3_5,
-        Product::Etcd(EtcdVersion::V3_4),
-    ] {
+    for product in [Product::subject(), ETCD_3_5, Product::Etcd(EtcdVersion::V3_4)] {
         let flags = ["--snapshot-count", "100"];
         let member = FIXTURE.start_with(product, &flags).await;
         write(&member.client(), 13).await;
@@ -59,18 +55,12 @@ async fn check_reports_file_and_location_of_corruption() {
     let client = member.client();
     write(&client, 14).await;
     client.grant_lease(77, 1_000).await.expect("a lease");
-    client
-        .put_with_lease("leased/needle", "v", 77)
-        .await
-        .expect("a put");
+    client.put_with_lease("leased/needle", "v", 77).await.expect("a put");
     let revision = client.all_keys().await.header.expect("a header").revision;
     let has_snapshot = || {
         let names = fs::read_dir(member.dir().data().join("member/snap")).expect("a directory");
         let mut names = names.map(|entry| entry.expect("a name").path());
-        names.any(|path| {
-            path.extension()
-                .is_some_and(|extension| extension == "snap")
-        })
+        names.any(|path| path.extension().is_some_and(|extension| extension == "snap"))
     };
     while !has_snapshot() {
         client.put("one", "more").await.expect("a put");
@@ -112,10 +102,7 @@ async fn check_reports_file_and_location_of_corruption() {
         (4096 + 8, "page 1"),
     ] {
         let error = with_flip(&database, at, 1, check).failure(3);
-        assert!(
-            error.contains(path_str(&database)) && error.contains(page),
-            "{error}"
-        );
+        assert!(error.contains(path_str(&database)) && error.contains(page), "{error}");
     }
     for size in [0, 100, 4096, 3 * 4096] {
         let error = with_size(&database, size, check).failure(3);
@@ -128,11 +115,7 @@ async fn check_reports_file_and_location_of_corruption() {
         let offsets = bytes.windows(key.len()).enumerate();
         let offsets = offsets.filter(|(_, window)| window == key);
         let offsets = offsets.map(|(at, _)| at + key.len());
-        let tail = |at: &usize| {
-            bytes[*at..*at + 30]
-                .windows(back.len())
-                .position(|w| w == back)
-        };
+        let tail = |at: &usize| bytes[*at..*at + 30].windows(back.len()).position(|w| w == back);
         offsets
             .filter_map(|at| Some(at + tail(&at)? + back.len() - 1))
             .collect()
@@ -146,10 +129,7 @@ async fn check_reports_file_and_location_of_corruption() {
     varint.push(rest as u8);
     for (back, expected) in [
         (&varint[..], "its mod revision is"),
-        (
-            &[0x30, 77],
-            "it is attached to lease 4c, which does not exist",
-        ),
+        (&[0x30, 77], "it is attached to lease 4c, which does not exist"),
     ] {
         let offsets = after_key(&bytes, back);
         assert!(!offsets.is_empty(), "{back:02x?}");
@@ -208,18 +188,10 @@ fn pages_in_use(data: &Path, pages: usize) -> BTreeMap<usize, String> {
     let mut found = BTreeMap::new();
     for number in 2..last.min(pages) {
         let number_text = number.to_string();
-        let output = run([
-            "inspect",
-            "--data-dir",
-            path_str(data),
-            "page",
-            &number_text,
-        ]);
+        let output = run(["inspect", "--data-dir", path_str(data), "page", &number_text]);
         // Overflow pages have no header of their own.
         for kind in ["leaf", "branch"] {
-            if output.stdout.contains(&format!(": {kind}, "))
-                && !output.stdout.contains(", 0 elements")
-            {
+            if output.stdout.contains(&format!(": {kind}, ")) && !output.stdout.contains(", 0 elements") {
                 found.insert(number, kind.to_owned());
             }
         }
@@ -232,20 +204,14 @@ fn with_flip(path: &Path, at: usize, bits: u8, test: impl Fn() -> CommandOutput)
 }
 
 /// Flips bits in a file, runs a test, and restores the file.
-fn with_flips(
-    path: &Path,
-    offsets: &[usize],
-    bits: u8,
-    test: impl Fn() -> CommandOutput,
-) -> CommandOutput {
+fn with_flips(path: &Path, offsets: &[usize], bits: u8, test: impl Fn() -> CommandOutput) -> CommandOutput {
     let file = fs::File::options().read(true).write(true).open(path);
     let file = file.expect("a file");
     let flip = || {
         for at in offsets {
             let mut byte = [0];
             file.read_exact_at(&mut byte, *at as u64).expect("a byte");
-            file.write_all_at(&[byte[0] ^ bits], *at as u64)
-                .expect("a byte");
+            file.write_all_at(&[byte[0] ^ bits], *at as u64).expect("a byte");
         }
     };
     flip();

@@ -20,13 +20,7 @@ async fn etcdctl_variables_behave_as_in_etcdctl() {
     let backup = dir.sibling_path("backup");
     let endpoint = member.endpoint();
     // Empty variables count as unset.
-    let mut save = command([
-        "snapshot",
-        "save",
-        path_str(&backup),
-        "--endpoints",
-        &endpoint,
-    ]);
+    let mut save = command(["snapshot", "save", path_str(&backup), "--endpoints", &endpoint]);
     for variable in ["CACERT", "CERT", "KEY", "USER", "PASSWORD", "ENDPOINTS"] {
         save.env(format!("ETCDCTL_{variable}"), "");
     }
@@ -47,8 +41,7 @@ async fn etcdctl_variables_behave_as_in_etcdctl() {
 fn help_lists_every_tool() {
     let help = run(["--help"]).success();
     for tool in [
-        "snapshot", "history", "undo", "du", "level", "check", "defrag", "hashkv", "inspect",
-        "settings",
+        "snapshot", "history", "undo", "du", "level", "check", "defrag", "hashkv", "inspect", "settings",
     ] {
         assert!(help.contains(&format!("\n  {tool} ")), "{tool}");
         let own = run([tool, "--help"]).success();

@@ -16,10 +16,7 @@ async fn defrag_shrinks_database_and_keeps_content() {
     let client = member.client();
     for number in 0..200_u8 {
         let value = vec![number; 20_000];
-        client
-            .put(format!("gone/{number}"), value)
-            .await
-            .expect("a put");
+        client.put(format!("gone/{number}"), value).await.expect("a put");
     }
     client.delete("gone/", "gone0").await.expect("a delete");
     write(&client, 15).await;
@@ -39,11 +36,7 @@ async fn defrag_shrinks_database_and_keeps_content() {
     fs::write(ended_half_way, "the beginning").expect("written");
     let output = defrag().success();
     let new = size(&database);
-    let before_text = format!(
-        "{}: {:.1} MiB before, ",
-        path_str(&database),
-        old as f64 / 1_048_576.0
-    );
+    let before_text = format!("{}: {:.1} MiB before, ", path_str(&database), old as f64 / 1_048_576.0);
     assert!(
         output.starts_with(&before_text) && output.ends_with("iB after\n"),
         "{output}"
@@ -57,11 +50,7 @@ async fn defrag_shrinks_database_and_keeps_content() {
     assert_eq!(beside.count(), 1, "nothing is left beside the database");
     for product in available([ETCD_3_5, Product::subject()]) {
         let served = FIXTURE.start_on(product, dir.copy(), &[]).await;
-        assert_eq!(
-            served.client().all_keys().await.kvs,
-            before.kvs,
-            "{product:?}"
-        );
+        assert_eq!(served.client().all_keys().await.kvs, before.kvs, "{product:?}");
     }
     let nothing = MemberDir::new();
     run(["defrag", "--data-dir", path_str(&nothing.data())]).failure(1);

@@ -24,10 +24,7 @@ async fn offline_hashkv_matches_online_hashkv() {
         let dir = member.stop();
         let data = dir.data();
         let of_backup = run(["hashkv", &backup]).success();
-        assert_eq!(
-            of_backup,
-            run(["hashkv", "--data-dir", path_str(&data)]).success()
-        );
+        assert_eq!(of_backup, run(["hashkv", "--data-dir", path_str(&data)]).success());
         run(["hashkv"]).failure(2);
         let hash = |revision: i64, form: &str| {
             let revision = revision.to_string();
@@ -39,15 +36,9 @@ async fn offline_hashkv_matches_online_hashkv() {
             let at = if revision == 0 { newest } else { revision };
             let hash_of = response.hash;
             let printed = hash(revision, "simple").success();
-            assert_eq!(
-                printed,
-                format!("{hash_of}, {at}, {compacted}\n"),
-                "{product:?}"
-            );
+            assert_eq!(printed, format!("{hash_of}, {at}, {compacted}\n"), "{product:?}");
             let printed = hash(revision, "json").success();
-            let json = format!(
-                "{{\"hash\":{hash_of},\"hashRevision\":{at},\"compactRevision\":{compacted}}}\n"
-            );
+            let json = format!("{{\"hash\":{hash_of},\"hashRevision\":{at},\"compactRevision\":{compacted}}}\n");
             assert_eq!(printed, json);
         }
         for (revision, expected) in [

@@ -11,10 +11,7 @@ async fn inspecting_a_missing_page_is_a_usage_error() {
     let data = dir.data();
     let inspect = |page: &str| run(["inspect", "--data-dir", path_str(&data), "page", page]);
     let error = inspect("9999").failure(2);
-    let (_, last) = error
-        .trim_end()
-        .rsplit_once("has pages 0 to ")
-        .expect(&error);
+    let (_, last) = error.trim_end().rsplit_once("has pages 0 to ").expect(&error);
     inspect(last).success();
     let next: u64 = last.parse().expect("a number");
     inspect(&(next + 1).to_string()).failure(2);

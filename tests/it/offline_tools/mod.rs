@@ -34,19 +34,14 @@ const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
 /// Saves a backup next to the member's data directory.
 async fn save(member: &Member) -> String {
     member.lower_for_etcd_3_5().await;
-    let target = member
-        .dir()
-        .sibling_path(&format!("backup-{}", free_port()));
+    let target = member.dir().sibling_path(&format!("backup-{}", free_port()));
     let target = path_str(&target).to_owned();
     let command = ["snapshot", "save", &target, "--endpoints"].map(ToOwned::to_owned);
     let command = [&command[..], &[member.endpoint()]].concat();
     // Does not block the runtime, on which writers may run.
     let saved = tokio::task::spawn_blocking(|| run(command)).await;
     let output = saved.expect("no panic").success();
-    assert!(
-        output.starts_with(&format!("Snapshot saved at {target}\n")),
-        "{output}"
-    );
+    assert!(output.starts_with(&format!("Snapshot saved at {target}\n")), "{output}");
     assert_eq!(mode(Path::new(&target)), 0o600);
     target
 }

@@ -52,14 +52,7 @@ async fn tools_keep_owner_and_mode_or_change_nothing() {
     set_mode(&database, 0o640);
     let defrag = ["defrag", "--data-dir", path_str(data)];
     run(defrag).success();
-    run([
-        "check",
-        "--data-dir",
-        path_str(data),
-        "--wal-dir",
-        path_str(wal),
-    ])
-    .success();
+    run(["check", "--data-dir", path_str(data), "--wal-dir", path_str(wal)]).success();
     run(["hashkv", "--data-dir", path_str(data)]).success();
     assert_owned();
     assert_eq!(mode(&database), 0o640);

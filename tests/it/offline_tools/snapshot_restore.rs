@@ -34,13 +34,7 @@ async fn backup_taken_under_load_restores_with_etcdutl() {
 
     let restored = MemberDir::new();
     let data = restored.data();
-    etcdutl([
-        "snapshot",
-        "restore",
-        &backup,
-        "--data-dir",
-        path_str(&data),
-    ]);
+    etcdutl(["snapshot", "restore", &backup, "--data-dir", path_str(&data)]);
     let etcd = FIXTURE.start_on(ETCD_3_5, restored, &[]).await;
     let found = etcd.client().all_keys().await;
     assert_eq!(found.header.expect("a header").revision, revision);
@@ -51,10 +45,7 @@ async fn backup_taken_under_load_restores_with_etcdutl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_restored_by_etcd_tools_survives_restarts() {
     require!(EtcdVersion::V3_4, EtcdVersion::V3_5);
-    for (version, tool) in [
-        (EtcdVersion::V3_5, "etcdutl"),
-        (EtcdVersion::V3_4, "etcdctl"),
-    ] {
+    for (version, tool) in [(EtcdVersion::V3_5, "etcdutl"), (EtcdVersion::V3_4, "etcdctl")] {
         let member = FIXTURE.start(Product::Etcd(version)).await;
         member.client().put("before", "x").await.expect("a put");
         let backup = save(&member).await;
@@ -71,10 +62,7 @@ async fn data_restored_by_etcd_tools_survives_restarts() {
         for start in 0..3 {
             let mut ours = FIXTURE.start_on(Product::subject(), dir, &[]).await;
             let client = ours.client();
-            client
-                .put(format!("start {start}"), "x")
-                .await
-                .expect("a put");
+            client.put(format!("start {start}"), "x").await.expect("a put");
             assert_eq!(client.value_of("before").await, Some("x".into()));
             let listed = client.members().await;
             assert_eq!(listed.expect("a list").len(), 1);
@@ -104,11 +92,7 @@ async fn backup_of_etcd(etcd: Product) {
         let served = FIXTURE.start_on(product, restored.copy(), &[]).await;
         let client = served.client();
         let found = client.all_keys().await;
-        assert_eq!(
-            found.header.expect("a header").revision,
-            revision,
-            "{product:?}"
-        );
+        assert_eq!(found.header.expect("a header").revision, revision, "{product:?}");
         assert_eq!(found.kvs, before, "{product:?}");
         let hash = client.hash_kv(0).await;
         hashes.push((hash.hash, hash.compact_revision));
@@ -143,13 +127,7 @@ async fn restore_output_matches_etcdutl() {
         let ours = restore(&backup, flags);
         let theirs = MemberDir::new();
         let data = theirs.data();
-        let restore = [
-            "snapshot",
-            "restore",
-            &backup,
-            "--data-dir",
-            path_str(&data),
-        ];
+        let restore = ["snapshot", "restore", &backup, "--data-dir", path_str(&data)];
         etcdutl(restore.iter().chain(flags));
         for dir in [&ours, &theirs] {
             run(["check", "--data-dir", path_str(&dir.data())]).success();
@@ -163,11 +141,7 @@ async fn restore_output_matches_etcdutl() {
             let what = ["bucket", bucket, "--limit=10000"];
             assert_eq!(inspect(&ours, &what), inspect(&theirs, &what), "{flags:?}");
         }
-        assert_eq!(
-            inspect(&ours, &["log"]),
-            inspect(&theirs, &["log"]),
-            "{flags:?}"
-        );
+        assert_eq!(inspect(&ours, &["log"]), inspect(&theirs, &["log"]), "{flags:?}");
         // All other metadata is the same; etcd's tool leaves the voting members of the old cluster in the database.
         let meta = |dir| {
             let lines = inspect(dir, &["bucket", "meta"]);
@@ -202,11 +176,7 @@ async fn etcd_cluster_starts_from_our_restore() {
 
     let names = ["a", "b", "c"];
     let urls = names.map(|_| format!("http://127.0.0.1:{}", free_port()));
-    let cluster: Vec<String> = names
-        .iter()
-        .zip(&urls)
-        .map(|(n, u)| format!("{n}={u}"))
-        .collect();
+    let cluster: Vec<String> = names.iter().zip(&urls).map(|(n, u)| format!("{n}={u}")).collect();
     let cluster = cluster.join(",");
     let mut members: Vec<Member> = Vec::new();
     for (name, url) in names.iter().zip(&urls) {
@@ -222,22 +192,13 @@ async fn etcd_cluster_starts_from_our_restore() {
             ],
         );
         let flags = ["--name", name, "--listen-peer-urls", url];
-        let more = [
-            "--initial-advertise-peer-urls",
-            url,
-            "--initial-cluster",
-            &cluster,
-        ];
+        let more = ["--initial-advertise-peer-urls", url, "--initial-cluster", &cluster];
         members.push(FIXTURE.spawn(ETCD_3_5, dir, &[flags, more].concat()));
     }
     for member in &mut members {
         member.wait_until_ready().await;
     }
-    members[0]
-        .client()
-        .put("new", "cluster")
-        .await
-        .expect("a put");
+    members[0].client().put("new", "cluster").await.expect("a put");
     for member in &members {
         let found = member.client().all_keys().await;
         assert_eq!(found.count, before.count + 1);
@@ -279,17 +240,10 @@ async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
                 response = watching.next().await;
             }
             assert!(response.canceled, "{product:?} from {from}: {response:?}");
-            assert_eq!(
-                response.compact_revision,
-                old_revision + BUMP,
-                "{product:?}"
-            );
+            assert_eq!(response.compact_revision, old_revision + BUMP, "{product:?}");
         }
         let put = client.put("next", "one").await.expect("a put");
-        assert_eq!(
-            put.header.expect("a header").revision,
-            old_revision + BUMP + 1
-        );
+        assert_eq!(put.header.expect("a header").revision, old_revision + BUMP + 1);
         let hash = client.hash_kv(0).await;
         hashes.push((hash.hash, hash.compact_revision));
         let stopped = served.stop();
@@ -298,11 +252,7 @@ async fn restore_with_bump_revision_cancels_watches_from_earlier_revisions() {
         let response = run(["hashkv", "--data-dir", path_str(&data)]).success();
         let (hash, compacted) = hashes[hashes.len() - 1];
         let at = old_revision + BUMP + 1;
-        assert_eq!(
-            response,
-            format!("{hash}, {at}, {compacted}\n"),
-            "{product:?}"
-        );
+        assert_eq!(response, format!("{hash}, {at}, {compacted}\n"), "{product:?}");
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
 
@@ -332,21 +282,10 @@ async fn restore_supports_separate_wal_dir() {
         try_restore(&backup, &dir.data(), &flags).success();
         let data = dir.data();
         assert!(!data.join("member/wal").exists());
-        run([
-            "check",
-            "--data-dir",
-            path_str(&data),
-            "--wal-dir",
-            path_str(&wal),
-        ])
-        .success();
+        run(["check", "--data-dir", path_str(&data), "--wal-dir", path_str(&wal)]).success();
         let wal = path_str(&wal).to_owned();
         let served = FIXTURE.start_on(product, dir, &["--wal-dir", &wal]).await;
-        assert_eq!(
-            served.client().all_keys().await.kvs,
-            before.kvs,
-            "{product:?}"
-        );
+        assert_eq!(served.client().all_keys().await.kvs, before.kvs, "{product:?}");
     }
 }
 
@@ -378,29 +317,13 @@ async fn corrupt_backup_is_rejected_without_leftovers() {
             assert_contains(&error, expected);
         }
     };
-    for size in [
-        0,
-        1,
-        511,
-        4096,
-        length / 2 / 4096 * 4096,
-        length - 32,
-        length - 1,
-    ] {
+    for size in [0, 1, 511, 4096, length / 2 / 4096 * 4096, length - 32, length - 1] {
         check(&backup[..size], TRUNCATED);
     }
     for size in [32, 544, length - 512, length - 4096] {
         check(&backup[..size], DAMAGED);
     }
-    for at in [
-        0,
-        20,
-        4096,
-        length / 2,
-        length - 33,
-        length - 32,
-        length - 1,
-    ] {
+    for at in [0, 20, 4096, length / 2, length - 33, length - 32, length - 1] {
         let mut flipped = backup.clone();
         flipped[at] ^= 4;
         check(&flipped, DAMAGED);
@@ -419,12 +342,7 @@ async fn corrupt_backup_is_rejected_without_leftovers() {
         assert!(!data.exists());
     }
     fs::write(&path, &backup[..length - 32]).expect("a file");
-    try_restore(
-        path_str(&path),
-        &dir.sibling_path("restored"),
-        &["--skip-hash-check"],
-    )
-    .success();
+    try_restore(path_str(&path), &dir.sibling_path("restored"), &["--skip-hash-check"]).success();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -470,22 +388,13 @@ async fn save_and_restore_are_atomic_when_killed() {
     let client = member.client();
     for number in 0..12 {
         let value = vec![number; 1 << 20];
-        client
-            .put(format!("large/{number}"), value)
-            .await
-            .expect("a put");
+        client.put(format!("large/{number}"), value).await.expect("a put");
     }
     let backup = save(&member).await;
     let dir = MemberDir::new();
     let data = dir.data();
 
-    let restore = [
-        "snapshot",
-        "restore",
-        &backup,
-        "--data-dir",
-        path_str(&data),
-    ];
+    let restore = ["snapshot", "restore", &backup, "--data-dir", path_str(&data)];
     let whole = measure_duration(&restore);
     fs::remove_dir_all(&data).expect("it was made");
     let mut interrupted = 0;
@@ -505,13 +414,7 @@ async fn save_and_restore_are_atomic_when_killed() {
 
     let target = dir.sibling_path("backup");
     let endpoint = member.endpoint();
-    let save = [
-        "snapshot",
-        "save",
-        path_str(&target),
-        "--endpoints",
-        &endpoint,
-    ];
+    let save = ["snapshot", "save", path_str(&target), "--endpoints", &endpoint];
     let whole = measure_duration(&save);
     fs::write(&target, "the one before").expect("a file");
     let mut interrupted = 0;
@@ -544,24 +447,11 @@ async fn restore_accepts_host_names_and_relative_paths() {
 
     let home = dir.sibling_path("home");
     fs::create_dir(&home).expect("a directory");
-    let mut restore = command([
-        "snapshot",
-        "restore",
-        &backup,
-        "--data-dir=d",
-        "--wal-dir=log",
-    ]);
+    let mut restore = command(["snapshot", "restore", &backup, "--data-dir=d", "--wal-dir=log"]);
     let restored = restore.current_dir(&home).output().expect("it can be run");
     assert!(restored.status.success(), "{restored:?}");
     let (data, log) = (home.join("d"), home.join("log"));
-    run([
-        "check",
-        "--data-dir",
-        path_str(&data),
-        "--wal-dir",
-        path_str(&log),
-    ])
-    .success();
+    run(["check", "--data-dir", path_str(&data), "--wal-dir", path_str(&log)]).success();
 }
 
 /// Saves a backup during writes; returns it with its revision and the keys at that revision.
@@ -598,11 +488,7 @@ async fn save_under_writes(member: &Member) -> (String, i64, Vec<KeyValue>) {
         revision,
         ..Default::default()
     };
-    let before = member
-        .client()
-        .range(request)
-        .await
-        .expect("history is kept");
+    let before = member.client().range(request).await.expect("history is kept");
     (backup, revision, before.kvs)
 }
 

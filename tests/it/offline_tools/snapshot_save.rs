@@ -21,10 +21,7 @@ async fn snapshot_save_supports_tls_and_password() {
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     certificates.issue("client", "ca", "somebody");
-    let (cert, key) = (
-        certificates.path("server.crt"),
-        certificates.path("server.key"),
-    );
+    let (cert, key) = (certificates.path("server.crt"), certificates.path("server.key"));
     let ca = certificates.path("ca.crt");
     let url = format!("https://127.0.0.1:{}", free_port());
     let flags = [
@@ -44,15 +41,8 @@ async fn snapshot_save_supports_tls_and_password() {
     let own = certificates.curl_tls_args("ca", Some("client"));
     let own: Vec<&str> = own.iter().map(String::as_str).collect();
     let endpoint = url.trim_start_matches("https://");
-    let control =
-        |arguments: &[&str]| etcdctl(EtcdVersion::V3_5, &url, own.iter().chain(arguments));
-    control(&[
-        "--dial-timeout=20s",
-        "--command-timeout=30s",
-        "put",
-        "k",
-        "v",
-    ]);
+    let control = |arguments: &[&str]| etcdctl(EtcdVersion::V3_5, &url, own.iter().chain(arguments));
+    control(&["--dial-timeout=20s", "--command-timeout=30s", "put", "k", "v"]);
     control(&["user", "add", "root:secret"]);
     control(&["user", "grant-role", "root", "root"]);
     control(&["auth", "enable"]);
@@ -175,9 +165,5 @@ async fn snapshot_save_streams_to_pipes_and_devices() {
         "--endpoints",
         &endpoint,
     ]);
-    assert!(
-        error
-            .failure(2)
-            .contains("is a directory; specify a file in it")
-    );
+    assert!(error.failure(2).contains("is a directory; specify a file in it"));
 }

@@ -75,15 +75,10 @@ impl Prerequisite for Need<'_> {
                         || skip(&format!("{program} {flag}"), "install a newer version"))
             }
             Need::Etcd(release) => {
-                etcd_dir(release).join("etcd").is_file()
-                    || skip(&format!("etcd {release}"), "make etcd")
+                etcd_dir(release).join("etcd").is_file() || skip(&format!("etcd {release}"), "make etcd")
             }
-            Need::Clients => {
-                is_installed("clients") || skip("Python and Node clients", "make clients")
-            }
-            Need::GrpcClients => {
-                is_installed("grpc-clients") || skip("gRPC clients", "make grpc-clients")
-            }
+            Need::Clients => is_installed("clients") || skip("Python and Node clients", "make clients"),
+            Need::GrpcClients => is_installed("grpc-clients") || skip("gRPC clients", "make grpc-clients"),
             Need::Root => {
                 let mut probe = Command::new("unshare");
                 let probe = probe.args(["--mount", "--net", "true"]).output();
@@ -91,9 +86,7 @@ impl Prerequisite for Need<'_> {
                     || skip("root", "run as root; in a container, with --privileged")
             }
             Need::File(path) => Path::new(path).exists() || skip(path, "make deps"),
-            Need::Ipv6 => {
-                TcpListener::bind("[::1]:0").is_ok() || skip("IPv6", "enable it on loopback")
-            }
+            Need::Ipv6 => TcpListener::bind("[::1]:0").is_ok() || skip("IPv6", "enable it on loopback"),
         }
     }
 }
@@ -126,10 +119,7 @@ pub fn available<P: Prerequisite>(all: impl IntoIterator<Item = P>) -> Vec<P> {
 /// # Panics
 /// In CI.
 pub fn skip(missing: &str, remedy: &str) -> bool {
-    assert!(
-        !is_set("CI"),
-        "CI is set, and this test needs {missing}: {remedy}"
-    );
+    assert!(!is_set("CI"), "CI is set, and this test needs {missing}: {remedy}");
     report(missing, remedy);
     false
 }
@@ -165,8 +155,7 @@ fn report(missing: &str, remedy: &str) {
 /// The directory with the programs of an etcd release: below `ETCD_TOOLS_DIR`, or else `target/etcd`.
 pub fn etcd_dir(release: &str) -> PathBuf {
     let all = env::var_os("ETCD_TOOLS_DIR").map(PathBuf::from);
-    all.unwrap_or_else(|| target_dir().join("etcd"))
-        .join(release)
+    all.unwrap_or_else(|| target_dir().join("etcd")).join(release)
 }
 
 /// Where `tests/tools` installs, whatever `CARGO_TARGET_DIR` says.

@@ -11,7 +11,8 @@ use crate::catalog::Job;
 use crate::results::{Outcome, Record};
 
 const FILE: &str = "tests/durations.tsv";
-const HEADER: &str = "# Wall seconds, CPU seconds and name of each test that takes a second or more. Written by `make durations`.\n";
+const HEADER: &str =
+    "# Wall seconds, CPU seconds and name of each test that takes a second or more. Written by `make durations`.\n";
 
 /// Seconds. The CPU time includes all descendants that their parents have waited for.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
@@ -22,10 +23,7 @@ pub(crate) struct Cost {
 
 impl Cost {
     /// The estimate for a Rust test that is not in the table.
-    pub(crate) const SHORT_TEST: Cost = Cost {
-        wall: 1.0,
-        cpu: 0.5,
-    };
+    pub(crate) const SHORT_TEST: Cost = Cost { wall: 1.0, cpu: 0.5 };
     /// The estimate for a command that is not in the table.
     pub(crate) const NEW_COMMAND: Cost = Cost {
         wall: 600.0,

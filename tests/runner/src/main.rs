@@ -76,10 +76,7 @@ async fn run(options: &Options) -> Result<ExitCode> {
     let mut results = Results::open(options.tier)?;
     let mut reusable = results.reusable()?;
     reusable.retain(|name, _| !options.rust_only && !options.matches_filter(name));
-    let reused: Vec<Record> = jobs
-        .iter()
-        .filter_map(|job| reusable.get(&job.name).cloned())
-        .collect();
+    let reused: Vec<Record> = jobs.iter().filter_map(|job| reusable.get(&job.name).cloned()).collect();
     jobs.retain(|job| !reusable.contains_key(&job.name));
 
     let started = process::now();

@@ -89,10 +89,7 @@ impl<'a> Process<'a> {
             }
             return Ok(None);
         };
-        let missing: BTreeSet<String> = fs::read_to_string(&self.skips)?
-            .lines()
-            .map(str::to_owned)
-            .collect();
+        let missing: BTreeSet<String> = fs::read_to_string(&self.skips)?.lines().map(str::to_owned).collect();
         fs::remove_file(&self.skips)?;
         let outcome = match self.stopped {
             Some((_, outcome)) => outcome,

@@ -33,9 +33,7 @@ impl<'a> Queue<'a> {
             }
         }
         let mut waiting: Vec<&Job> = jobs.iter().collect();
-        waiting.sort_by(|left, right| {
-            chain_seconds[&right.name].total_cmp(&chain_seconds[&left.name])
-        });
+        waiting.sort_by(|left, right| chain_seconds[&right.name].total_cmp(&chain_seconds[&left.name]));
         Queue {
             waiting,
             running: Vec::new(),

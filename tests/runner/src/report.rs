@@ -67,9 +67,7 @@ pub(crate) fn summary(tier: Tier, records: &[Record], reused: &[Record], elapsed
         not_run.len(),
         elapsed.as_secs() / 60,
         elapsed.as_secs() % 60,
-        records
-            .iter()
-            .fold(0.0, |sum, record| sum + record.cost.cpu),
+        records.iter().fold(0.0, |sum, record| sum + record.cost.cpu),
     );
     if !reused.is_empty() {
         println!("{} more passed earlier on the same sources", reused.len());
@@ -108,8 +106,5 @@ fn row(record: &Record) -> String {
         Outcome::NotRun => "NOT RUN",
     };
     let Record { name, cost, .. } = record;
-    format!(
-        "{outcome:7} {:6.1} s {:6.1} CPU s  {name}",
-        cost.wall, cost.cpu
-    )
+    format!("{outcome:7} {:6.1} s {:6.1} CPU s  {name}", cost.wall, cost.cpu)
 }

@@ -148,9 +148,7 @@ fn read(tier: Tier) -> io::Result<String> {
 
 /// Ignores a line that a crash has cut off; its job runs again.
 fn parse(text: &str) -> impl Iterator<Item = Record> {
-    text.lines()
-        .skip(1)
-        .filter_map(|line| serde_json::from_str(line).ok())
+    text.lines().skip(1).filter_map(|line| serde_json::from_str(line).ok())
 }
 
 fn fingerprint() -> Result<String> {
@@ -159,9 +157,7 @@ fn fingerprint() -> Result<String> {
     let mut variables: BTreeMap<_, _> = std::env::vars_os().collect();
     variables.retain(|name, _| {
         let name = name.to_string_lossy();
-        VARIABLE_PREFIXES
-            .iter()
-            .any(|prefix| name.starts_with(prefix))
+        VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
     });
     variables.hash(&mut hasher);
     Ok(format!(r#"{{"sources":"{:016x}"}}"#, hasher.finish()))
@@ -174,10 +170,7 @@ fn hash_tree(directory: &Path, hasher: &mut DefaultHasher) -> Result<()> {
     for entry in entries {
         let path = entry.path();
         let extension = path.extension().and_then(|extension| extension.to_str());
-        if path.ends_with("target")
-            || path.ends_with(".git")
-            || matches!(extension, Some("etcd" | "log" | "out"))
-        {
+        if path.ends_with("target") || path.ends_with(".git") || matches!(extension, Some("etcd" | "log" | "out")) {
             continue;
         }
         if entry.file_type()?.is_dir() {

@@ -44,8 +44,7 @@ struct Profile {
 }
 
 pub(crate) fn list(artifacts: &Path) -> Result<Vec<RustTest>> {
-    let messages = fs::read_to_string(artifacts)
-        .map_err(|error| format!("{}: {error}", artifacts.display()))?;
+    let messages = fs::read_to_string(artifacts).map_err(|error| format!("{}: {error}", artifacts.display()))?;
     let mut tests = Vec::new();
     for line in messages.lines() {
         let CargoMessage::CompilerArtifact {

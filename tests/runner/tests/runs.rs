@@ -5,8 +5,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-const RUST_TIERS: &str =
-    "[rust]\ntimeout_minutes = 5\nquick_limit = { wall = 9, cpu = 9 }\nquick = []\nrelease = []\n";
+const RUST_TIERS: &str = "[rust]\ntimeout_minutes = 5\nquick_limit = { wall = 9, cpu = 9 }\nquick = []\nrelease = []\n";
 
 struct Checkout(TempDir);
 

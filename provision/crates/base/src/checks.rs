@@ -125,9 +125,7 @@ impl Checks {
                 Check::Entry(check) => Ok(check),
                 other => {
                     let name = other.name();
-                    Err(format!(
-                        "{name:?} needs a running system: move it to [[booted]]"
-                    ))
+                    Err(format!("{name:?} needs a running system: move it to [[booted]]"))
                 }
             })?,
             booted: validate_all(text, raw.booted, Ok)?,
@@ -176,11 +174,7 @@ impl CheckResult {
     pub fn new(name: String, found: Result<String, String>) -> CheckResult {
         let passed = found.is_ok();
         let (Ok(found) | Err(found)) = found;
-        CheckResult {
-            name,
-            passed,
-            found,
-        }
+        CheckResult { name, passed, found }
     }
 }
 
@@ -243,10 +237,7 @@ impl Attributes {
         let mode = entry.mode & 0o7777;
         let found = format!("{mode:04o} {}", entry.owner);
         if self.mode.is_some_and(|wanted| wanted != mode)
-            || self
-                .owner
-                .as_ref()
-                .is_some_and(|wanted| *wanted != entry.owner)
+            || self.owner.as_ref().is_some_and(|wanted| *wanted != entry.owner)
         {
             let mode = self
                 .mode
@@ -266,14 +257,9 @@ fn expect_empty(expected: Option<bool>, is_empty: bool, found: &str) -> Result<(
     }
 }
 
-fn check_names(
-    names: &[String],
-    empty: Option<bool>,
-    without_prefix: Option<&str>,
-) -> Result<(), String> {
+fn check_names(names: &[String], empty: Option<bool>, without_prefix: Option<&str>) -> Result<(), String> {
     expect_empty(empty, names.is_empty(), &names.join(", "))?;
-    let unwanted =
-        without_prefix.and_then(|prefix| names.iter().find(|name| name.starts_with(prefix)));
+    let unwanted = without_prefix.and_then(|prefix| names.iter().find(|name| name.starts_with(prefix)));
     unwanted.map_or(Ok(()), |name| Err(format!("holds {name}")))
 }
 
@@ -388,10 +374,7 @@ impl RawCheck {
             ("output", self.output.is_some()),
             ("value", self.value.is_some()),
         ];
-        match words
-            .iter()
-            .find(|(word, is_set)| *is_set && !allowed.contains(word))
-        {
+        match words.iter().find(|(word, is_set)| *is_set && !allowed.contains(word)) {
             Some((word, _)) => Err(format!("{word} does not apply to a {subject}")),
             None => Ok(()),
         }
@@ -403,18 +386,14 @@ impl RawCheck {
                 u32::from_str_radix(text, 8)
                     .ok()
                     .filter(|mode| *mode <= 0o7777 && text.len() == 4)
-                    .ok_or_else(|| {
-                        format!("mode {text:?} must be four octal digits, as in 0640")
-                    })?,
+                    .ok_or_else(|| format!("mode {text:?} must be four octal digits, as in 0640"))?,
             ),
             None => None,
         };
         if let Some(owner) = &self.owner
             && !owner.contains(':')
         {
-            return Err(format!(
-                "owner {owner:?} must name user and group, as in root:holdfast"
-            ));
+            return Err(format!("owner {owner:?} must name user and group, as in root:holdfast"));
         }
         Ok(Attributes {
             mode,
@@ -427,9 +406,7 @@ fn absolute(path: String) -> Result<String, String> {
     if path.starts_with('/') && (path.len() == 1 || !path.ends_with('/')) {
         return Ok(path);
     }
-    Err(format!(
-        "path {path:?} must begin with a slash and not end with one"
-    ))
+    Err(format!("path {path:?} must begin with a slash and not end with one"))
 }
 
 #[cfg(test)]
@@ -462,9 +439,7 @@ mod tests {
         check("port = 2379", Ok(Check::Port(2379)));
         check(
             "absent = '/a'",
-            Ok(Check::Entry(EntryCheck::Absent {
-                path: "/a".to_owned(),
-            })),
+            Ok(Check::Entry(EntryCheck::Absent { path: "/a".to_owned() })),
         );
         check("unit = 'a.service'", Err("needs active or enabled"));
         check(

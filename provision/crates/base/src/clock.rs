@@ -7,10 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The monotonic time, for measuring durations and timeouts.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the provisioner measures and limits real time"
-)]
+#[expect(clippy::disallowed_methods, reason = "the provisioner measures and limits real time")]
 pub fn now() -> Instant {
     Instant::now()
 }
@@ -26,9 +23,7 @@ pub fn unix_seconds() -> u64 {
     reason = "backups carry the date, and clocks of members are compared with this one"
 )]
 pub fn unix_time() -> Duration {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// The deadline of an operation with several parts.

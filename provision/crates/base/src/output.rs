@@ -167,10 +167,7 @@ impl Output {
                 facts,
             });
         } else {
-            self.stdout(&format!(
-                "{}{phase}: {text}",
-                self.priority(status.priority())
-            ));
+            self.stdout(&format!("{}{phase}: {text}", self.priority(status.priority())));
         }
     }
 
@@ -183,10 +180,7 @@ impl Output {
     }
 
     /// Prints the last JSON line.
-    #[expect(
-        clippy::needless_pass_by_value,
-        reason = "callers create the value for this call"
-    )]
+    #[expect(clippy::needless_pass_by_value, reason = "callers create the value for this call")]
     pub fn result(&self, result: Value) {
         self.event(json!({ "result": result }));
     }
@@ -386,10 +380,7 @@ mod tests {
     #[test]
     fn lines_break_between_words() {
         assert_eq!(wrap_text("a bb ccc dddd", 4), ["a bb", "ccc", "dddd"]);
-        assert_eq!(
-            wrap_text("longer-than-that x", 4),
-            ["longer-than-that", "x"]
-        );
+        assert_eq!(wrap_text("longer-than-that x", 4), ["longer-than-that", "x"]);
         assert_eq!(wrap_text("", 4), [""]);
     }
 }

@@ -7,8 +7,7 @@ use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::output::{Output, sanitize};
 
-const BYTES: &str =
-    "...      {prefix:<11}  {msg}  [{wide_bar}] {percent:>3} % of {total_bytes}, {eta} left";
+const BYTES: &str = "...      {prefix:<11}  {msg}  [{wide_bar}] {percent:>3} % of {total_bytes}, {eta} left";
 const COUNTED: &str = "...      {prefix:<11}  {msg}  [{wide_bar}] {percent:>3} % of {human_len}";
 const UNKNOWN: &str = "...      {prefix:<11}  {elapsed:>4}  {wide_msg}";
 /// The redraw interval; short enough to show that the work continues.
@@ -159,9 +158,7 @@ impl ProgressRow<'_> {
         let text = format!("{}: {}", self.name, sanitize(text).replace('\n', " "));
         if self.table.screen.is_none() && self.line.message() != text {
             let phase = self.table.phase;
-            self.table
-                .output
-                .progress(&format!("...      {phase:<11}  {text}"));
+            self.table.output.progress(&format!("...      {phase:<11}  {text}"));
         }
         self.line.set_message(text);
     }
@@ -188,18 +185,12 @@ mod tests {
         bar.bytes("sending", 1 << 20, 4 << 20);
         bar.line.borrow().force_draw();
         let seen = terminal.contents();
-        assert!(
-            seen.starts_with("...      backup       sending  [===="),
-            "{seen}"
-        );
+        assert!(seen.starts_with("...      backup       sending  [===="), "{seen}");
         assert!(seen.contains(" 25 % of 4.00 MiB"), "{seen}");
         bar.clear();
         assert_eq!(terminal.contents(), "");
         bar.message("hashing it");
-        assert_eq!(
-            terminal.contents(),
-            "...      backup         0s  hashing it"
-        );
+        assert_eq!(terminal.contents(), "...      backup         0s  hashing it");
         drop(bar);
         assert_eq!(terminal.contents(), "");
     }

@@ -55,12 +55,7 @@ impl Accelerator {
     pub(super) fn arguments(self, architecture: Architecture) -> [&'static str; 4] {
         match self {
             Self::Kvm => ["-accel", "kvm", "-cpu", "host"],
-            Self::Tcg => [
-                "-accel",
-                "tcg,thread=multi",
-                "-cpu",
-                architecture.emulated_cpu(),
-            ],
+            Self::Tcg => ["-accel", "tcg,thread=multi", "-cpu", architecture.emulated_cpu()],
         }
     }
 
@@ -92,10 +87,7 @@ fn can_virtualise(cpuinfo: &str) -> bool {
     cpuinfo
         .lines()
         .filter(|line| line.starts_with("flags"))
-        .any(|line| {
-            line.split_whitespace()
-                .any(|flag| flag == "vmx" || flag == "svm")
-        })
+        .any(|line| line.split_whitespace().any(|flag| flag == "vmx" || flag == "svm"))
 }
 
 fn probe_boot(kernel: &Path) -> Result<(), String> {
@@ -152,9 +144,7 @@ mod tests {
     fn virtualisation_is_detected_from_cpu_flags_only() {
         assert!(can_virtualise("model name: x\nflags\t\t: fpu vmx sse\n"));
         assert!(can_virtualise("flags\t\t: svm\n"));
-        assert!(!can_virtualise(
-            "flags\t\t: fpu sse\nmodel name\t: vmx svm\n"
-        ));
+        assert!(!can_virtualise("flags\t\t: fpu sse\nmodel name\t: vmx svm\n"));
         assert!(!can_virtualise("flags\t\t: vmxnet\n"));
         assert!(!can_virtualise(""));
     }

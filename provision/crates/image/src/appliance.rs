@@ -9,9 +9,7 @@ use super::architecture::Architecture;
 use super::error::{ImageError, file_error};
 use super::guest::{KvClient, SshKey};
 use super::health;
-use super::local_vm::{
-    CLIENT_PORT, LocalVm, choose_accelerator, disk_path, ensure_disk, power_off,
-};
+use super::local_vm::{CLIENT_PORT, LocalVm, choose_accelerator, disk_path, ensure_disk, power_off};
 use super::lock::DirLock;
 use super::machine::{Firmware, MachinePlan, free_port, skip_speed_checks};
 use super::progress::{Step, print_line, skip};
@@ -59,10 +57,7 @@ pub(super) fn start(plan: &AppliancePlan) -> Result<Appliance, ImageError> {
     let vm = match LocalVm::running(&dir) {
         Some(vm) => {
             let process = vm.process;
-            skip(
-                "boot",
-                format!("The appliance is already running as process {process}"),
-            );
+            skip("boot", format!("The appliance is already running as process {process}"));
             if vm.disk != disk_path(&plan.image, &dir)? {
                 print_line("It is running an earlier image; stop it first to boot the new one.");
             }
@@ -101,10 +96,7 @@ pub(super) fn stop(dir: &Path) -> Result<(), ImageError> {
 fn boot(plan: &AppliancePlan, dir: &Path, key: &SshKey) -> Result<LocalVm, ImageError> {
     let disk = ensure_disk(&plan.image, dir)?;
     let accelerator = choose_accelerator(plan.accelerator, &plan.image, dir)?;
-    let (client_port, ssh_port) = (
-        free_port(Some(CLIENT_PORT))?,
-        free_port(Some(PREFERRED_SSH_PORT))?,
-    );
+    let (client_port, ssh_port) = (free_port(Some(CLIENT_PORT))?, free_port(Some(PREFERRED_SSH_PORT))?);
     let machine = MachinePlan {
         name: NAME.to_owned(),
         disk,

@@ -82,10 +82,7 @@ pub(super) fn build(plan: &BakePlan) -> Result<ImageArtifacts, ImageError> {
     let stamp = stamp(plan, &inputs)?;
     let same = fs::read_to_string(&stamp_file).is_ok_and(|found| found == stamp);
     if same && !plan.force && image.exists() {
-        skip(
-            "bake",
-            format!("The image is up to date: {}", image.display()),
-        );
+        skip("bake", format!("The image is up to date: {}", image.display()));
         let work = finish::work_dir(&inputs.dir, name);
         let _lock = DirLock::acquire(&work)?;
         finish::complete(&artifacts, &plan.options, &work)?;
@@ -134,11 +131,7 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
     let accelerator = Accelerator::choose(plan.accelerator, Some(&base.kernel));
     let builder = std::env::current_exe().map_err(file_error("find", Path::new("this program")))?;
     let images = absolute(&plan.images)?;
-    let mut files = vec![
-        builder.clone(),
-        base.disk.clone(),
-        images.join("single/image.toml"),
-    ];
+    let mut files = vec![builder.clone(), base.disk.clone(), images.join("single/image.toml")];
     files.extend([key.private.clone(), key.private.with_extension("pub")]);
     files.extend(binaries.clone());
     let host = Architecture::HOST;
@@ -170,17 +163,12 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
 /// Copies a binary into `dir` without its symbols.
 fn strip(from: &Path, dir: &Path, name: &str) -> Result<PathBuf, ImageError> {
     if !from.is_file() {
-        let remedy = format!(
-            "install it, build it with `cargo build --release -p {name}`, or name another with --{name}"
-        );
+        let remedy =
+            format!("install it, build it with `cargo build --release -p {name}`, or name another with --{name}");
         return Err(ImageError::missing("program", from, remedy));
     }
     let to = dir.join(name);
-    Subprocess::new("strip")
-        .arg("-o")
-        .arg(&to)
-        .arg(from)
-        .run()?;
+    Subprocess::new("strip").arg("-o").arg(&to).arg(from).run()?;
     Ok(to)
 }
 

@@ -103,8 +103,7 @@ impl<'a> BootTest<'a> {
     fn prepare(plan: &'a BootTestPlan) -> Result<Self, ImageError> {
         let dir = plan.description.dir.display().to_string();
         let checks_text = plan.description.checks()?;
-        let checks = Checks::parse(&checks_text)
-            .map_err(|message| failed(&format!("checks of {dir}"), &message))?;
+        let checks = Checks::parse(&checks_text).map_err(|message| failed(&format!("checks of {dir}"), &message))?;
         let work = fs::canonicalize(&plan.work).map_err(file_error("find", &plan.work))?;
         let figures = Measurements {
             image_bytes: fs::metadata(&plan.image)
@@ -162,8 +161,7 @@ impl<'a> BootTest<'a> {
 
     /// Creates a fresh overlay disk, so that the image file is never written.
     fn fresh_disk(&self, part: &str) -> Result<PathBuf, ImageError> {
-        let image =
-            fs::canonicalize(&self.plan.image).map_err(file_error("find", &self.plan.image))?;
+        let image = fs::canonicalize(&self.plan.image).map_err(file_error("find", &self.plan.image))?;
         let disk = self.work.join(format!("{part}.qcow2"));
         make_overlay(&image, &disk)?;
         Ok(disk)
@@ -229,8 +227,7 @@ impl<'a> BootTest<'a> {
     /// Runs the client and operator checks. Returns the disk if the guest shut down cleanly.
     fn first_boot(&mut self) -> Option<PathBuf> {
         let started = self.fresh_disk("bios").and_then(|disk| {
-            let customize =
-                |plan: &mut MachinePlan| plan.short_credentials.push(skip_speed_checks());
+            let customize = |plan: &mut MachinePlan| plan.short_credentials.push(skip_speed_checks());
             self.boot("bios", disk, Firmware::Bios, customize)
         });
         let mut started = self.record_start("bios", started)?;
@@ -275,11 +272,9 @@ impl<'a> BootTest<'a> {
             || is_running(&started.guest),
         );
         if is_secure {
-            self.run_case(
-                started.part,
-                "Secure Boot is on, and the kernel is locked down",
-                || is_locked_down(&started.guest),
-            );
+            self.run_case(started.part, "Secure Boot is on, and the kernel is locked down", || {
+                is_locked_down(&started.guest)
+            });
         }
         if let Some(disk) = self.power_off(started) {
             // Keep the logs, but not the temporary disk.
@@ -309,11 +304,7 @@ impl<'a> BootTest<'a> {
         }
     }
 
-    fn record_start(
-        &mut self,
-        part: &'static str,
-        started: Result<RunningGuest, ImageError>,
-    ) -> Option<RunningGuest> {
+    fn record_start(&mut self, part: &'static str, started: Result<RunningGuest, ImageError>) -> Option<RunningGuest> {
         match started {
             Ok(started) => Some(started),
             Err(error) => {
@@ -371,9 +362,7 @@ impl<'a> BootTest<'a> {
         let (guest, limit) = (&started.guest, self.accelerator.boot_timeout());
         let logged_in = started
             .machine
-            .wait(&mut step, "SSH login succeeded", limit, || {
-                guest.try_text(&["true"])
-            });
+            .wait(&mut step, "SSH login succeeded", limit, || guest.try_text(&["true"]));
         let is_in = logged_in.is_ok();
         step.finish(&logged_in);
         let name = "SSH accepts the credential's key";
@@ -384,17 +373,14 @@ impl<'a> BootTest<'a> {
     fn check_in_guest(&mut self, started: &RunningGuest) {
         let step = Step::start(started.part, "Running the checks in the guest");
         let guest = &started.guest;
-        self.run_case(started.part, "systemctl is-system-running", || {
-            is_running(guest)
-        });
+        self.run_case(started.part, "systemctl is-system-running", || is_running(guest));
         if let Some(analysis) = guest.try_text(&["systemd-analyze"]) {
             self.report.figures.multi_user = Some(analysis.lines().collect::<Vec<_>>().join("; "));
         }
         let start_time = clock::now();
         match self.run_guest_checks(guest) {
             Ok(verdicts) => {
-                let share =
-                    start_time.elapsed() / u32::try_from(verdicts.len().max(1)).unwrap_or(1);
+                let share = start_time.elapsed() / u32::try_from(verdicts.len().max(1)).unwrap_or(1);
                 for verdict in verdicts {
                     self.record_with_duration(started.part, share, verdict);
                 }
@@ -420,11 +406,9 @@ impl<'a> BootTest<'a> {
         let step = Step::start(started.part, "Running the maintenance services");
         let guest = &started.guest;
         for unit in ["holdfast-defrag.service", "holdfast-backup.service"] {
-            self.run_case(
-                started.part,
-                &format!("{unit} runs and logs to the journal"),
-                || run_service(guest, unit),
-            );
+            self.run_case(started.part, &format!("{unit} runs and logs to the journal"), || {
+                run_service(guest, unit)
+            });
         }
         self.run_case(started.part, "a backup file exists", || {
             let listing = guest.run(&["ls", "-A", "/var/backups/holdfast"])?.text();
@@ -442,9 +426,7 @@ impl<'a> BootTest<'a> {
         let mut step = Step::start(started.part, "Powering off");
         // The SSH connection may close before the exit status arrives, so the result is ignored.
         drop(started.guest.run_unchecked(&["systemctl", "poweroff"], &[]));
-        let ended = started
-            .machine
-            .wait_for_power_off(&mut step, POWER_OFF_TIMEOUT);
+        let ended = started.machine.wait_for_power_off(&mut step, POWER_OFF_TIMEOUT);
         step.finish(&ended);
         let disk = ended.is_ok().then(|| started.machine.plan().disk.clone());
         let result = ended.map(|()| String::new());
@@ -465,12 +447,7 @@ impl<'a> BootTest<'a> {
         Ok(())
     }
 
-    fn run_case(
-        &mut self,
-        part: &'static str,
-        name: &str,
-        check: impl FnOnce() -> Result<String, ImageError>,
-    ) {
+    fn run_case(&mut self, part: &'static str, name: &str, check: impl FnOnce() -> Result<String, ImageError>) {
         let start_time = clock::now();
         let result = check();
         self.record_result(part, name, start_time, result);
@@ -561,25 +538,14 @@ fn is_running(guest: &Guest) -> Result<String, ImageError> {
         return Ok(state);
     }
     let units = guest
-        .run(&[
-            "systemctl",
-            "--failed",
-            "--no-pager",
-            "--plain",
-            "--no-legend",
-        ])?
+        .run(&["systemctl", "--failed", "--no-pager", "--plain", "--no-legend"])?
         .text();
-    Err(failed(
-        "the system",
-        &format!("is {state}; failed units:\n{units}"),
-    ))
+    Err(failed("the system", &format!("is {state}; failed units:\n{units}")))
 }
 
 fn run_service(guest: &Guest, unit: &str) -> Result<String, ImageError> {
     let run = guest.run_unchecked(&["systemctl", "start", unit], &[])?;
-    let invocation = guest
-        .run(&["systemctl", "show", "-P", "InvocationID", unit])?
-        .text();
+    let invocation = guest.run(&["systemctl", "show", "-P", "InvocationID", unit])?.text();
     let filter = format!("_SYSTEMD_INVOCATION_ID={invocation}");
     let journal = ["journalctl", "--no-pager", "-o", "cat", &filter];
     let lines = guest.run(&journal)?.text();

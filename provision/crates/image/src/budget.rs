@@ -44,9 +44,7 @@ pub(super) struct BootTime {
 
 /// Parses `90s` or `1m30s`.
 fn duration(text: &str) -> Result<Duration, String> {
-    let span = text
-        .parse::<SignedDuration>()
-        .map_err(|error| error.to_string());
+    let span = text.parse::<SignedDuration>().map_err(|error| error.to_string());
     let span = span.and_then(|span| Duration::try_from(span).map_err(|error| error.to_string()));
     span.map_err(|error| format!("{text:?} is not a duration such as \"90s\": {error}"))
 }
@@ -87,11 +85,7 @@ impl Budget {
         let Some(limit) = limit else {
             return Ok("no budget".to_owned());
         };
-        let usage = format!(
-            "{:.1} s of {:.1} s {of}",
-            took.as_secs_f64(),
-            limit.as_secs_f64()
-        );
+        let usage = format!("{:.1} s of {:.1} s {of}", took.as_secs_f64(), limit.as_secs_f64());
         if took <= limit {
             return Ok(usage);
         }
@@ -126,13 +120,8 @@ mod tests {
         let budget = budget("file = '2MiB'");
         let usage = budget.check_file_size("x", 2 << 20).expect("it is within");
         assert_eq!(usage, "2.0 MiB of 2.0 MiB");
-        let error = budget
-            .check_file_size("x", (2 << 20) + 1)
-            .expect_err("it is over");
-        assert!(
-            error.to_string().starts_with("x: its file is over budget"),
-            "{error}"
-        );
+        let error = budget.check_file_size("x", (2 << 20) + 1).expect_err("it is over");
+        assert!(error.to_string().starts_with("x: its file is over budget"), "{error}");
     }
 
     #[test]

@@ -96,13 +96,11 @@ mod tests {
         assert!(single.starts_with(store.path()));
         let description = ImageDescription::read(&single).expect("it can be read");
         assert!(!description.system.overlay().expect("files").is_empty());
-        let template =
-            resolve_dir(Path::new("packer/image"), store.path()).expect("it is built in");
+        let template = resolve_dir(Path::new("packer/image"), store.path()).expect("it is built in");
         assert!(template.join("build.pkr.hcl").is_file());
         let own = resolve_dir(store.path(), store.path()).expect("it exists");
         assert_eq!(own, store.path());
-        let unknown =
-            resolve_dir(Path::new("images/other"), store.path()).expect("the caller reports");
+        let unknown = resolve_dir(Path::new("images/other"), store.path()).expect("the caller reports");
         assert_eq!(unknown, Path::new("images/other"));
     }
 
@@ -124,10 +122,7 @@ mod tests {
         let refused = export(into.path(), Path::new(""))
             .expect_err("a changed file")
             .to_string();
-        assert!(
-            refused.contains("image.toml: exists with other content"),
-            "{refused}"
-        );
+        assert!(refused.contains("image.toml: exists with other content"), "{refused}");
         assert!(!missing.exists());
         assert_eq!(fs::read_to_string(&changed).expect("it stays"), "mine");
     }

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use provision_base::builder::{
-    BaseArguments, BuildArguments, BuilderCommand, CALLER_ENV, DEFAULT_APPLIANCE_DIR,
-    DEFAULT_CLUSTER_DIR, DEFAULT_IMAGE, DiffArguments, ExportArguments, OutputDirs, SignArguments,
-    StartArguments, StartClusterArguments, TestArguments, VerifyArguments,
+    BaseArguments, BuildArguments, BuilderCommand, CALLER_ENV, DEFAULT_APPLIANCE_DIR, DEFAULT_CLUSTER_DIR,
+    DEFAULT_IMAGE, DiffArguments, ExportArguments, OutputDirs, SignArguments, StartArguments, StartClusterArguments,
+    TestArguments, VerifyArguments,
 };
 use provision_base::output::Output;
 
@@ -89,8 +89,7 @@ fn built_in_store(dirs: &OutputDirs) -> PathBuf {
 /// The current directory, if it is the Holdfast workspace.
 pub(super) fn current_workspace() -> Option<PathBuf> {
     let lock = fs::read_to_string("Cargo.lock").ok()?;
-    lock.contains("name = \"holdfast\"")
-        .then(|| PathBuf::from("."))
+    lock.contains("name = \"holdfast\"").then(|| PathBuf::from("."))
 }
 
 /// The calling `provision`, or else the one next to this binary or in PATH.
@@ -200,10 +199,7 @@ fn base(arguments: &BaseArguments, output: &Output) -> Result<(), ImageError> {
 fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), ImageError> {
     let template = &arguments.template;
     if !template.exists() && built_in::export(Path::new(""), template)? > 0 {
-        note(
-            "inputs",
-            format!("Wrote the Packer template to {}", template.display()),
-        );
+        note("inputs", format!("Wrote the Packer template to {}", template.display()));
     }
     let dir = bake::prepare_inputs(&bake_plan(arguments)?)?;
     let template = template.display();
@@ -247,10 +243,7 @@ fn test(arguments: &TestArguments, output: &Output) -> Result<(), ImageError> {
         ci: std::env::var("CI").is_ok_and(|value| value == "true"),
     };
     let report = boot_test::run(&plan)?;
-    for (name, text) in [
-        ("report.json", report.json()),
-        ("report.junit.xml", report.junit()),
-    ] {
+    for (name, text) in [("report.json", report.json()), ("report.junit.xml", report.junit())] {
         let path = plan.work.join(name);
         fs::write(&path, text).map_err(file_error("write", &path))?;
     }
@@ -309,11 +302,9 @@ fn start_cluster(arguments: &StartClusterArguments, output: &Output) -> Result<(
     };
     let provisioner = find_provisioner()?;
     let cluster = local_cluster::start(&plan, &provisioner)?;
-    let [client, provision] =
-        [&plan.client, &provisioner].map(|path| Path::new(".").join(relative(path)));
+    let [client, provision] = [&plan.client, &provisioner].map(|path| Path::new(".").join(relative(path)));
     let [file, ssh_config, certificates] =
-        [&cluster.file, &cluster.ssh_config, &cluster.certificates]
-            .map(|path| relative(path).display());
+        [&cluster.file, &cluster.ssh_config, &cluster.certificates].map(|path| relative(path).display());
     output.line(&format!(
         "\nThe cluster is running, with mutual TLS.\n\
          \x20 read a key {} get hello --endpoints {} \\\n\
@@ -337,13 +328,8 @@ fn find_client(etcdctl: Option<&Path>) -> Result<PathBuf, ImageError> {
         return find_etcdctl(etcdctl);
     }
     let beside = find_provisioner()?.with_file_name("holdfast");
-    first_file(&[&beside, Path::new("target/release/holdfast")], "holdfast").ok_or_else(|| {
-        ImageError::missing(
-            "client",
-            &beside,
-            "install it, or name an etcdctl with --etcdctl",
-        )
-    })
+    first_file(&[&beside, Path::new("target/release/holdfast")], "holdfast")
+        .ok_or_else(|| ImageError::missing("client", &beside, "install it, or name an etcdctl with --etcdctl"))
 }
 
 /// The subcommand, or in a checkout the make target, that stops the guests of `dir`.

@@ -181,11 +181,7 @@ pub(super) struct PartitionReader {
 }
 
 impl Ext4Read for PartitionReader {
-    fn read(
-        &mut self,
-        start_byte: u64,
-        to: &mut [u8],
-    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    fn read(&mut self, start_byte: u64, to: &mut [u8]) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let at = self.offset_bytes + start_byte;
         Ok(self.disk.read_exact_at(to, at)?)
     }

@@ -52,18 +52,12 @@ pub(super) struct LinkedCrates {
 /// The crates of `holdfast` and `provision`, from the sources in `workspace` or else from the built-in list.
 ///
 /// If a binary visibly has other sources, this warns, and lists only the crates that the binary itself names.
-pub(super) fn of_binaries(
-    binaries: &[PathBuf; 2],
-    workspace: Option<&Path>,
-) -> Result<[LinkedCrates; 2], ImageError> {
+pub(super) fn of_binaries(binaries: &[PathBuf; 2], workspace: Option<&Path>) -> Result<[LinkedCrates; 2], ImageError> {
     let [server, provisioner] = match workspace {
         Some(workspace) => resolve_linked(workspace, Architecture::HOST.rust_target(), PROGRAMS)?,
         None => PROGRAMS.map(built_in),
     };
-    Ok([
-        verify(&binaries[0], server)?,
-        verify(&binaries[1], provisioner)?,
-    ])
+    Ok([verify(&binaries[0], server)?, verify(&binaries[1], provisioner)?])
 }
 
 fn verify(binary: &Path, expected: LinkedCrates) -> Result<LinkedCrates, ImageError> {
@@ -74,10 +68,7 @@ fn verify(binary: &Path, expected: LinkedCrates) -> Result<LinkedCrates, ImageEr
     let difference = if version != expected.version {
         format!("is release {version}, not {}", expected.version)
     } else if let Some(id) = visible.iter().find(|id| !expected.crates.contains_key(id)) {
-        format!(
-            "contains {} {}, unlike the expected sources",
-            id.name, id.version
-        )
+        format!("contains {} {}, unlike the expected sources", id.name, id.version)
     } else {
         return Ok(expected);
     };
@@ -91,22 +82,15 @@ fn verify(binary: &Path, expected: LinkedCrates) -> Result<LinkedCrates, ImageEr
         version: version.to_owned(),
         is_complete: false,
         dependencies: visible.clone(),
-        crates: visible
-            .into_iter()
-            .map(|id| (id, Crate::default()))
-            .collect(),
+        crates: visible.into_iter().map(|id| (id, Crate::default())).collect(),
     })
 }
 
 /// The crates in the source paths of a binary's panic messages, which survive stripping. Most crates have one.
 fn visible_crates(binary: &Path) -> Result<BTreeSet<CrateId>, ImageError> {
-    const SOURCE_PATH: &str =
-        r"/registry/src/[[:alnum:]._-]+/[[:alnum:]_-]+-[0-9]+\.[0-9]+\.[[:alnum:].+-]+/";
+    const SOURCE_PATH: &str = r"/registry/src/[[:alnum:]._-]+/[[:alnum:]_-]+-[0-9]+\.[0-9]+\.[[:alnum:].+-]+/";
     let grep = Subprocess::new("grep").env("LC_ALL", "C");
-    let mut found = grep
-        .args(["-aoE", SOURCE_PATH])
-        .arg(binary)
-        .run_unchecked(None)?;
+    let mut found = grep.args(["-aoE", SOURCE_PATH]).arg(binary).run_unchecked(None)?;
     // Exit code 1 means no match.
     if found.status.code() != Some(1) {
         found = found.success()?;
@@ -166,11 +150,7 @@ fn built_in(program: &str) -> LinkedCrates {
 }
 
 /// Resolves the crates of each of `programs` in `workspace`, for a target such as x86_64-unknown-linux-gnu.
-fn resolve_linked(
-    workspace: &Path,
-    target: &str,
-    programs: [&str; 2],
-) -> Result<[LinkedCrates; 2], ImageError> {
+fn resolve_linked(workspace: &Path, target: &str, programs: [&str; 2]) -> Result<[LinkedCrates; 2], ImageError> {
     let manifest = workspace.join("Cargo.toml");
     let lock = workspace.join("Cargo.lock");
     if !lock.is_file() {
@@ -183,12 +163,10 @@ fn resolve_linked(
         .arg("--manifest-path")
         .arg(&manifest)
         .run()?;
-    let metadata: Metadata = serde_json::from_slice(&outcome.stdout).map_err(|error| {
-        ImageError::description("cargo metadata", format!("cannot be read: {error}"))
-    })?;
+    let metadata: Metadata = serde_json::from_slice(&outcome.stdout)
+        .map_err(|error| ImageError::description("cargo metadata", format!("cannot be read: {error}")))?;
     let text = fs::read_to_string(&lock).map_err(file_error("read", &lock))?;
-    let lock: LockFile =
-        toml::from_str(&text).map_err(|error| ImageError::invalid(&lock, error.to_string()))?;
+    let lock: LockFile = toml::from_str(&text).map_err(|error| ImageError::invalid(&lock, error.to_string()))?;
     let graph = DependencyGraph::new(&metadata, &lock);
     let [first, second] = programs.map(|program| {
         graph.linked(program).ok_or_else(|| {
@@ -338,10 +316,7 @@ impl<'a> DependencyGraph<'a> {
         let key = (package.name.as_str(), package.version.as_str());
         Crate {
             // "A/B" is the legacy spelling of "A OR B".
-            licence: package
-                .license
-                .as_ref()
-                .map(|licence| licence.replace('/', " OR ")),
+            licence: package.license.as_ref().map(|licence| licence.replace('/', " OR ")),
             sha256: self.checksums.get(&key).map(|&sum| sum.to_owned()),
             dependencies: self.registry_dependencies_of(&package.id).collect(),
         }
@@ -374,10 +349,9 @@ mod tests {
             let line = format!("{name} | {licence} | {}", dependencies.join(" "));
             format!("{}\n", line.trim_end())
         };
-        let mut text =
-            "# The crates of this release, for the SBOM: crate | licence | dependencies\n\
+        let mut text = "# The crates of this release, for the SBOM: crate | licence | dependencies\n\
             # Generated by `UPDATE_GOLDEN=1 cargo test -p provision-image crate_list`.\n"
-                .to_owned();
+            .to_owned();
         for (program, linked) in PROGRAMS.iter().zip(linked) {
             text += &line(program, env!("CARGO_PKG_LICENSE"), &linked.dependencies);
         }
@@ -419,15 +393,9 @@ mod tests {
         let known = expected.crates.keys().next().expect("there are some");
         let known = format!("{}-{}", known.name, known.version);
         let other = "md-5-0.0.1-rc.1+spec-1.1";
-        for (version, source, is_complete) in [
-            (own, &*known, true),
-            ("0.0.0", &known, false),
-            (own, other, false),
-        ] {
+        for (version, source, is_complete) in [(own, &*known, true), ("0.0.0", &known, false), (own, other, false)] {
             let binary = dir.path().join(format!("{version}-{source}"));
-            let script = format!(
-                "#!/bin/sh\necho provision {version} # /registry/src/index-1/{source}/src/lib.rs\n"
-            );
+            let script = format!("#!/bin/sh\necho provision {version} # /registry/src/index-1/{source}/src/lib.rs\n");
             // Another process writes the script, so that no forked test thread holds it open.
             let write = Subprocess::new("sh").args(["-c", "cat >$0 && chmod +x $0"]);
             write.arg(&binary).input(script).run().expect("sh runs");
@@ -447,15 +415,10 @@ mod tests {
     /// Runs on the Holdfast workspace itself, because some of its dependencies are known.
     #[test]
     fn build_and_dev_dependencies_are_excluded() {
-        let [provision, server] = &resolve_linked(
-            &workspace(),
-            "x86_64-unknown-linux-gnu",
-            ["provision", "holdfast"],
-        )
-        .expect("this workspace has both");
+        let [provision, server] = &resolve_linked(&workspace(), "x86_64-unknown-linux-gnu", ["provision", "holdfast"])
+            .expect("this workspace has both");
         assert_eq!(provision.version, env!("CARGO_PKG_VERSION"));
-        let has =
-            |linked: &LinkedCrates, name: &str| linked.crates.keys().any(|id| id.name == name);
+        let has = |linked: &LinkedCrates, name: &str| linked.crates.keys().any(|id| id.name == name);
         for name in ["serde", "toml", "sha2", "prost"] {
             assert!(has(provision, name), "{name}");
         }
@@ -481,12 +444,8 @@ mod tests {
     fn missing_package_or_workspace_is_reported() {
         let target = "x86_64-unknown-linux-gnu";
         let error = resolve_linked(&workspace(), target, ["nobody"; 2]).expect_err("there is none");
-        assert!(
-            error.to_string().contains("has no package nobody"),
-            "{error}"
-        );
-        let error =
-            resolve_linked(Path::new("/nowhere"), target, PROGRAMS).expect_err("no directory");
+        assert!(error.to_string().contains("has no package nobody"), "{error}");
+        let error = resolve_linked(Path::new("/nowhere"), target, PROGRAMS).expect_err("no directory");
         assert!(error.to_string().contains("--workspace"), "{error}");
     }
 }

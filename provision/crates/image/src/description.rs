@@ -106,8 +106,7 @@ impl ImageDescription {
     pub(super) fn read(dir: &Path) -> Result<Self, ImageError> {
         let (path, text) = read(dir, "image.toml")?;
         let invalid = |message| ImageError::invalid(&path, message);
-        let raw: RawDescription =
-            toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        let raw: RawDescription = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         check_name("name", &raw.name).map_err(invalid)?;
         let newer = raw.newer_system.as_ref();
         let newer = newer.map(|newer| BaseSystem::read(&dir.join(newer)));
@@ -140,8 +139,7 @@ impl ImageDescription {
     /// Reads a parent image, which must not have a parent itself: a single level of inheritance stays easy to follow.
     fn read_parent(dir: &Path) -> Result<Self, ImageError> {
         let (path, text) = read(dir, "image.toml")?;
-        let names_another =
-            toml::from_str::<RawDescription>(&text).is_ok_and(|raw| raw.like.is_some());
+        let names_another = toml::from_str::<RawDescription>(&text).is_ok_and(|raw| raw.like.is_some());
         if names_another {
             let message = "`like` cannot be chained; name the base image";
             return Err(ImageError::invalid(&path, message));
@@ -159,10 +157,7 @@ impl ImageDescription {
             return Ok(self);
         }
         match self.newer.take().filter(has_it) {
-            Some(newer) => Ok(Self {
-                system: newer,
-                ..self
-            }),
+            Some(newer) => Ok(Self { system: newer, ..self }),
             None => Err(ImageError::invalid(
                 &self.dir,
                 format!(
@@ -274,11 +269,7 @@ impl BaseSystem {
         let dirs = self.overlay_dirs();
         let mut paths: Vec<PathBuf> = dirs.iter().map(|dir| dir.join(target)).collect();
         let own = paths.pop().unwrap_or_default();
-        if own.exists() {
-            own
-        } else {
-            paths.pop().unwrap_or(own)
-        }
+        if own.exists() { own } else { paths.pop().unwrap_or(own) }
     }
 
     /// Every file below `files/`, by its path on the target. The mode is 0755 if the owner may execute it or it is a
@@ -308,12 +299,11 @@ impl BaseSystem {
                     ));
                 }
                 let content = fs::read(&path).map_err(file_error("read", &path))?;
-                let mode =
-                    if metadata.permissions().mode() & 0o100 == 0 && !content.starts_with(b"#!") {
-                        0o644
-                    } else {
-                        0o755
-                    };
+                let mode = if metadata.permissions().mode() & 0o100 == 0 && !content.starts_with(b"#!") {
+                    0o644
+                } else {
+                    0o755
+                };
                 let target = path.strip_prefix(root).unwrap_or(&path).to_owned();
                 found.insert(target, OverlayFile { content, mode });
             }
@@ -343,9 +333,7 @@ pub(super) fn parse_size(text: &str) -> Result<u64, String> {
         "GiB" => 30,
         "TiB" => 40,
         _ => {
-            return Err(format!(
-                "size {text:?} needs a unit: MiB, GiB or TiB, as in 8GiB"
-            ));
+            return Err(format!("size {text:?} needs a unit: MiB, GiB or TiB, as in 8GiB"));
         }
     };
     let number: u64 = digits
@@ -359,8 +347,7 @@ pub(super) fn parse_size(text: &str) -> Result<u64, String> {
 /// Parses a version such as "2.36".
 fn parse_libc(text: &str) -> Result<LibcVersion, String> {
     let numbers = text.split_once('.');
-    let numbers =
-        numbers.and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
+    let numbers = numbers.and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
     numbers.ok_or_else(|| format!("libc {text:?} is not a version such as 2.36"))
 }
 
@@ -441,8 +428,7 @@ mod tests {
 
     #[test]
     fn package_names_expand_the_host_architecture() {
-        let text =
-            "name = 'a'\nsuite = 'b'\nsize = '8GiB'\npackages = ['linux-image-{architecture}']";
+        let text = "name = 'a'\nsuite = 'b'\nsize = '8GiB'\npackages = ['linux-image-{architecture}']";
         let system = parse(text).expect("it is right");
         let expected = format!("linux-image-{}", Architecture::HOST.debian());
         assert_eq!(system.packages, [expected]);
@@ -462,10 +448,7 @@ mod tests {
         assert!(newer.packages.len() > older.packages.len());
         assert_eq!(newer.units, older.units);
         let sources = Path::new("etc/apt/sources.list.d/debian.sources");
-        let (of_older, of_newer) = (
-            older.overlay().expect("files"),
-            newer.overlay().expect("files"),
-        );
+        let (of_older, of_newer) = (older.overlay().expect("files"), newer.overlay().expect("files"));
         assert_eq!(of_older.len(), of_newer.len());
         assert_ne!(of_older[sources], of_newer[sources]);
         let refused = fit(Some((2, 99))).expect_err("no system has it");
@@ -489,11 +472,7 @@ mod tests {
             let checks = description.checks().expect("both can be read");
             let checks = Checks::parse(&checks).expect("they are right");
             assert!(!checks.sealed.is_empty() && !checks.booted.is_empty());
-            assert!(
-                description.budget.file_bytes.is_some(),
-                "{}",
-                description.name
-            );
+            assert!(description.budget.file_bytes.is_some(), "{}", description.name);
             names.push(description.name);
         }
         names.sort();

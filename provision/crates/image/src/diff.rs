@@ -73,11 +73,7 @@ impl SystemDiff {
         let mut lines = Vec::new();
         for PackageChange { name, versions } in &self.packages {
             let [before, after] = versions;
-            lines.push(format!(
-                "package  {name}: {} -> {}",
-                version(before),
-                version(after)
-            ));
+            lines.push(format!("package  {name}: {} -> {}", version(before), version(after)));
         }
         for FileChange { path, what } in &self.files {
             lines.push(format!("file     {}: {what}", path.display()));
@@ -95,9 +91,7 @@ fn describe_change(before: &Entry, after: &Entry) -> String {
     let mut what = Vec::new();
     match (&before.kind, &after.kind) {
         (one, other) if one == other => {}
-        (EntryKind::File { bytes: one, .. }, EntryKind::File { bytes: other, .. })
-            if one == other =>
-        {
+        (EntryKind::File { bytes: one, .. }, EntryKind::File { bytes: other, .. }) if one == other => {
             what.push("content".to_owned());
         }
         (EntryKind::File { bytes: one, .. }, EntryKind::File { bytes: other, .. }) => {
@@ -110,11 +104,7 @@ fn describe_change(before: &Entry, after: &Entry) -> String {
     }
     if before.owner != after.owner {
         let name = |(user, group): (u32, u32)| format!("{user}:{group}");
-        what.push(format!(
-            "owner {} -> {}",
-            name(before.owner),
-            name(after.owner)
-        ));
+        what.push(format!("owner {} -> {}", name(before.owner), name(after.owner)));
     }
     what.join(", ")
 }
@@ -137,9 +127,7 @@ fn package_changes(one: &[Package], other: &[Package]) -> Vec<PackageChange> {
             versions.entry(key).or_default()[index] = Some(package.version.clone());
         }
     }
-    let changed = versions
-        .into_iter()
-        .filter(|(_, [one, other])| one != other);
+    let changed = versions.into_iter().filter(|(_, [one, other])| one != other);
     let named = changed.map(|((name, _), versions)| PackageChange {
         name: name.to_owned(),
         versions,
@@ -163,9 +151,7 @@ mod tests {
             ("etc/same", "same".to_owned()),
             (
                 "var/lib/dpkg/status",
-                format!(
-                    "Package: a\nStatus: install ok installed\nArchitecture: all\nVersion: {version}\n"
-                ),
+                format!("Package: a\nStatus: install ok installed\nArchitecture: all\nVersion: {version}\n"),
             ),
         ] {
             let path = root.join(path);
@@ -178,8 +164,7 @@ mod tests {
 
     fn changes(one: &Path, other: &Path) -> Vec<String> {
         let work = tempfile::tempdir().expect("a directory can be made");
-        let content =
-            |system: &Path| SystemContent::read(system, work.path()).expect("it can be read");
+        let content = |system: &Path| SystemContent::read(system, work.path()).expect("it can be read");
         SystemDiff::between(&content(one), &content(other)).lines()
     }
 
@@ -212,10 +197,7 @@ mod tests {
             ]
         );
         let same = changes(&one, &one);
-        assert_eq!(
-            same,
-            ["0 files and 0 packages differ; 109 -> 109 bytes in files"]
-        );
+        assert_eq!(same, ["0 files and 0 packages differ; 109 -> 109 bytes in files"]);
     }
 
     /// Reading the ext4 file system returns what was written into it.

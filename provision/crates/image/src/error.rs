@@ -80,9 +80,7 @@ pub(crate) enum ImageError {
         reason: String,
     },
     /// An image exceeds the budget in its description.
-    #[error(
-        "{image}: {what} is over budget: {usage}; reduce it, or raise [budget] in its image.toml"
-    )]
+    #[error("{image}: {what} is over budget: {usage}; reduce it, or raise [budget] in its image.toml")]
     OverBudget {
         /// The image's name or file.
         image: String,
@@ -109,9 +107,7 @@ impl ImageError {
             Self::Description { .. } => Exit::BadConfiguration,
             Self::Different { .. } => Exit::ChangesPending,
             Self::Busy { .. } => Exit::Deferred,
-            Self::Verification { .. } | Self::Untrusted { .. } | Self::OverBudget { .. } => {
-                Exit::VerificationFailed
-            }
+            Self::Verification { .. } | Self::Untrusted { .. } | Self::OverBudget { .. } => Exit::VerificationFailed,
             _ => Exit::Failed,
         }
     }
@@ -138,10 +134,7 @@ impl ImageError {
 }
 
 /// Returns a `map_err` adapter that adds the operation and path to an I/O error.
-pub(super) fn file_error<'a>(
-    attempt: &'static str,
-    path: &'a Path,
-) -> impl FnOnce(io::Error) -> ImageError + use<'a> {
+pub(super) fn file_error<'a>(attempt: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> ImageError + use<'a> {
     move |source| ImageError::File {
         attempt,
         path: path.to_owned(),

@@ -52,9 +52,7 @@ pub(super) struct FinishArguments {
 
 /// Turns Packer's disk into an image with its metadata files.
 pub(super) fn run(arguments: &FinishArguments) -> Result<(), ImageError> {
-    let FinishArguments {
-        inputs, name, out, ..
-    } = arguments;
+    let FinishArguments { inputs, name, out, .. } = arguments;
     let prepared = PreparedInputs::read(inputs)?;
     let mut description = ImageDescription::read(&arguments.image)?;
     if arguments.base == prepared.base_image {
@@ -76,19 +74,12 @@ pub(super) fn run(arguments: &FinishArguments) -> Result<(), ImageError> {
     let artifacts = ImageArtifacts::new(out, name);
     remove(&artifacts.stamp())?;
     remove(&artifacts.sums())?;
-    compress(
-        &description,
-        &arguments.disk,
-        &artifacts.image(ImageFormat::Qcow2),
-    )?;
+    compress(&description, &arguments.disk, &artifacts.image(ImageFormat::Qcow2))?;
     for converted in &ImageFormat::ALL[1..] {
         remove(&artifacts.image(*converted))?;
     }
     // This includes the disks of builds that were killed.
-    for entry in fs::read_dir(&work)
-        .map_err(file_error("list", &work))?
-        .flatten()
-    {
+    for entry in fs::read_dir(&work).map_err(file_error("list", &work))?.flatten() {
         if entry.path().is_dir() {
             remove(&entry.path())?;
         }
@@ -102,11 +93,7 @@ pub(super) fn work_dir(inputs: &Path, name: &str) -> PathBuf {
 }
 
 /// Adds the missing files to a compressed image: the other formats, the metadata, the signature.
-pub(super) fn complete(
-    artifacts: &ImageArtifacts,
-    options: &FinishOptions,
-    work: &Path,
-) -> Result<(), ImageError> {
+pub(super) fn complete(artifacts: &ImageArtifacts, options: &FinishOptions, work: &Path) -> Result<(), ImageError> {
     for format in &options.formats {
         if !artifacts.image(*format).exists() {
             remove(&artifacts.sums())?;
@@ -139,14 +126,7 @@ pub(super) fn check_budget(description: &ImageDescription, image: &Path) -> Resu
 fn compress(description: &ImageDescription, disk: &Path, image: &Path) -> Result<(), ImageError> {
     let part = partial(image);
     Subprocess::new("qemu-img")
-        .args([
-            "convert",
-            "-c",
-            "-O",
-            "qcow2",
-            "-o",
-            "compression_type=zstd",
-        ])
+        .args(["convert", "-c", "-O", "qcow2", "-o", "compression_type=zstd"])
         .arg(disk)
         .arg(&part)
         .timeout(COMPRESS_TIMEOUT)
@@ -181,11 +161,7 @@ fn convert(artifacts: &ImageArtifacts, format: ImageFormat) -> Result<(), ImageE
 }
 
 /// Describes the content of the image itself, because the template's variables can replace any input.
-fn write_provenance(
-    artifacts: &ImageArtifacts,
-    workspace: Option<&Path>,
-    work: &Path,
-) -> Result<(), ImageError> {
+fn write_provenance(artifacts: &ImageArtifacts, workspace: Option<&Path>, work: &Path) -> Result<(), ImageError> {
     let step = Step::start("bake", "Writing the manifest and the SBOM");
     let image = artifacts.image(ImageFormat::Qcow2);
     let content = OfflineImage::open(&image, work)?;
@@ -210,11 +186,8 @@ fn write_provenance(
         }
     }
     let release = content.read_text("/usr/lib/os-release")?;
-    let suite = release
-        .lines()
-        .find_map(|line| line.strip_prefix("VERSION_CODENAME="));
-    let suite = suite
-        .ok_or_else(|| ImageError::invalid(&image, "its os-release has no VERSION_CODENAME"))?;
+    let suite = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+    let suite = suite.ok_or_else(|| ImageError::invalid(&image, "its os-release has no VERSION_CODENAME"))?;
     let manifest = Manifest {
         schema: 2,
         name: artifacts.name().to_owned(),
@@ -229,10 +202,7 @@ fn write_provenance(
     };
     binaries.iter().try_for_each(|binary| remove(binary))?;
     let sbom = sbom::describe(&(&manifest).into(), &server, &provisioner);
-    for (path, text) in [
-        (artifacts.manifest(), manifest.json()),
-        (artifacts.sbom(), sbom.json()),
-    ] {
+    for (path, text) in [(artifacts.manifest(), manifest.json()), (artifacts.sbom(), sbom.json())] {
         fs::write(&path, text).map_err(file_error("write", &path))?;
     }
     artifacts.write_sums(&sums)?;
@@ -255,7 +225,5 @@ pub(super) fn program(path: &Path) -> Result<BinaryInfo, ImageError> {
 }
 
 fn file_size(path: &Path) -> Result<u64, ImageError> {
-    Ok(fs::metadata(path)
-        .map_err(file_error("look at", path))?
-        .len())
+    Ok(fs::metadata(path).map_err(file_error("look at", path))?.len())
 }

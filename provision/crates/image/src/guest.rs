@@ -43,16 +43,7 @@ impl SshKey {
                 let _ = fs::remove_file(old);
             }
             Subprocess::new("ssh-keygen")
-                .args([
-                    "-q",
-                    "-t",
-                    "ed25519",
-                    "-N",
-                    "",
-                    "-C",
-                    "holdfast-guest",
-                    "-f",
-                ])
+                .args(["-q", "-t", "ed25519", "-N", "", "-C", "holdfast-guest", "-f"])
                 .arg(&private)
                 .run()?;
         }
@@ -93,15 +84,8 @@ impl Transcript {
         } else {
             format!("{}\n({})\n", outcome.tail(), outcome.status)
         };
-        let text = format!(
-            "root@{}# {}\n{given}{printed}{failed}\n",
-            self.host,
-            command.join(" ")
-        );
-        let file = fs::File::options()
-            .append(true)
-            .create(true)
-            .open(&self.file);
+        let text = format!("root@{}# {}\n{given}{printed}{failed}\n", self.host, command.join(" "));
+        let file = fs::File::options().append(true).create(true).open(&self.file);
         // The transcript is informational, so write errors are ignored.
         let _ = file.and_then(|mut file| file.write_all(text.as_bytes()));
     }
@@ -114,11 +98,7 @@ impl Guest {
     }
 
     /// Runs a command as root. A non-zero exit code is not an error.
-    pub(super) fn run_unchecked(
-        &self,
-        command: &[&str],
-        input: &[u8],
-    ) -> Result<CommandOutput, ImageError> {
+    pub(super) fn run_unchecked(&self, command: &[&str], input: &[u8]) -> Result<CommandOutput, ImageError> {
         let outcome = self
             .ssh(command)
             .input(input)
@@ -132,11 +112,7 @@ impl Guest {
 
     /// The output of a command, or `None` if it fails or the guest is not reachable yet.
     pub(super) fn try_text(&self, command: &[&str]) -> Option<String> {
-        let outcome = self
-            .ssh(command)
-            .timeout(LOGIN_TIMEOUT)
-            .run_unchecked(None)
-            .ok()?;
+        let outcome = self.ssh(command).timeout(LOGIN_TIMEOUT).run_unchecked(None).ok()?;
         outcome.status.success().then(|| outcome.text())
     }
 
@@ -153,10 +129,7 @@ impl Guest {
 
     /// The same as an entry of `ssh_config`.
     pub(super) fn ssh_config(&self, name: &str) -> String {
-        let (port, key) = (
-            self.ssh_port,
-            self.key.private.display().to_string().replace('%', "%%"),
-        );
+        let (port, key) = (self.ssh_port, self.key.private.display().to_string().replace('%', "%%"));
         let options = SSH_OPTIONS.join("\n    ").replace('=', " ");
         format!(
             "Host {name}\n    HostName 127.0.0.1\n    Port {port}\n    User root\n    IdentityFile \"{key}\"\n    {options}\n"
@@ -165,10 +138,7 @@ impl Guest {
 
     /// Copies the CA, and the client certificate with its key, into a private directory.
     pub(super) fn fetch_certificates(&self, dir: &Path) -> Result<(), ImageError> {
-        let created = fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir);
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
         created.map_err(file_error("create", dir))?;
         for name in ["ca.crt", "client.crt", "client.key"] {
             let path = dir.join(name);
@@ -181,14 +151,7 @@ impl Guest {
     fn ssh(&self, command: &[&str]) -> Subprocess {
         let words: Vec<String> = command.iter().map(|word| shell_quoted(word)).collect();
         Subprocess::new("ssh")
-            .args([
-                "-F",
-                "/dev/null",
-                "-o",
-                "BatchMode=yes",
-                "-o",
-                "ConnectTimeout=20",
-            ])
+            .args(["-F", "/dev/null", "-o", "BatchMode=yes", "-o", "ConnectTimeout=20"])
             .args(["-o", "IdentityAgent=none", "-o", "ServerAliveInterval=30"])
             .args(self.ssh_arguments())
             .arg(words.join(" "))
@@ -223,10 +186,7 @@ impl KvClient {
     }
 
     pub(super) fn member_id(&self) -> Result<u64, ImageError> {
-        let status = self
-            .request(&["endpoint", "status", "-w", "json"])
-            .run()?
-            .text();
+        let status = self.request(&["endpoint", "status", "-w", "json"]).run()?.text();
         let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
         status[0]["Status"]["header"]["member_id"]
             .as_u64()
@@ -249,9 +209,7 @@ impl KvClient {
     }
 
     fn request(&self, arguments: &[&str]) -> Subprocess {
-        let mut tool = Subprocess::new(&self.program)
-            .env("ETCDCTL_API", "3")
-            .args(arguments);
+        let mut tool = Subprocess::new(&self.program).env("ETCDCTL_API", "3").args(arguments);
         if let Some(dir) = &self.certificates {
             for (flag, name) in [
                 ("--cacert", "ca.crt"),
@@ -302,11 +260,7 @@ mod tests {
     fn shell_quoting_round_trips() {
         for word in ["plain", "two words", "it's", "$HOME `x` \"y\" \\ ;|&", ""] {
             let line = format!("printf %s {}", shell_quoted(word));
-            let outcome = Subprocess::new("sh")
-                .arg("-c")
-                .arg(line)
-                .run()
-                .expect("sh runs");
+            let outcome = Subprocess::new("sh").arg("-c").arg(line).run().expect("sh runs");
             assert_eq!(outcome.stdout, word.as_bytes());
         }
     }

@@ -33,10 +33,7 @@ fn is_healthy_response(response: &str) -> bool {
         .lines()
         .next()
         .is_some_and(|line| line.split(' ').nth(1) == Some("200"));
-    let body: String = body
-        .chars()
-        .filter(|letter| !letter.is_whitespace())
-        .collect();
+    let body: String = body.chars().filter(|letter| !letter.is_whitespace()).collect();
     ok && body.contains(r#""health":"true""#)
 }
 
@@ -46,15 +43,11 @@ mod tests {
 
     #[test]
     fn healthy_requires_status_200_and_health_true_in_body() {
-        let is_healthy = |status: &str, body: &str| {
-            is_healthy_response(&format!("HTTP/1.1 {status}\r\nA: b\r\n\r\n{body}"))
-        };
+        let is_healthy =
+            |status: &str, body: &str| is_healthy_response(&format!("HTTP/1.1 {status}\r\nA: b\r\n\r\n{body}"));
         assert!(is_healthy("200 OK", r#"{"health":"true","reason":""}"#));
         assert!(is_healthy("200 OK", r#"{ "health": "true" }"#));
-        assert!(!is_healthy(
-            "503 Service Unavailable",
-            r#"{"health":"true"}"#
-        ));
+        assert!(!is_healthy("503 Service Unavailable", r#"{"health":"true"}"#));
         assert!(!is_healthy("200 OK", r#"{"health":"false"}"#));
         assert!(!is_healthy_response("HTTP/1.1 200 OK"));
         assert!(!is_healthy_response(""));

@@ -79,8 +79,7 @@ pub(super) fn start(plan: &AppliancePlan, provisioner: &Path) -> Result<LocalClu
     let entries = members
         .iter()
         .map(|(machine, vm)| vm.guest(&key).ssh_config(&machine.name));
-    fs::write(&ssh_config, entries.collect::<String>())
-        .map_err(file_error("write", &ssh_config))?;
+    fs::write(&ssh_config, entries.collect::<String>()).map_err(file_error("write", &ssh_config))?;
     let limit = accelerator.boot_timeout() * TIMEOUT_FACTOR;
     for (machine, vm) in &members {
         wait_until_serving(plan, (machine, vm), &key, limit)?;
@@ -92,16 +91,10 @@ pub(super) fn start(plan: &AppliancePlan, provisioner: &Path) -> Result<LocalClu
         .iter()
         .map(|(_, vm)| KvClient::with_tls(&plan.client, vm.client_port, &certificates))
         .collect();
-    note(
-        "check",
-        "The put goes through n1, the gets through n2 and n3",
-    );
+    note("check", "The put goes through n1, the gets through n2 and n3");
     smoke_test(&clients[0], &[&clients[1], &clients[2]])?;
     Ok(LocalCluster {
-        endpoints: clients
-            .iter()
-            .map(|client| client.endpoint().to_owned())
-            .collect(),
+        endpoints: clients.iter().map(|client| client.endpoint().to_owned()).collect(),
         file: dir.join(CLUSTER_FILE),
         ssh_config,
         certificates,
@@ -139,25 +132,15 @@ fn boot(
 ) -> Result<Vec<(MachinePlan, LocalVm)>, ImageError> {
     let running = running(dir);
     let disk_name = disk_path(&plan.image, Path::new(""))?;
-    if running
-        .iter()
-        .flatten()
-        .any(|vm| !vm.disk.ends_with(&disk_name))
-    {
+    if running.iter().flatten().any(|vm| !vm.disk.ends_with(&disk_name)) {
         let message = format!(
             "the cluster is running an earlier image; to boot a new, empty cluster from this image, first run `{}`",
             plan.stop_command
         );
-        return Err(ImageError::description(
-            plan.dir.display().to_string(),
-            message,
-        ));
+        return Err(ImageError::description(plan.dir.display().to_string(), message));
     }
     // Each image has its own disks, and new disks are a new cluster.
-    if !NAMES
-        .iter()
-        .any(|name| dir.join(name).join(&disk_name).exists())
-    {
+    if !NAMES.iter().any(|name| dir.join(name).join(&disk_name).exists()) {
         write_seeds(provisioner, dir)?;
     }
     let port = match running.iter().flatten().find_map(|vm| vm.network_port) {
@@ -191,18 +174,11 @@ fn boot(
             volatile: false,
         };
         let vm = if let Some(vm) = running {
-            skip(
-                "boot",
-                format!("{name} is already running as process {}", vm.process),
-            );
+            skip("boot", format!("{name} is already running as process {}", vm.process));
             vm
         } else {
             let client_port = free_port(Some(PREFERRED_CLIENT_PORT + offset))?;
-            LocalVm::start(
-                &machine,
-                client_port,
-                free_port(Some(PREFERRED_SSH_PORT + offset))?,
-            )?
+            LocalVm::start(&machine, client_port, free_port(Some(PREFERRED_SSH_PORT + offset))?)?
         };
         members.push((machine, vm));
     }
@@ -263,8 +239,7 @@ fn wait_until_serving(
             }
         }
     });
-    let result =
-        result.unwrap_or_else(|| Err(format!("it did not serve within {} s", limit.as_secs())));
+    let result = result.unwrap_or_else(|| Err(format!("it did not serve within {} s", limit.as_secs())));
     step.finish(&result);
     result.map_err(|why| {
         machine.error(format!(

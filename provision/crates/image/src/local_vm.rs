@@ -44,16 +44,10 @@ pub(super) struct LocalVm {
 
 impl LocalVm {
     /// Starts QEMU as a daemon, with these loopback ports forwarded to the guest. `machine.dir` must be absolute.
-    pub(super) fn start(
-        machine: &MachinePlan,
-        client_port: u16,
-        ssh_port: u16,
-    ) -> Result<LocalVm, ImageError> {
+    pub(super) fn start(machine: &MachinePlan, client_port: u16, ssh_port: u16) -> Result<LocalVm, ImageError> {
         let forwards = [(client_port, CLIENT_PORT), (ssh_port, SSH_PORT)];
         let machine = MachinePlan {
-            forwards: forwards
-                .map(|(host, guest)| PortForward { host, guest })
-                .to_vec(),
+            forwards: forwards.map(|(host, guest)| PortForward { host, guest }).to_vec(),
             ..machine.clone()
         };
         let dir = &machine.dir;
@@ -139,10 +133,7 @@ pub(super) fn ensure_disk(image: &Path, dir: &Path) -> Result<PathBuf, ImageErro
         return Ok(disk);
     }
     for earlier in earlier_disks(dir)? {
-        print_line(&format!(
-            "Keeping the disk of an earlier image: {}",
-            earlier.display()
-        ));
+        print_line(&format!("Keeping the disk of an earlier image: {}", earlier.display()));
     }
     let backing_file = dir.join(format!("image-{}.qcow2", short_digest(image)?));
     // Remove the backing file that an interrupted run may have left.
@@ -170,11 +161,7 @@ fn earlier_disks(dir: &Path) -> Result<Vec<PathBuf>, ImageError> {
         path.file_name()
             .is_some_and(|name| name.to_string_lossy().starts_with("disk-"))
     };
-    Ok(entries
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(is_disk)
-        .collect())
+    Ok(entries.flatten().map(|entry| entry.path()).filter(is_disk).collect())
 }
 
 pub(super) fn choose_accelerator(

@@ -30,10 +30,7 @@ mod tests {
     fn lock_is_exclusive_until_dropped() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let first = DirLock::acquire(dir.path()).expect("it is free");
-        assert!(matches!(
-            DirLock::acquire(dir.path()),
-            Err(ImageError::Busy { .. })
-        ));
+        assert!(matches!(DirLock::acquire(dir.path()), Err(ImageError::Busy { .. })));
         drop(first);
         DirLock::acquire(dir.path()).expect("it is free again");
     }

@@ -130,17 +130,9 @@ impl MachinePlan {
             Firmware::SecureUefi { .. } => format!("{},smm=on", self.architecture.machine()),
             _ => self.architecture.machine().to_owned(),
         };
-        let mut arguments: Vec<String> = [
-            "-name",
-            &self.name,
-            "-M",
-            &machine,
-            "-nodefaults",
-            "-display",
-            "none",
-        ]
-        .map(str::to_owned)
-        .to_vec();
+        let mut arguments: Vec<String> = ["-name", &self.name, "-M", &machine, "-nodefaults", "-display", "none"]
+            .map(str::to_owned)
+            .to_vec();
         let mut add = |name: &str, value: String| arguments.extend([name.to_owned(), value]);
         let [accel, accelerator, cpu, model] = self.accelerator.arguments(self.architecture);
         add(accel, accelerator.to_owned());
@@ -150,16 +142,10 @@ impl MachinePlan {
         match &self.firmware {
             Firmware::Uefi(firmware) => add("-bios", firmware.display().to_string()),
             Firmware::SecureUefi { code, variables } => {
-                add(
-                    "-global",
-                    "driver=cfi.pflash01,property=secure,value=on".to_owned(),
-                );
+                add("-global", "driver=cfi.pflash01,property=secure,value=on".to_owned());
                 for (unit, file, how) in [(0, code, "readonly=on"), (1, variables, "snapshot=on")] {
                     let file = escaped(&file.display().to_string());
-                    add(
-                        "-drive",
-                        format!("if=pflash,format=raw,unit={unit},{how},file={file}"),
-                    );
+                    add("-drive", format!("if=pflash,format=raw,unit={unit},{how},file={file}"));
                 }
             }
             Firmware::Bios => {
@@ -167,11 +153,7 @@ impl MachinePlan {
                     add("-bios", firmware.to_owned());
                 }
             }
-            Firmware::Kernel {
-                file,
-                initrd,
-                cmdline,
-            } => {
+            Firmware::Kernel { file, initrd, cmdline } => {
                 add("-kernel", file.display().to_string());
                 add("-initrd", initrd.display().to_string());
                 add("-append", cmdline.clone());
@@ -202,10 +184,7 @@ impl MachinePlan {
             let group = format!("mcast=230.0.0.1:{},localaddr=127.0.0.1", network.port);
             add("-netdev", format!("socket,id=private,{group}"));
             let mac = PrivateNetwork::mac(network.guest);
-            add(
-                "-device",
-                format!("virtio-net-pci,netdev=private,mac={mac},romfile="),
-            );
+            add("-device", format!("virtio-net-pci,netdev=private,mac={mac},romfile="));
         }
         for ExtraDisk { file, serial } in &self.disks {
             let file = escaped(&file.display().to_string());
@@ -213,27 +192,15 @@ impl MachinePlan {
                 "-drive",
                 format!("file={file},format=raw,if=none,id={serial},cache={cache}"),
             );
-            add(
-                "-device",
-                format!("virtio-blk-pci,drive={serial},serial={serial}"),
-            );
+            add("-device", format!("virtio-blk-pci,drive={serial},serial={serial}"));
         }
         for (name, file) in &self.credentials {
             let file = escaped(&file.display().to_string());
-            add(
-                "-fw_cfg",
-                format!("name=opt/io.systemd.credentials/{name},file={file}"),
-            );
+            add("-fw_cfg", format!("name=opt/io.systemd.credentials/{name},file={file}"));
         }
         add("-device", "virtio-rng-pci".to_owned());
-        let key = self
-            .authorized_key
-            .as_ref()
-            .map(|key| format!("{}\n", key.trim()));
-        let short = self
-            .short_credentials
-            .iter()
-            .map(|(name, text)| (*name, text));
+        let key = self.authorized_key.as_ref().map(|key| format!("{}\n", key.trim()));
+        let short = self.short_credentials.iter().map(|(name, text)| (*name, text));
         for (name, text) in short.chain(key.iter().map(|key| ("ssh.authorized_keys.root", key))) {
             let text = BASE64_STANDARD.encode(text.as_bytes());
             add(
@@ -271,10 +238,7 @@ impl MachinePlan {
         let printed = fs::read(&log).unwrap_or_default();
         let qemu = fs::read(self.dir.join(format!("{}.qemu.log", self.name)));
         let mut tail = last_lines(&String::from_utf8_lossy(&printed), SERIAL_LINES_MAX);
-        for line in String::from_utf8_lossy(&qemu.unwrap_or_default())
-            .lines()
-            .take(3)
-        {
+        for line in String::from_utf8_lossy(&qemu.unwrap_or_default()).lines().take(3) {
             tail.push_str(&format!("\n  qemu: {line}"));
         }
         ImageError::Guest {
@@ -326,11 +290,7 @@ impl Machine {
     }
 
     /// Waits until the guest has powered itself off.
-    pub(super) fn wait_for_power_off(
-        &mut self,
-        step: &mut Step,
-        limit: Duration,
-    ) -> Result<(), ImageError> {
+    pub(super) fn wait_for_power_off(&mut self, step: &mut Step, limit: Duration) -> Result<(), ImageError> {
         let deadline = clock::now() + limit;
         while clock::now() < deadline {
             if let Some(status) = self.child.try_wait().ok().flatten() {
@@ -395,14 +355,9 @@ pub(super) fn free_port(preferred: Option<u16>) -> Result<u16, ImageError> {
 /// The last non-empty lines, indented, without terminal control sequences.
 fn last_lines(text: &str, count: usize) -> String {
     let plain = strip_control_sequences(text);
-    let lines: Vec<&str> = plain
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-        .collect();
+    let lines: Vec<&str> = plain.lines().filter(|line| !line.trim().is_empty()).collect();
     let first = lines.len().saturating_sub(count);
-    let indented = lines[first..]
-        .iter()
-        .map(|line| format!("  {}", line.trim_end()));
+    let indented = lines[first..].iter().map(|line| format!("  {}", line.trim_end()));
     indented.collect::<Vec<_>>().join("\n")
 }
 
@@ -412,10 +367,7 @@ fn strip_control_sequences(text: &str) -> String {
     let mut letters = text.chars().peekable();
     while let Some(letter) = letters.next() {
         if letter == '\x1b' && letters.next_if_eq(&'[').is_some() {
-            while letters
-                .next_if(|next| !('@'..='~').contains(next))
-                .is_some()
-            {}
+            while letters.next_if(|next| !('@'..='~').contains(next)).is_some() {}
             letters.next();
         } else if letter == '\n' || !letter.is_control() {
             plain.push(letter);
@@ -444,10 +396,7 @@ mod tests {
             memory_mib: 512,
             dir: PathBuf::from("/logs"),
             forwards: vec![
-                PortForward {
-                    host: 40001,
-                    guest: 22,
-                },
+                PortForward { host: 40001, guest: 22 },
                 PortForward {
                     host: 40002,
                     guest: 2379,
@@ -489,10 +438,7 @@ mod tests {
     #[test]
     fn cluster_guests_share_a_private_network() {
         let mut changed = plan();
-        changed.network = Some(PrivateNetwork {
-            port: 4001,
-            guest: 1,
-        });
+        changed.network = Some(PrivateNetwork { port: 4001, guest: 1 });
         changed.credentials = vec![("provision.name", PathBuf::from("/a,b"))];
         let arguments = changed.arguments();
         assert_eq!(
@@ -500,9 +446,8 @@ mod tests {
             "socket,id=private,mcast=230.0.0.1:4001,localaddr=127.0.0.1"
         );
         assert!(
-            value_of(&arguments, "-device").contains(
-                &"virtio-net-pci,netdev=private,mac=52:54:00:77:00:0c,romfile=".to_owned()
-            )
+            value_of(&arguments, "-device")
+                .contains(&"virtio-net-pci,netdev=private,mac=52:54:00:77:00:0c,romfile=".to_owned())
         );
         assert_eq!(
             value_of(&arguments, "-fw_cfg"),

@@ -93,9 +93,7 @@ fn main() -> ExitCode {
         Ok(line) => {
             let output = Output::from_process(line.json);
             let result = match &line.command {
-                Invocation::Directly(command) | Invocation::Image(command) => {
-                    command::run(command, &output)
-                }
+                Invocation::Directly(command) | Invocation::Image(command) => command::run(command, &output),
                 Invocation::Package => package::run(&output),
                 Invocation::Finish(arguments) => finish::run(arguments),
             };

@@ -108,11 +108,7 @@ mod tests {
             found,
             [
                 ("a".to_owned(), "3".to_owned(), None),
-                (
-                    "b".to_owned(),
-                    "1:2.0".to_owned(),
-                    Some("b-source".to_owned())
-                )
+                ("b".to_owned(), "1:2.0".to_owned(), Some("b-source".to_owned()))
             ]
         );
     }

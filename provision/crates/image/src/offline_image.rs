@@ -37,11 +37,7 @@ impl OfflineImage {
             .arg(&raw)
             .timeout(UNPACK_TIMEOUT)
             .run()?;
-        let table = Subprocess::new("sfdisk")
-            .arg("--json")
-            .arg(&raw)
-            .run()?
-            .text();
+        let table = Subprocess::new("sfdisk").arg("--json").arg(&raw).run()?.text();
         let root_offset_bytes = root_start(&table).ok_or_else(|| {
             let message = "has no partition called root: it was not made by `provision image base`";
             ImageError::invalid(image, message)
@@ -69,11 +65,7 @@ impl OfflineImage {
     }
 
     /// Copies the file in `/boot` whose name starts with `prefix` into the directory `to`.
-    pub(super) fn extract_boot_file(
-        &self,
-        prefix: &str,
-        to: &Path,
-    ) -> Result<Option<PathBuf>, ImageError> {
+    pub(super) fn extract_boot_file(&self, prefix: &str, to: &Path) -> Result<Option<PathBuf>, ImageError> {
         let dir = self.list("/boot")?;
         let Some((name, _)) = dir.iter().find(|(name, _)| name.starts_with(prefix)) else {
             return Ok(None);
@@ -127,16 +119,10 @@ impl OfflineImage {
             return None;
         }
         let (user, group): (u32, u32) = (user.parse().ok()?, group.parse().ok()?);
-        let named = |names: &BTreeMap<u32, String>, id: u32| {
-            names.get(&id).cloned().unwrap_or_else(|| id.to_string())
-        };
+        let named = |names: &BTreeMap<u32, String>, id: u32| names.get(&id).cloned().unwrap_or_else(|| id.to_string());
         let entry = Entry {
             mode: u32::from_str_radix(mode, 8).ok()?,
-            owner: format!(
-                "{}:{}",
-                named(&self.users, user),
-                named(&self.groups, group)
-            ),
+            owner: format!("{}:{}", named(&self.users, user), named(&self.groups, group)),
             // debugfs lists no size for directories.
             bytes: size.parse().unwrap_or(0),
         };
@@ -184,10 +170,7 @@ impl Drop for OfflineImage {
 fn root_start(table: &str) -> Option<u64> {
     let table: Value = serde_json::from_str(table).ok()?;
     let partitions = table["partitiontable"]["partitions"].as_array()?;
-    partitions
-        .iter()
-        .find(|partition| partition["name"] == "root")?["start"]
-        .as_u64()
+    partitions.iter().find(|partition| partition["name"] == "root")?["start"].as_u64()
 }
 
 /// Parses the names by ID from a file like /etc/passwd: `name:x:id:…`.
@@ -207,15 +190,7 @@ pub(super) fn make_test_image(tree: &Path, image: &Path) {
     disk.set_len(1 << 30).expect("it can grow");
     let offset = layout.root.offset_bytes();
     Subprocess::new("mke2fs")
-        .args([
-            "-q",
-            "-F",
-            "-t",
-            "ext4",
-            "-E",
-            &format!("offset={offset}"),
-            "-d",
-        ])
+        .args(["-q", "-F", "-t", "ext4", "-E", &format!("offset={offset}"), "-d"])
         .arg(tree)
         .arg(image)
         .arg("100M")
@@ -280,9 +255,6 @@ mod tests {
             .extract_kernel(dir.path())
             .expect("it can be read")
             .expect("it is there");
-        assert_eq!(
-            fs::read_to_string(kernel).expect("it can be read"),
-            "kernel"
-        );
+        assert_eq!(fs::read_to_string(kernel).expect("it can be read"), "kernel");
     }
 }

@@ -63,12 +63,8 @@ impl PreparedInputs {
     pub(super) fn read(dir: &Path) -> Result<Self, ImageError> {
         let path = dir.join(INPUTS_FILE);
         let text = fs::read_to_string(&path).map_err(file_error("read", &path))?;
-        serde_json::from_str(&text).map_err(|error| {
-            ImageError::invalid(
-                &path,
-                format!("{error}; run `provision image inputs` again"),
-            )
-        })
+        serde_json::from_str(&text)
+            .map_err(|error| ImageError::invalid(&path, format!("{error}; run `provision image inputs` again")))
     }
 
     /// Marks the inputs in `dir` as incomplete until the next [`Self::write`].
@@ -78,8 +74,7 @@ impl PreparedInputs {
 
     pub(super) fn write(&self, dir: &Path) -> Result<(), ImageError> {
         let path = dir.join(INPUTS_FILE);
-        let text = serde_json::to_string_pretty(self)
-            .map_err(|error| ImageError::invalid(&path, error.to_string()))?;
+        let text = serde_json::to_string_pretty(self).map_err(|error| ImageError::invalid(&path, error.to_string()))?;
         fs::write(&path, text).map_err(file_error("write", &path))
     }
 }

@@ -135,9 +135,8 @@ impl ImageArtifacts {
         let text = fs::read_to_string(&path).map_err(file_error("read", &path))?;
         let mut files = Vec::new();
         for line in text.lines() {
-            let (sha256, name) = parse_sum_line(line).ok_or_else(|| {
-                self.untrusted(format!("{} has the line {line:?}", path.display()))
-            })?;
+            let (sha256, name) = parse_sum_line(line)
+                .ok_or_else(|| self.untrusted(format!("{} has the line {line:?}", path.display())))?;
             let found = digest::of_file(&self.dir.join(name))?;
             if found != sha256 {
                 return Err(self.untrusted(format!("{name} is not the file that was released")));
@@ -145,10 +144,7 @@ impl ImageArtifacts {
             files.push(name.to_owned());
         }
         let own = |format: ImageFormat| format!("{}.{}", self.name, format.name());
-        if !ImageFormat::ALL
-            .iter()
-            .any(|format| files.contains(&own(*format)))
-        {
+        if !ImageFormat::ALL.iter().any(|format| files.contains(&own(*format))) {
             return Err(self.untrusted(format!("{} names no image", path.display())));
         }
         // Reject an image file that exists but has no listed checksum, because that file would appear to have been
@@ -219,9 +215,7 @@ mod tests {
             fs::write(path, path.display().to_string()).expect("it can be written");
         }
         let sum = digest::of_file(&image).expect("it can be read");
-        artifacts
-            .write_sums(&[(image, sum)])
-            .expect("it can be written");
+        artifacts.write_sums(&[(image, sum)]).expect("it can be written");
         let key = SshKey::load_or_generate(dir.path()).expect("ssh-keygen runs");
         artifacts.sign(&key.private).expect("it can be signed");
         let signers = dir.path().join("signers");
@@ -352,8 +346,7 @@ mod tests {
     #[test]
     fn artifact_paths_derive_from_image_or_checksum_path() {
         for name in ["a-1.2.qcow2", "a-1.2.raw", "a-1.2.SHA256SUMS.sig"] {
-            let found =
-                ImageArtifacts::from_path(&Path::new("images").join(name)).expect("it is one");
+            let found = ImageArtifacts::from_path(&Path::new("images").join(name)).expect("it is one");
             assert_eq!(found.sums(), Path::new("images/a-1.2.SHA256SUMS"));
         }
         assert!(ImageArtifacts::from_path(Path::new("images/a.iso")).is_err());

@@ -80,9 +80,8 @@ impl TestReport {
         if !self.cases.iter().any(|case| case.part == "bios") {
             return join_lines(&lines);
         }
-        let seconds = |value: Option<f64>| {
-            value.map_or_else(|| "never".to_owned(), |seconds| format!("{seconds:.1} s"))
-        };
+        let seconds =
+            |value: Option<f64>| value.map_or_else(|| "never".to_owned(), |seconds| format!("{seconds:.1} s"));
         let first = seconds(figures.first_get_seconds);
         let cpu_time = seconds(figures.first_get_work_seconds);
         let second = seconds(figures.second_get_seconds);
@@ -95,9 +94,7 @@ impl TestReport {
         }
         let failed = self.failures().len();
         let (passed, skipped) = (self.cases.len() - failed, self.skipped.len());
-        lines.push(format!(
-            "{passed} passed, {failed} failed, {skipped} skipped"
-        ));
+        lines.push(format!("{passed} passed, {failed} failed, {skipped} skipped"));
         join_lines(&lines)
     }
 
@@ -144,10 +141,7 @@ fn join_lines(lines: &[String]) -> String {
     lines.iter().map(terminated).collect()
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "shown with one digit after the point"
-)]
+#[expect(clippy::cast_precision_loss, reason = "shown with one digit after the point")]
 fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
@@ -209,10 +203,7 @@ mod tests {
         assert!(table.contains("1.5 MiB"), "{table}");
         assert!(table.contains("24.0 s by BIOS"), "{table}");
         assert!(table.contains("never at the second boot"), "{table}");
-        assert!(
-            table.ends_with("1 passed, 1 failed, 1 skipped\n"),
-            "{table}"
-        );
+        assert!(table.ends_with("1 passed, 1 failed, 1 skipped\n"), "{table}");
     }
 
     #[test]

@@ -112,11 +112,7 @@ impl<'a> From<&'a Manifest> for Subject<'a> {
     }
 }
 
-pub(super) fn describe(
-    subject: &Subject<'_>,
-    server: &LinkedCrates,
-    provisioner: &LinkedCrates,
-) -> Sbom {
+pub(super) fn describe(subject: &Subject<'_>, server: &LinkedCrates, provisioner: &LinkedCrates) -> Sbom {
     let image = format!("image:{}", subject.name);
     let programs = [
         ("holdfast", subject.programs[0], server),
@@ -264,11 +260,7 @@ fn package_component(package: &Package, suite: &str) -> Component {
 }
 
 fn crate_url(id: &CrateId) -> String {
-    format!(
-        "pkg:cargo/{}@{}",
-        percent_encode(&id.name),
-        percent_encode(&id.version)
-    )
+    format!("pkg:cargo/{}@{}", percent_encode(&id.name), percent_encode(&id.version))
 }
 
 fn hashes(sha256: Option<String>) -> Vec<Hash> {
@@ -337,11 +329,7 @@ mod tests {
             dependencies: if id.name == "log" {
                 BTreeSet::new()
             } else {
-                needs
-                    .iter()
-                    .filter(|id| id.name == "log")
-                    .cloned()
-                    .collect()
+                needs.iter().filter(|id| id.name == "log").cloned().collect()
             },
         };
         LinkedCrates {
@@ -435,26 +423,19 @@ mod tests {
             }
         }
         assert_eq!(dependencies[0]["ref"], "image:holdfast-single");
-        assert_eq!(
-            dependencies[0]["dependsOn"].as_array().map(Vec::len),
-            Some(3)
-        );
+        assert_eq!(dependencies[0]["dependsOn"].as_array().map(Vec::len), Some(3));
     }
 
     #[test]
     fn incomplete_crate_list_is_marked() {
-        let expected =
-            json!([{ "aggregate": "incomplete", "dependencies": ["program:provision@0.1.0"] }]);
+        let expected = json!([{ "aggregate": "incomplete", "dependencies": ["program:provision@0.1.0"] }]);
         assert_eq!(sample_sbom()["compositions"], expected);
     }
 
     #[test]
     fn serial_number_and_timestamp_are_deterministic() {
         let sbom = sample_sbom();
-        assert_eq!(
-            sbom["serialNumber"],
-            "urn:uuid:01234567-89ab-8def-8123-456789abcdef"
-        );
+        assert_eq!(sbom["serialNumber"], "urn:uuid:01234567-89ab-8def-8123-456789abcdef");
         assert_eq!(sbom["metadata"]["timestamp"], "2000-02-29T00:00:00Z");
         assert_eq!(sbom, sample_sbom());
     }

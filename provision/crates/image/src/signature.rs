@@ -13,8 +13,7 @@ const NAMESPACE: &str = "holdfast-image";
 /// Signs a file, and writes the signature next to it.
 pub(super) fn sign(path: &Path, key: &Path) -> Result<PathBuf, ImageError> {
     if !key.is_file() {
-        let remedy =
-            "make one with `ssh-keygen -t ed25519 -f FILE`, or name the .pub of one in your agent";
+        let remedy = "make one with `ssh-keygen -t ed25519 -f FILE`, or name the .pub of one in your agent";
         return Err(ImageError::missing("key", key, remedy));
     }
     let mut signature = path.as_os_str().to_owned();
@@ -39,11 +38,7 @@ pub(super) fn verify(path: &Path, signature: &Path, signers: &Path) -> Result<St
     };
     if !signers.is_file() {
         let remedy = "create it with one line per signer: `NAME ssh-ed25519 AAAA…`";
-        return Err(ImageError::missing(
-            "file of allowed signers",
-            signers,
-            remedy,
-        ));
+        return Err(ImageError::missing("file of allowed signers", signers, remedy));
     }
     if !signature.is_file() {
         let reason = format!("it is not signed: {} is missing", signature.display());

@@ -86,11 +86,8 @@ impl Subprocess {
     }
 
     pub(super) fn args<A: AsRef<OsStr>>(mut self, arguments: impl IntoIterator<Item = A>) -> Self {
-        self.arguments.extend(
-            arguments
-                .into_iter()
-                .map(|argument| argument.as_ref().to_owned()),
-        );
+        self.arguments
+            .extend(arguments.into_iter().map(|argument| argument.as_ref().to_owned()));
         self
     }
 
@@ -131,10 +128,7 @@ impl Subprocess {
     }
 
     /// Runs the command and accepts any exit code. Only a spawn failure or a timeout is an error.
-    pub(super) fn run_unchecked(
-        self,
-        mut step: Option<&mut Step>,
-    ) -> Result<CommandOutput, ImageError> {
+    pub(super) fn run_unchecked(self, mut step: Option<&mut Step>) -> Result<CommandOutput, ImageError> {
         let command = self.command_line();
         let mut child = self.spawn()?;
         let lines = Arc::new(Mutex::new(OutputLog::open(self.log.as_deref())?));
@@ -143,14 +137,8 @@ impl Subprocess {
             // A program may exit without reading all of its input, so a write error is ignored.
             std::thread::spawn(move || drop(pipe.write_all(&input)))
         });
-        let errors = child
-            .stderr
-            .take()
-            .map(|pipe| read_lines(pipe, Arc::clone(&lines)));
-        let output = child
-            .stdout
-            .take()
-            .map(|pipe| read_output(pipe, Arc::clone(&lines)));
+        let errors = child.stderr.take().map(|pipe| read_lines(pipe, Arc::clone(&lines)));
+        let output = child.stdout.take().map(|pipe| read_output(pipe, Arc::clone(&lines)));
 
         let Some(status) = self.wait(&mut child, &lines, &mut step) else {
             terminate(&mut child).map_err(file_error("end", Path::new(&self.program)))?;
@@ -168,9 +156,7 @@ impl Subprocess {
         if let Some(input) = input {
             let _ = input.join();
         }
-        let output = output
-            .and_then(|reader| reader.join().ok())
-            .unwrap_or_default();
+        let output = output.and_then(|reader| reader.join().ok()).unwrap_or_default();
         let tail = lock(&lines).tail();
         Ok(CommandOutput {
             stdout: output,
@@ -180,12 +166,7 @@ impl Subprocess {
         })
     }
 
-    fn wait(
-        &self,
-        child: &mut Child,
-        lines: &Mutex<OutputLog>,
-        step: &mut Option<&mut Step>,
-    ) -> Option<ExitStatus> {
+    fn wait(&self, child: &mut Child, lines: &Mutex<OutputLog>, step: &mut Option<&mut Step>) -> Option<ExitStatus> {
         clock::wait_for(self.timeout, || {
             if let Some(step) = step {
                 step.tick(|| lock(lines).latest());
@@ -220,10 +201,7 @@ impl Subprocess {
 
     fn command_line(&self) -> String {
         let words = std::iter::once(&self.program).chain(&self.arguments);
-        words
-            .map(|word| word.to_string_lossy())
-            .collect::<Vec<_>>()
-            .join(" ")
+        words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
     }
 }
 
@@ -286,35 +264,23 @@ fn lock(lines: &Mutex<OutputLog>) -> MutexGuard<'_, OutputLog> {
     lines.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn read_lines(
-    pipe: impl Read + Send + 'static,
-    lines: Arc<Mutex<OutputLog>>,
-) -> std::thread::JoinHandle<()> {
+fn read_lines(pipe: impl Read + Send + 'static, lines: Arc<Mutex<OutputLog>>) -> std::thread::JoinHandle<()> {
     std::thread::spawn(move || {
         let mut reader = BufReader::new(pipe);
         let mut line = Vec::new();
-        while reader
-            .read_until(b'\n', &mut line)
-            .is_ok_and(|read| read > 0)
-        {
+        while reader.read_until(b'\n', &mut line).is_ok_and(|read| read > 0) {
             lock(&lines).add(String::from_utf8_lossy(&line).trim_end());
             line.clear();
         }
     })
 }
 
-fn read_output(
-    pipe: impl Read + Send + 'static,
-    lines: Arc<Mutex<OutputLog>>,
-) -> std::thread::JoinHandle<Vec<u8>> {
+fn read_output(pipe: impl Read + Send + 'static, lines: Arc<Mutex<OutputLog>>) -> std::thread::JoinHandle<Vec<u8>> {
     std::thread::spawn(move || {
         let mut reader = BufReader::new(pipe);
         let mut output = Vec::new();
         let mut line = Vec::new();
-        while reader
-            .read_until(b'\n', &mut line)
-            .is_ok_and(|read| read > 0)
-        {
+        while reader.read_until(b'\n', &mut line).is_ok_and(|read| read > 0) {
             lock(&lines).add(String::from_utf8_lossy(&line).trim_end());
             if output.len() + line.len() <= OUTPUT_BYTES_MAX {
                 output.extend_from_slice(&line);
@@ -356,18 +322,13 @@ mod tests {
 
     #[test]
     fn hanging_program_times_out() {
-        let tool = Subprocess::new("sleep")
-            .arg("600")
-            .timeout(Duration::from_millis(50));
+        let tool = Subprocess::new("sleep").arg("600").timeout(Duration::from_millis(50));
         assert!(matches!(tool.run(), Err(ImageError::ToolTimedOut { .. })));
     }
 
     #[test]
     fn stdin_is_passed_and_stdout_captured() {
-        let outcome = Subprocess::new("cat")
-            .input("two\nlines\n")
-            .run()
-            .expect("cat runs");
+        let outcome = Subprocess::new("cat").input("two\nlines\n").run().expect("cat runs");
         assert_eq!(outcome.stdout, b"two\nlines\n");
         assert_eq!(outcome.text(), "two\nlines");
     }

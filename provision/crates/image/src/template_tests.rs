@@ -17,12 +17,7 @@ struct BundledPacker;
 
 impl prerequisites::Prerequisite for BundledPacker {
     fn check(self) -> bool {
-        let version = || {
-            packer::command()
-                .arg("--version")
-                .run()
-                .expect("packer runs")
-        };
+        let version = || packer::command().arg("--version").run().expect("packer runs");
         prerequisites::has("packer")
             && (version().text().starts_with("1.6.")
                 || prerequisites::skip("Packer 1.6", "put Debian 12's packer first in PATH"))
@@ -156,11 +151,7 @@ fn image_template_takes_prepared_values_unless_variables_replace_them() {
     );
     let other = inputs.path("firmware");
     check(
-        &[
-            "image=cluster",
-            "accelerator=tcg",
-            &format!("base_image={other}"),
-        ],
+        &["image=cluster", "accelerator=tcg", &format!("base_image={other}")],
         &[
             ("image_name", "holdfast-cluster"),
             ("accelerator", "tcg"),
@@ -204,24 +195,12 @@ fn invalid_variables_fail_validation() {
     prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
     let inputs = DummyInputs::new();
     for (template, wrong, message) in [
-        (
-            "packer/cloud",
-            "architecture=riscv",
-            "must be amd64 or arm64",
-        ),
+        ("packer/cloud", "architecture=riscv", "must be amd64 or arm64"),
         ("packer/cloud", "disk_gib=1", "at least 8"),
         ("packer/cloud", "google_project=No", "must be a project id"),
-        (
-            "packer/image",
-            "firmware=/nowhere.fd",
-            "firmware is missing",
-        ),
+        ("packer/image", "firmware=/nowhere.fd", "firmware is missing"),
         ("packer/image", "accelerator=magic", "must be kvm or tcg"),
-        (
-            "packer/image",
-            "holdfast_binary=/nowhere",
-            "holdfast_binary is missing",
-        ),
+        ("packer/image", "holdfast_binary=/nowhere", "holdfast_binary is missing"),
         ("packer/image", "image=double", "must be single"),
     ] {
         let outcome = inputs.validate(template, "single", &[format!("-var={wrong}")]);
@@ -245,11 +224,7 @@ fn var_files_set_only_declared_variables() {
     let mut seen = 0;
     for entry in fs::read_dir(dir.join("vars")).expect("it is there") {
         let path = entry.expect("it can be listed").path();
-        let name = path
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let templates: &[&str] = match name.split('-').next() {
             Some("qemu") => &["image"],
             Some("cloud") => &["cloud"],
@@ -260,10 +235,7 @@ fn var_files_set_only_declared_variables() {
         for (variable, _) in values.filter(|(variable, _)| !variable.starts_with('#')) {
             for template in templates {
                 let declaration = format!("variable \"{}\" {{", variable.trim());
-                assert!(
-                    declared(template).contains(&declaration),
-                    "{name}: {variable}"
-                );
+                assert!(declared(template).contains(&declaration), "{name}: {variable}");
                 seen += 1;
             }
         }
@@ -274,12 +246,7 @@ fn var_files_set_only_declared_variables() {
 #[test]
 fn templates_are_formatted() {
     prerequisites::require!("packer");
-    for dir in [
-        "packer/image",
-        "packer/cloud",
-        "packer/vars",
-        "packer/plugins",
-    ] {
+    for dir in ["packer/image", "packer/cloud", "packer/vars", "packer/plugins"] {
         let outcome = Subprocess::new("packer")
             .args(["fmt", "-check", "-diff"])
             .arg(repository().join(dir))

@@ -32,11 +32,7 @@ pub(super) fn files(spec: &Spec, measured: &Measurements) -> Finding {
     let rule = CertificateCheck {
         id: CheckId::TlsFiles,
         threshold: "all files exist, keys match, only the server can read them",
-        kinds: &[
-            ProblemKind::Missing,
-            ProblemKind::File,
-            ProblemKind::KeyExposed,
-        ],
+        kinds: &[ProblemKind::Missing, ProblemKind::File, ProblemKind::KeyExposed],
         ok_text: "all files exist",
         advice: "install the files, keys with chown root:holdfast and chmod 0640; provision pki status lists each file",
     };
@@ -158,11 +154,7 @@ impl CertificateCheck<'_> {
             }
             Some(Ok(found)) => found,
         };
-        let is_missing = |row: &CertificateStatus| {
-            row.problems
-                .iter()
-                .any(|it| it.kind == ProblemKind::Missing)
-        };
+        let is_missing = |row: &CertificateStatus| row.problems.iter().any(|it| it.kind == ProblemKind::Missing);
         if spec.tls.mode == TlsMode::ClusterCa && found.rows.iter().all(is_missing) {
             return passed("not issued yet: provision bootstrap or provision pki join does that");
         }
@@ -184,11 +176,7 @@ impl CertificateCheck<'_> {
         let ours = ours.filter(|problem| self.kinds.contains(&problem.kind));
         ours.map(|problem| {
             let is_fixable = is_auto_renewed(spec, row) && problem.kind.is_fixed_by_renewal();
-            let verdict = if is_fixable {
-                Verdict::Warn
-            } else {
-                Verdict::Fail
-            };
+            let verdict = if is_fixable { Verdict::Warn } else { Verdict::Fail };
             (verdict, format!("{}: {}", row.path.display(), problem.why))
         })
         .collect()
@@ -197,9 +185,7 @@ impl CertificateCheck<'_> {
 
 fn worst(bad: &[(Verdict, String)]) -> Option<Verdict> {
     let has = |verdict| bad.iter().any(|(found, _)| *found == verdict);
-    [Verdict::Fail, Verdict::Warn]
-        .into_iter()
-        .find(|verdict| has(*verdict))
+    [Verdict::Fail, Verdict::Warn].into_iter().find(|verdict| has(*verdict))
 }
 
 #[cfg(test)]
@@ -237,9 +223,7 @@ mod tests {
                 unreachable!("just set");
             };
             let why = "for a test".to_owned();
-            found.rows[row]
-                .problems
-                .push(CertificateProblem { kind, why });
+            found.rows[row].problems.push(CertificateProblem { kind, why });
         }
     }
 

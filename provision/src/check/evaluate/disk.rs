@@ -27,10 +27,7 @@ pub(in crate::check) const LOW_LATENCY_SCHEDULERS: [&str; 3] = ["none", "mq-dead
 pub(super) type StorageResult = Result<PathStorage, String>;
 
 /// If the log has its own directory, evaluates both locations and returns the worse finding.
-pub(super) fn worst_storage(
-    measured: &Measurements,
-    evaluate: impl Fn(&StorageResult) -> Finding,
-) -> Finding {
+pub(super) fn worst_storage(measured: &Measurements, evaluate: impl Fn(&StorageResult) -> Finding) -> Finding {
     let rank = |finding: &Finding| match finding.verdict {
         Verdict::Ok | Verdict::Skip => 0,
         Verdict::Unknown => 1,
@@ -88,8 +85,7 @@ pub(super) fn device(spec: &Spec, storage: &StorageResult) -> Finding {
 }
 
 fn describe(leaves: &[LeafDevice]) -> String {
-    let one =
-        |leaf: &LeafDevice| format!("{}: {} ({})", leaf.name, leaf.kind.label(), leaf.evidence);
+    let one = |leaf: &LeafDevice| format!("{}: {} ({})", leaf.name, leaf.kind.label(), leaf.evidence);
     leaves.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
@@ -106,9 +102,8 @@ pub(super) fn ephemeral(spec: &Spec, storage: &StorageResult) -> Finding {
     };
     let value = format!("{}: {}", leaf.name, leaf.evidence);
     if spec.backup.enabled {
-        Finding::new(id, Verdict::Warn, value, THRESHOLD).advice(
-            "the disk is erased when the instance stops: keep backups on another system and run three members",
-        )
+        Finding::new(id, Verdict::Warn, value, THRESHOLD)
+            .advice("the disk is erased when the instance stops: keep backups on another system and run three members")
     } else {
         Finding::new(id, Verdict::Fail, value, THRESHOLD)
             .advice("set backup.enabled = true: the disk is erased when the instance stops")
@@ -132,30 +127,22 @@ pub(super) fn scheduler(storage: &StorageResult) -> Finding {
     if all.iter().all(is_plain) {
         return Finding::new(id, Verdict::Ok, value, THRESHOLD);
     }
-    Finding::new(id, Verdict::Warn, value, THRESHOLD).advice(
-        "write mq-deadline to /sys/block/NAME/queue/scheduler, or run: provision check --fix",
-    )
+    Finding::new(id, Verdict::Warn, value, THRESHOLD)
+        .advice("write mq-deadline to /sys/block/NAME/queue/scheduler, or run: provision check --fix")
 }
 
 pub(super) fn filesystem(storage: &StorageResult) -> Finding {
     const THRESHOLD: &str = "ext4 or xfs";
     let id = CheckId::DiskFilesystem;
-    let PathStorage {
-        filesystem, mount, ..
-    } = match storage {
+    let PathStorage { filesystem, mount, .. } = match storage {
         Ok(storage) => storage,
         Err(error) => return unknown(id, THRESHOLD, error),
     };
-    let at = mount
-        .as_ref()
-        .map(|mount| format!(" on {}", mount.dir.display()));
+    let at = mount.as_ref().map(|mount| format!(" on {}", mount.dir.display()));
     let value = format!("{filesystem}{}", at.unwrap_or_default());
     let (verdict, advice) = match filesystem {
         Filesystem::InPlace(_) => (Verdict::Ok, ""),
-        Filesystem::CopyOnWrite(_) => (
-            Verdict::Warn,
-            "use ext4 or xfs: copy-on-write makes every sync slower",
-        ),
+        Filesystem::CopyOnWrite(_) => (Verdict::Warn, "use ext4 or xfs: copy-on-write makes every sync slower"),
         Filesystem::Memory(_) => (
             Verdict::Fail,
             "put the data on a disk: data in memory is lost at a restart",
@@ -242,10 +229,7 @@ pub(super) fn fsync_iops(measured: &Measurements) -> Finding {
     let (verdict, advice) = if rate >= FSYNC_IOPS_OK {
         (Verdict::Ok, "")
     } else if rate >= FSYNC_IOPS_MIN {
-        (
-            Verdict::Warn,
-            "sufficient for a small load; a busy cluster needs 500/s",
-        )
+        (Verdict::Warn, "sufficient for a small load; a busy cluster needs 500/s")
     } else {
         (Verdict::Fail, "use a faster disk")
     };
@@ -260,9 +244,7 @@ pub(super) fn fsync_rate(round: &FsyncRound) -> f64 {
     f64::from(writes) / round.total.as_secs_f64().max(f64::MIN_POSITIVE)
 }
 
-pub(super) fn usable(
-    rounds: &Result<Vec<FsyncRound>, String>,
-) -> Result<(&[FsyncRound], FsyncRound), String> {
+pub(super) fn usable(rounds: &Result<Vec<FsyncRound>, String>) -> Result<(&[FsyncRound], FsyncRound), String> {
     let rounds = rounds.as_ref().map_err(Clone::clone)?;
     let median = fsync::median(rounds).ok_or("no round was measured")?;
     if median.writes == 0 {

@@ -45,10 +45,7 @@ pub(super) fn memory(spec: &Spec, measured: &Measurements) -> Finding {
     let (verdict, advice) = if memory >= good {
         (Verdict::Ok, "")
     } else if good == MEMORY_MIN && memory >= spec.quota {
-        (
-            Verdict::Warn,
-            "add memory: this is only enough for a small load",
-        )
+        (Verdict::Warn, "add memory: this is only enough for a small load")
     } else if memory >= ByteSize::from_bytes(spec.quota.bytes() / 2) {
         (
             Verdict::Warn,
@@ -111,9 +108,8 @@ pub(super) fn governor(measured: &Measurements) -> Finding {
     words.dedup();
     let value = format!("{} on {} CPUs", words.join(", "), governors.len());
     if words.iter().any(|word| SLOW_GOVERNORS.contains(word)) {
-        return Finding::new(id, Verdict::Warn, value, THRESHOLD).advice(
-            "write performance to cpufreq/scaling_governor of each CPU, or run: provision check --fix",
-        );
+        return Finding::new(id, Verdict::Warn, value, THRESHOLD)
+            .advice("write performance to cpufreq/scaling_governor of each CPU, or run: provision check --fix");
     }
     Finding::new(id, Verdict::Ok, value, THRESHOLD)
 }
@@ -250,14 +246,11 @@ pub(super) fn systemd(measured: &Measurements) -> Finding {
     let id = CheckId::SystemSystemd;
     let threshold = "systemd 249, Linux 4.19";
     let kernel = measured.machine.kernel;
-    let kernel_text = kernel.map_or("Linux of unknown version".to_owned(), |(a, b)| {
-        format!("Linux {a}.{b}")
-    });
+    let kernel_text = kernel.map_or("Linux of unknown version".to_owned(), |(a, b)| format!("Linux {a}.{b}"));
     let Some(version) = measured.machine.systemd else {
         let value = format!("not booted with systemd, {kernel_text}");
-        return Finding::new(id, Verdict::Fail, value, threshold).advice(
-            "run this on a host that was booted with systemd; for an image use apply --root DIR",
-        );
+        return Finding::new(id, Verdict::Fail, value, threshold)
+            .advice("run this on a host that was booted with systemd; for an image use apply --root DIR");
     };
     let value = format!("systemd {version}, {kernel_text}");
     let old = version < SYSTEMD_MIN || kernel.is_some_and(|kernel| kernel < KERNEL_MIN);

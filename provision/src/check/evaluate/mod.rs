@@ -29,9 +29,7 @@ pub(crate) fn evaluate(spec: &Spec, measured: &Measurements) -> Vec<Finding> {
 fn evaluate_check(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding {
     let mut finding = match id {
         CheckId::DiskDevice => disk::worst_storage(measured, |storage| disk::device(spec, storage)),
-        CheckId::DiskEphemeral => {
-            disk::worst_storage(measured, |storage| disk::ephemeral(spec, storage))
-        }
+        CheckId::DiskEphemeral => disk::worst_storage(measured, |storage| disk::ephemeral(spec, storage)),
         CheckId::DiskFilesystem => disk::worst_storage(measured, disk::filesystem),
         CheckId::DiskFsyncP99 => disk::fsync_p99(spec, measured),
         CheckId::DiskFsyncIops => disk::fsync_iops(measured),
@@ -74,10 +72,7 @@ fn evaluate_check(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding 
 
 /// Replaces a bad verdict with `Skip` if the operator has overridden the check and the override has not expired.
 fn apply_skip(finding: &mut Finding, spec: &Spec, now: u64) {
-    let bad = matches!(
-        finding.verdict,
-        Verdict::Warn | Verdict::Fail | Verdict::Unknown
-    );
+    let bad = matches!(finding.verdict, Verdict::Warn | Verdict::Fail | Verdict::Unknown);
     let skips = spec.skipped_checks.iter();
     let mut skips = skips.filter(|skip| bad && skip.id == finding.id);
     let is_in_effect = |until: Option<&Day>| until.is_none_or(|until| !until.is_over(now));

@@ -60,10 +60,7 @@ pub(super) fn firewall(measured: &Measurements) -> Finding {
         return Finding::new(id, Verdict::Ok, value, THRESHOLD);
     }
     let ports: Vec<String> = closed.iter().map(u16::to_string).collect();
-    let mut commands: Vec<String> = closed
-        .iter()
-        .map(|port| manager.open_port_command(*port))
-        .collect();
+    let mut commands: Vec<String> = closed.iter().map(|port| manager.open_port_command(*port)).collect();
     if *manager == FirewallManager::Firewalld {
         commands.push("firewall-cmd --reload".to_owned());
     }
@@ -82,16 +79,11 @@ pub(super) fn reach(measured: &Measurements) -> Finding {
     if peers.is_empty() {
         return no_peers(id, THRESHOLD);
     }
-    let (reached, unreached): (Vec<&PeerLink>, Vec<&PeerLink>) = peers
-        .iter()
-        .partition(|peer| peer.handshakes.is_reachable());
+    let (reached, unreached): (Vec<&PeerLink>, Vec<&PeerLink>) =
+        peers.iter().partition(|peer| peer.handshakes.is_reachable());
     let value = if unreached.is_empty() {
         let listening = peers.iter().filter(|peer| peer.handshakes.is_listening);
-        format!(
-            "all {}, {} of them listening",
-            peers.len(),
-            listening.count()
-        )
+        format!("all {}, {} of them listening", peers.len(), listening.count())
     } else {
         let one = |peer: &&PeerLink| {
             let reason = peer.handshakes.failure.as_deref().unwrap_or("no answer");
@@ -150,8 +142,7 @@ pub(super) fn round_trip(spec: &Spec, measured: &Measurements) -> Finding {
     let advice = match verdict {
         Verdict::Ok => String::new(),
         _ if proposed_heartbeat <= heartbeat && proposed_election <= election => {
-            "the average round trip is short enough; find out what delays individual packets"
-                .to_owned()
+            "the average round trip is short enough; find out what delays individual packets".to_owned()
         }
         _ => format!(
             "set on every member: timing.heartbeat = \"{}\", timing.election = \"{}\"",
@@ -159,12 +150,7 @@ pub(super) fn round_trip(spec: &Spec, measured: &Measurements) -> Finding {
             proposed_election.max(election)
         ),
     };
-    let value = format!(
-        "{} to {}, average {}",
-        millis(p99),
-        slowest.url,
-        millis(average)
-    );
+    let value = format!("{} to {}, average {}", millis(p99), slowest.url, millis(average));
     let numbers = |peer: &PeerLink| {
         json!({
             "peer": peer.url.to_string(),
@@ -192,10 +178,7 @@ fn suggest_timing(average: Duration, p99: Duration) -> (TimeSpan, TimeSpan) {
     let election = ELECTION_MIN
         .max(round_up(p99) * ROUND_TRIPS_PER_ELECTION)
         .max(heartbeat * HEARTBEATS_PER_ELECTION);
-    (
-        TimeSpan::from_millis(heartbeat),
-        TimeSpan::from_millis(election),
-    )
+    (TimeSpan::from_millis(heartbeat), TimeSpan::from_millis(election))
 }
 
 pub(super) fn loss(measured: &Measurements) -> Finding {
@@ -204,8 +187,7 @@ pub(super) fn loss(measured: &Measurements) -> Finding {
     if measured.peers.is_empty() {
         return no_peers(id, THRESHOLD);
     }
-    let share =
-        |peer: &PeerLink| f64::from(peer.handshakes.lost) / f64::from(peer.handshakes.sent.max(1));
+    let share = |peer: &PeerLink| f64::from(peer.handshakes.lost) / f64::from(peer.handshakes.sent.max(1));
 
     let Some(worst) = reachable(measured).max_by(|a, b| share(a).total_cmp(&share(b))) else {
         return unknown(id, THRESHOLD, NONE_REACHABLE);
@@ -213,16 +195,12 @@ pub(super) fn loss(measured: &Measurements) -> Finding {
     let (lost, sent) = (worst.handshakes.lost, worst.handshakes.sent);
     let (verdict, value) = match lost {
         0 => (Verdict::Ok, "none".to_owned()),
-        _ if share(worst) < LOSS_FAIL => {
-            (Verdict::Warn, format!("{lost} of {sent} to {}", worst.url))
-        }
+        _ if share(worst) < LOSS_FAIL => (Verdict::Warn, format!("{lost} of {sent} to {}", worst.url)),
         _ => (Verdict::Fail, format!("{lost} of {sent} to {}", worst.url)),
     };
     let advice = match verdict {
         Verdict::Ok => "",
-        _ => {
-            "look for errors on the interfaces (ip -s link), and find out where packets are dropped (mtr)"
-        }
+        _ => "look for errors on the interfaces (ip -s link), and find out where packets are dropped (mtr)",
     };
     Finding::new(id, verdict, value, THRESHOLD)
         .advice(advice)
@@ -273,12 +251,8 @@ pub(super) fn clock_offset(measured: &Measurements) -> Finding {
     if measured.peers.is_empty() {
         return no_peers(id, THRESHOLD);
     }
-    let offsets = measured
-        .peers
-        .iter()
-        .filter_map(|peer| Some((&peer.url, peer.clock?)));
-    let Some((url, worst)) = offsets.max_by(|a, b| a.1.min_offset().total_cmp(&b.1.min_offset()))
-    else {
+    let offsets = measured.peers.iter().filter_map(|peer| Some((&peer.url, peer.clock?)));
+    let Some((url, worst)) = offsets.max_by(|a, b| a.1.min_offset().total_cmp(&b.1.min_offset())) else {
         return unknown(id, THRESHOLD, "no member reports its time")
             .advice("repeat the check once the members run and accept this host's certificate; until then rely on clock.sync of each host");
     };
@@ -292,16 +266,11 @@ pub(super) fn clock_offset(measured: &Measurements) -> Finding {
     };
     let value = match verdict {
         Verdict::Ok => "no known difference above 100 ms".to_owned(),
-        _ => format!(
-            "the clock of {url} is {:+.2} s from this host's",
-            worst.midpoint()
-        ),
+        _ => format!("the clock of {url} is {:+.2} s from this host's", worst.midpoint()),
     };
     let advice = match verdict {
         Verdict::Ok => "",
-        _ => {
-            "configure the same time sources on all hosts; provision check on each host shows whose clock is wrong"
-        }
+        _ => "configure the same time sources on all hosts; provision check on each host shows whose clock is wrong",
     };
     Finding::new(id, verdict, value, THRESHOLD)
         .advice(advice)
@@ -335,9 +304,7 @@ pub(super) fn names(spec: &Spec, measured: &Measurements) -> Finding {
         if problems.is_empty() {
             advice = "assign it to an interface (on an image: a file in /etc/systemd/network), or correct listen.advertise_peer; behind NAT this is correct, override the check there";
         }
-        let text = format!(
-            "{ip} is advertised to the other members, but no interface of this host has it"
-        );
+        let text = format!("{ip} is advertised to the other members, but no interface of this host has it");
         problems.push((Verdict::Warn, text));
     }
     problems.sort_by_key(|(verdict, _)| *verdict != Verdict::Fail);
@@ -363,10 +330,9 @@ fn name_problem(name: &ResolvedName, measured: &Measurements) -> Option<(Verdict
     };
     let is_only_loopback = addresses.iter().all(IpAddr::is_loopback);
     match name.owner {
-        NameOwner::Peer if is_only_loopback => Some((
-            Verdict::Warn,
-            format!("{} resolves to this host itself", name.name),
-        )),
+        NameOwner::Peer if is_only_loopback => {
+            Some((Verdict::Warn, format!("{} resolves to this host itself", name.name)))
+        }
         NameOwner::ThisHost if is_only_loopback && !measured.peers.is_empty() => Some((
             Verdict::Warn,
             format!(
@@ -374,9 +340,7 @@ fn name_problem(name: &ResolvedName, measured: &Measurements) -> Option<(Verdict
                 name.name
             ),
         )),
-        NameOwner::ThisHost
-            if addresses.is_disjoint(&measured.own_addresses) && !is_only_loopback =>
-        {
+        NameOwner::ThisHost if addresses.is_disjoint(&measured.own_addresses) && !is_only_loopback => {
             let mut text = format!("{} resolves to", name.name);
             for address in addresses {
                 // Writing into a string does not fail.
@@ -434,9 +398,7 @@ fn own_authorities(spec: &Spec, measured: &Measurements) -> Vec<(String, u16)> {
     let urls = spec.listen.advertise_peer.iter();
     urls.filter_map(|url| match url {
         AdvertisedUrl::Fixed(url) => Some(authority(url)),
-        AdvertisedUrl::HostName { port, .. } => {
-            Some((measured.host_name.clone()?.to_ascii_lowercase(), *port))
-        }
+        AdvertisedUrl::HostName { port, .. } => Some((measured.host_name.clone()?.to_ascii_lowercase(), *port)),
     })
     .collect()
 }
@@ -552,9 +514,7 @@ mod tests {
     #[test]
     fn round_trip_is_compared_with_raft_timeouts() {
         let id = CheckId::NetRoundTrip;
-        let slow = |millis: u64| {
-            with(move |link| link.handshakes.times = vec![Duration::from_millis(millis); 100])
-        };
+        let slow = |millis: u64| with(move |link| link.handshakes.times = vec![Duration::from_millis(millis); 100]);
         check(id, Verdict::Ok, slow(49));
         check(id, Verdict::Warn, slow(50));
         check(id, Verdict::Warn, slow(99));
@@ -620,10 +580,7 @@ mod tests {
     fn low_path_mtu_warns_and_black_hole_fails() {
         let id = CheckId::NetMtu;
         let mtu = |mtu| with(|link: &mut PeerLink| link.mtu = mtu);
-        let lower = PathMtu::Lower {
-            link: 1500,
-            path: 1400,
-        };
+        let lower = PathMtu::Lower { link: 1500, path: 1400 };
         check(id, Verdict::Warn, mtu(lower));
         check(id, Verdict::Fail, mtu(PathMtu::BlackHole(1500)));
         let unknown = PathMtu::Unknown("no response".to_owned());
@@ -633,8 +590,7 @@ mod tests {
     #[test]
     fn clock_offset_within_measurement_error_is_not_reported() {
         let id = CheckId::ClockOffset;
-        let clock =
-            |lower, upper| with(move |link| link.clock = Some(ClockBounds { lower, upper }));
+        let clock = |lower, upper| with(move |link| link.clock = Some(ClockBounds { lower, upper }));
         check(id, Verdict::Ok, clock(-0.9, 0.1));
         check(id, Verdict::Ok, clock(0.09, 0.2));
         check(id, Verdict::Warn, clock(0.11, 0.2));
@@ -652,12 +608,9 @@ mod tests {
         let loopback: IpAddr = "127.0.1.1".parse().expect("address");
         let other: IpAddr = "192.0.2.9".parse().expect("address");
         let name = |owner, addresses: Result<Vec<IpAddr>, &str>, has_peers: bool| {
-            let addresses = addresses
-                .map(|all| all.into_iter().collect())
-                .map_err(str::to_owned);
+            let addresses = addresses.map(|all| all.into_iter().collect()).map_err(str::to_owned);
             move |measured: &mut Measurements| {
-                measured.own_addresses =
-                    BTreeSet::from([own, "127.0.0.1".parse().expect("address")]);
+                measured.own_addresses = BTreeSet::from([own, "127.0.0.1".parse().expect("address")]);
                 measured.names = vec![ResolvedName {
                     name: "n1.example".to_owned(),
                     owner,
@@ -670,11 +623,7 @@ mod tests {
         };
         use NameOwner::*;
         check(id, Verdict::Ok, |measured| measured.names.clear());
-        check(
-            id,
-            Verdict::Ok,
-            name(ThisHost, Ok(vec![own, loopback]), true),
-        );
+        check(id, Verdict::Ok, name(ThisHost, Ok(vec![own, loopback]), true));
         check(id, Verdict::Warn, name(ThisHost, Ok(vec![loopback]), true));
         check(id, Verdict::Ok, name(ThisHost, Ok(vec![loopback]), false));
         check(id, Verdict::Warn, name(ThisHost, Ok(vec![other]), true));
@@ -693,9 +642,7 @@ mod tests {
             host: host.to_owned(),
             port,
         };
-        let records = |targets: Vec<SrvTarget>| {
-            move |measured: &mut Measurements| measured.srv = Some(Ok(targets))
-        };
+        let records = |targets: Vec<SrvTarget>| move |measured: &mut Measurements| measured.srv = Some(Ok(targets));
         check(id, Verdict::Ok, |measured| measured.srv = None);
         check(id, Verdict::Unknown, |measured| {
             measured.srv = Some(Err("no name server".to_owned()));

@@ -22,10 +22,7 @@ pub(crate) fn fitting_quota(measured: &Measurements, limit: ByteSize) -> ByteSiz
     // Leave a quarter for the log, the journal and backups, so that the check still passes once they have grown.
     let usable = space.map(|space| space.available.bytes() / 4 * 3);
     let by_disk = usable.map(|usable| usable.saturating_sub(DISK_SPARE.bytes()) / DATABASE_COPIES);
-    let fitting = by_memory
-        .into_iter()
-        .chain(by_disk)
-        .fold(limit.bytes(), u64::min);
+    let fitting = by_memory.into_iter().chain(by_disk).fold(limit.bytes(), u64::min);
     let database = space.map_or(0, |space| space.database.bytes());
     let needed = (database + database / 4).next_multiple_of(STEP);
     ByteSize::from_bytes((fitting / STEP * STEP).max(SMALLEST).max(needed))
@@ -70,11 +67,7 @@ mod tests {
         check([1_970, 7_000, 0], "768MiB", &[]);
         check([64_000, 7_000, 0], "1408MiB", &[]);
         check([64_000, 2_000, 0], "256MiB", &[]);
-        check(
-            [960, 7_000, 0],
-            "256MiB",
-            &[(CheckId::MemoryTotal, Verdict::Warn)],
-        );
+        check([960, 7_000, 0], "256MiB", &[(CheckId::MemoryTotal, Verdict::Warn)]);
     }
 
     #[test]

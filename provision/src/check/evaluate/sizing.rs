@@ -73,9 +73,7 @@ pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
     let rounds = measured.fsync_rounds.as_deref().unwrap_or_default();
     let syncs = fsync::median(rounds).map(|round| fsync_rate(&round));
     let supports = |class: &&SizingClass| {
-        cpus >= class.cpus
-            && memory >= class.memory
-            && syncs.is_none_or(|syncs| syncs >= class.syncs)
+        cpus >= class.cpus && memory >= class.memory && syncs.is_none_or(|syncs| syncs >= class.syncs)
     };
     let supported = CLASSES.iter().rfind(supports).map(|class| class.class);
     let seen = measured.load.map(|load| load_class(&load));
@@ -124,10 +122,7 @@ fn load_class(load: &MemberLoad) -> LoadClass {
             && load.requests_per_second <= class.requests_max
             && load.in_use <= class.data_max
     };
-    CLASSES
-        .iter()
-        .find(fits)
-        .map_or(LoadClass::Xlarge, |class| class.class)
+    CLASSES.iter().find(fits).map_or(LoadClass::Xlarge, |class| class.class)
 }
 
 #[cfg(test)]
@@ -138,12 +133,7 @@ mod tests {
     use super::*;
     use crate::check::fsync::FsyncRound;
 
-    fn machine(
-        cpus: usize,
-        gib: u64,
-        syncs: u32,
-        load: Option<MemberLoad>,
-    ) -> impl FnOnce(&mut Measurements) {
+    fn machine(cpus: usize, gib: u64, syncs: u32, load: Option<MemberLoad>) -> impl FnOnce(&mut Measurements) {
         move |measured| {
             measured.machine.cpus = Some(cpus);
             measured.machine.memory = Some(ByteSize::from_gib(gib));
@@ -199,9 +189,6 @@ mod tests {
         let seen = machine(8, 32, 760, load(9000, 1.0, 1));
         check_with(configured, id, Verdict::Warn, seen);
         let finding = finding_of("", id, machine(2, 8, 151, load(101, 10.0, 10)));
-        assert!(
-            finding.advice.contains("medium needs 4 CPUs"),
-            "{finding:?}"
-        );
+        assert!(finding.advice.contains("medium needs 4 CPUs"), "{finding:?}");
     }
 }

@@ -97,11 +97,7 @@ fn round(p99_millis: u64) -> FsyncRound {
 }
 
 #[track_caller]
-pub(in crate::check) fn check(
-    id: CheckId,
-    expected: Verdict,
-    change: impl FnOnce(&mut Measurements),
-) {
+pub(in crate::check) fn check(id: CheckId, expected: Verdict, change: impl FnOnce(&mut Measurements)) {
     check_with("", id, expected, change);
 }
 
@@ -119,11 +115,7 @@ pub(in crate::check) fn check_with(
     assert!(!needs_advice || !finding.advice.is_empty(), "{finding:?}");
 }
 
-pub(in crate::check) fn finding_of(
-    config: &str,
-    id: CheckId,
-    change: impl FnOnce(&mut Measurements),
-) -> Finding {
+pub(in crate::check) fn finding_of(config: &str, id: CheckId, change: impl FnOnce(&mut Measurements)) -> Finding {
     let spec = crate::spec::parse(config, None).expect("configuration");
     let mut measured = healthy_host();
     change(&mut measured);
@@ -140,16 +132,14 @@ fn storage_mut(measured: &mut Measurements) -> &mut PathStorage {
 #[test]
 fn healthy_host_passes_all_checks() {
     let findings = evaluate(&Spec::defaults(Profile::Prod), &healthy_host());
-    let bad =
-        |finding: &&Finding| finding.verdict != Verdict::Ok && finding.id != CheckId::DiskShared;
+    let bad = |finding: &&Finding| finding.verdict != Verdict::Ok && finding.id != CheckId::DiskShared;
     assert_eq!(findings.iter().find(bad), None);
 }
 
 #[test]
 fn worst_device_in_the_stack_determines_the_verdict() {
     let id = CheckId::DiskDevice;
-    let with =
-        |kind| move |measured: &mut Measurements| storage_mut(measured).leaves.push(leaf(kind));
+    let with = |kind| move |measured: &mut Measurements| storage_mut(measured).leaves.push(leaf(kind));
     check(id, Verdict::Ok, with(LeafKind::LocalSsd));
     check(id, Verdict::Unknown, with(LeafKind::Unknown));
     check(id, Verdict::Warn, with(LeafKind::LocalRotational));
@@ -171,9 +161,7 @@ fn worst_device_in_the_stack_determines_the_verdict() {
 fn ephemeral_disk_fails_without_backups() {
     let id = CheckId::DiskEphemeral;
     let cloud = |measured: &mut Measurements| {
-        storage_mut(measured)
-            .leaves
-            .push(leaf(LeafKind::LocalEphemeral));
+        storage_mut(measured).leaves.push(leaf(LeafKind::LocalEphemeral));
     };
     check(id, Verdict::Ok, |_| {});
     check(id, Verdict::Warn, cloud);
@@ -252,9 +240,7 @@ fn skip_expires_after_its_until_date() {
         m.unix_seconds = 1_800_000_000;
     };
     let skip = |until: &str| {
-        format!(
-            "[preflight]\nskip = [{{ name = \"disk.filesystem\", reason = \"a toy\", until = {until} }}]\n"
-        )
+        format!("[preflight]\nskip = [{{ name = \"disk.filesystem\", reason = \"a toy\", until = {until} }}]\n")
     };
     check_with(&skip("2027-01-15"), id, Verdict::Skip, tmpfs);
     check_with(&skip("2027-01-14"), id, Verdict::Fail, tmpfs);
@@ -286,9 +272,7 @@ fn skip_argument_needs_check_name_and_reason() {
 #[test]
 fn file_system_type_determines_verdict() {
     let id = CheckId::DiskFilesystem;
-    let with = |filesystem| {
-        move |measured: &mut Measurements| storage_mut(measured).filesystem = filesystem
-    };
+    let with = |filesystem| move |measured: &mut Measurements| storage_mut(measured).filesystem = filesystem;
     check(id, Verdict::Ok, with(Filesystem::InPlace("xfs")));
     check(id, Verdict::Warn, with(Filesystem::CopyOnWrite("btrfs")));
     check(id, Verdict::Fail, with(Filesystem::Memory("tmpfs")));
@@ -327,9 +311,7 @@ fn median_fsync_p99_has_warn_and_fail_thresholds() {
 #[test]
 fn fsync_rate_has_warn_and_fail_thresholds() {
     let id = CheckId::DiskFsyncIops;
-    let with = |millis| {
-        move |measured: &mut Measurements| measured.fsync_rounds = Ok(vec![round(millis); 3])
-    };
+    let with = |millis| move |measured: &mut Measurements| measured.fsync_rounds = Ok(vec![round(millis); 3]);
     check(id, Verdict::Ok, with(2));
     check(id, Verdict::Warn, with(3));
     check(id, Verdict::Warn, with(20));
@@ -375,12 +357,7 @@ fn quota_warns_above_8_gib_and_fails_if_too_large_for_memory_or_disk() {
     check_with(&quota("17GiB"), id, Verdict::Warn, with(64));
     check_with(&quota("9GiB"), id, Verdict::Fail, with(8));
     check_with(&quota("51GiB"), id, Verdict::Fail, with(64));
-    check_with(
-        &quota("16GiB"),
-        CheckId::MemoryTotal,
-        Verdict::Warn,
-        with(17),
-    );
+    check_with(&quota("16GiB"), CheckId::MemoryTotal, Verdict::Warn, with(17));
     check_with(&quota("16GiB"), CheckId::MemoryTotal, Verdict::Ok, with(18));
 }
 

@@ -58,12 +58,7 @@ pub(super) fn trend(spec: &Spec, measured: &Measurements) -> Finding {
     let first = timespec::format_utc(baseline.unix_seconds);
     let first = first.split('T').next().unwrap_or_default();
     let compared = [
-        (
-            "syncs",
-            baseline.sync,
-            &measured.fsync_rounds,
-            spec.fsync_p99_warn,
-        ),
+        ("syncs", baseline.sync, &measured.fsync_rounds, spec.fsync_p99_warn),
         ("commits", baseline.commit, &measured.commits, COMMIT_OK),
     ]
     .into_iter()

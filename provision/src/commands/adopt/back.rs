@@ -32,15 +32,10 @@ const LEVEL_TIMEOUT: Duration = Duration::from_secs(90);
 /// The oldest etcd release to downgrade to. Older releases exit on a log entry that lowers the cluster's level.
 const OLDEST_DOWNGRADE_TARGET: (u64, u64) = (3, 5);
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    arguments: &AdoptArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: &Output) -> Result<Exit, CommandError> {
     let unfinished = AdoptionRecord::unfinished()?;
     let is_unfinished = unfinished.is_some();
-    let Some(rollback) = unfinished.map_or_else(AdoptionRecord::completed, |it| Ok(Some(it)))?
-    else {
+    let Some(rollback) = unfinished.map_or_else(AdoptionRecord::completed, |it| Ok(Some(it)))? else {
         return Err(CommandError::Usage(format!(
             "no etcd was taken over on this host ({} is missing). To run one on the data of holdfast, see \"holdfast level\", stop holdfast.service, then start etcd with the same settings on the same data directory",
             paths::ADOPTED_FILE
@@ -94,24 +89,16 @@ fn steps(rollback: &AdoptionRecord, lower: Option<&str>) -> Vec<PlannedStep> {
         "stop and disable holdfast.service and its timers".to_owned(),
         format!("give the data back, and start {}", rollback.keeper),
         "start holdfast again if etcd does not become healthy".to_owned(),
-        format!(
-            "move {} to {}",
-            paths::CONFIG_FILE,
-            saved_config_path().display()
-        ),
+        format!("move {} to {}", paths::CONFIG_FILE, saved_config_path().display()),
     ];
-    let record = (rollback.keeper == Supervisor::StaticPod).then(|| {
-        "restore the local etcd in kubeadm's configuration, if this is the last host".to_owned()
-    });
+    let record = (rollback.keeper == Supervisor::StaticPod)
+        .then(|| "restore the local etcd in kubeadm's configuration, if this is the last host".to_owned());
     let all = before.into_iter().chain(lower).chain(after).chain(record);
     all.map(|step| (PHASE, step)).collect()
 }
 
 /// The level that etcd needs in order to take the data back; `None` if the cluster's level is already low enough.
-fn level_to_lower(
-    rollback: &AdoptionRecord,
-    endpoint: &MemberAddress,
-) -> Result<Option<String>, CommandError> {
+fn level_to_lower(rollback: &AdoptionRecord, endpoint: &MemberAddress) -> Result<Option<String>, CommandError> {
     let Some((major, minor)) = rollback.version.as_deref().and_then(major_minor) else {
         return Ok(None);
     };
@@ -193,8 +180,7 @@ fn restore_kubeadm_record(spec: &Spec, output: &Output) {
 
 /// The name of a member that runs holdfast; `None` only if all members respond as etcd.
 fn holdfast_member(spec: &Spec) -> Result<Option<String>, String> {
-    let members =
-        MemberClient::connect(&MemberAddress::local(spec)).and_then(|mut client| client.members());
+    let members = MemberClient::connect(&MemberAddress::local(spec)).and_then(|mut client| client.members());
     let mut unreachable = None;
     for member in members.map_err(|error| error.to_string())? {
         let mut urls = member.client_urls.iter().filter_map(|url| url.parse().ok());
@@ -247,8 +233,7 @@ impl LocalOperation for ReturnToEtcd<'_> {
     }
 
     fn roll_back(&mut self) -> Result<(), RollingError> {
-        self.restart_holdfast()
-            .map_err(|error| to_rolling_error(&error))
+        self.restart_holdfast().map_err(|error| to_rolling_error(&error))
     }
 }
 
@@ -265,8 +250,7 @@ mod tests {
     fn search_for_holdfast_member_finds_it_among_etcd_and_fails_if_it_is_down() {
         prerequisites::require!(prerequisites::Need::Etcd("3.5"));
         let etcd = Product::Etcd(EtcdVersion::V3_5);
-        let mut members =
-            block_on(PRODUCTION.cluster(&[etcd, etcd, Product::Holdfast], &[])).members;
+        let mut members = block_on(PRODUCTION.cluster(&[etcd, etcd, Product::Holdfast], &[])).members;
         let spec = spec_of(&members[0]);
         assert_eq!(holdfast_member(&spec), Ok(Some("n3".to_owned())));
         drop(members.pop());

@@ -31,11 +31,20 @@ pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
     let usage = CommandError::Usage;
     let refused = |why: String| usage(format!("this etcd cannot be taken over: {why}"));
     let mut all = RunningEtcd::all()?;
-    let etcd = match (all.pop(), all.len()) {
-        (Some(etcd), 0) => etcd,
-        (None, _) => return Err(usage("no etcd runs on this host; start it first, as its flags and members are read from the running process".to_owned())),
-        (Some(_), more) => return Err(usage(format!("{} etcd processes run on this host; stop all but the one to take over", more + 1))),
-    };
+    let etcd =
+        match (all.pop(), all.len()) {
+            (Some(etcd), 0) => etcd,
+            (None, _) => return Err(usage(
+                "no etcd runs on this host; start it first, as its flags and members are read from the running process"
+                    .to_owned(),
+            )),
+            (Some(_), more) => {
+                return Err(usage(format!(
+                    "{} etcd processes run on this host; stop all but the one to take over",
+                    more + 1
+                )));
+            }
+        };
     let effective = server_tool().settings(&etcd.process, SETTINGS_TIMEOUT);
     let effective = effective.map_err(|error| refused(tool_message(error)))?;
     let ignored = effective.ignored.clone();
@@ -51,9 +60,7 @@ pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
         .map_err(refused)?;
     // The configuration text is generated, so the errors omit line numbers, which would mean nothing to the operator.
     let spec = spec::parse(&text, None).map_err(|errors| {
-        let errors = errors
-            .into_iter()
-            .map(|error| format!("\n  {}", error.message));
+        let errors = errors.into_iter().map(|error| format!("\n  {}", error.message));
         refused(format!(
             "holdfast rejects the configuration derived from its settings:{}",
             errors.collect::<String>()

@@ -84,9 +84,7 @@ fn get(name: &str) -> Result<String, String> {
     });
     let found = found.unwrap_or_else(|| kubectl(&arguments))?;
     if found.is_empty() && name == CONFIG_MAP {
-        return Err(format!(
-            "the ConfigMap {CONFIG_MAP} has no ClusterConfiguration"
-        ));
+        return Err(format!("the ConfigMap {CONFIG_MAP} has no ClusterConfiguration"));
     }
     Ok(found)
 }
@@ -97,15 +95,7 @@ fn delete(name: &str) -> Result<(), String> {
 
 fn patch(configuration: &str) -> Result<(), String> {
     let patch = json!({ "data": { "ClusterConfiguration": configuration } }).to_string();
-    kubectl(&[
-        "patch",
-        "configmap",
-        CONFIG_MAP,
-        "--type=merge",
-        "--patch",
-        &patch,
-    ])
-    .map(drop)
+    kubectl(&["patch", "configmap", CONFIG_MAP, "--type=merge", "--patch", &patch]).map(drop)
 }
 
 /// The section for an external etcd, with the certificates that kubeadm made for the API server.
@@ -131,11 +121,7 @@ fn split(configuration: &str) -> (String, String) {
         if !line.starts_with([' ', '-', '#']) && !line.trim().is_empty() {
             is_in_section = line.trim_end() == "etcd:" || line.starts_with("etcd: ");
         }
-        let part = if is_in_section {
-            &mut section
-        } else {
-            &mut rest
-        };
+        let part = if is_in_section { &mut section } else { &mut rest };
         part.push_str(line);
         part.push('\n');
     }
@@ -159,9 +145,7 @@ fn saved_section(saved: &str, current: &str) -> Result<String, String> {
         return Ok(split(saved).1);
     }
     if (from.as_str(), to.as_str()) != ("kubeadm.k8s.io/v1beta3", "kubeadm.k8s.io/v1beta4") {
-        return Err(format!(
-            "it has API version {to}, but the saved section has {from}"
-        ));
+        return Err(format!("it has API version {to}, but the saved section has {from}"));
     }
     // The API versions differ in only one way in this section: the map of arguments became a list.
     if let Some(arguments) = old.pointer_mut("/etcd/local/extraArgs") {
@@ -194,8 +178,7 @@ mod tests {
             format!("apiVersion: kubeadm.k8s.io/{version}\n{section}kind: ClusterConfiguration\n")
         };
         let saved = record("v1beta3", section);
-        let restored =
-            |version: &str| saved_section(&saved, &record(version, "etcd:\n  external: {}\n"));
+        let restored = |version: &str| saved_section(&saved, &record(version, "etcd:\n  external: {}\n"));
         assert_eq!(restored("v1beta3").as_deref(), Ok(section));
         let converted = parse(&restored("v1beta4").expect("converted")).expect("YAML");
         let expected = json!({

@@ -19,11 +19,7 @@ use crate::exit_code::Exit;
 use crate::host::RunningEtcd;
 use crate::output::Output;
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    arguments: &AdoptArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: &Output) -> Result<Exit, CommandError> {
     reject_root_flag(global, "adopt")?;
     if arguments.back {
         back::run(global, arguments, output)

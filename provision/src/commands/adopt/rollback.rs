@@ -10,8 +10,7 @@ use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::prepare::{WhenMissing, prepare};
 use crate::host::{
-    Host, HostError, Ownership, SavedOwnership, Supervisor, UnitAction, file_error, replace_file,
-    sync_parent,
+    Host, HostError, Ownership, SavedOwnership, Supervisor, UnitAction, file_error, replace_file, sync_parent,
 };
 use crate::member::{MemberAddress, health};
 use crate::paths;

@@ -13,16 +13,14 @@ use crate::adopt::FileToCopy;
 use crate::clock;
 use crate::commands::shared::arguments::GlobalArguments;
 use crate::commands::shared::confirm::{finish_plan_only, prompt_yes_no};
-use crate::commands::shared::prepare::{
-    PreparedTarget, WhenMissing, configuration, lock_host, prepare,
-};
+use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::commands::shared::{plan, turn, wait_for_members};
 use crate::commands::{CommandError, backup};
 use crate::exit_code::Exit;
 use crate::host::Target;
 use crate::host::{
-    ConfigManager, Host, HostError, Ownership, RunningEtcd, SavedOwnership, Supervisor,
-    detect_config_managers, file_error, replace_file,
+    ConfigManager, Host, HostError, Ownership, RunningEtcd, SavedOwnership, Supervisor, detect_config_managers,
+    file_error, replace_file,
 };
 use crate::maintenance::MaintenanceError;
 use crate::member::{MemberAddress, MemberClient, MemberStatus, health};
@@ -36,11 +34,7 @@ const PHASE: &str = "adopt";
 /// How long to wait for a member that an earlier run started to become healthy.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(super) fn run(
-    global: &GlobalArguments,
-    arguments: &AdoptArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: &Output) -> Result<Exit, CommandError> {
     if let Some(rollback) = AdoptionRecord::unfinished()? {
         if arguments.plan {
             let text = "an earlier run was interrupted: complete it if holdfast is healthy, otherwise give the data back to etcd";
@@ -64,10 +58,7 @@ pub(super) fn run(
         return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
     refuse_managed(arguments, &discovered.etcd.supervisor)?;
-    let prompt = format!(
-        "This replaces {} with holdfast.",
-        discovered.etcd.supervisor
-    );
+    let prompt = format!("This replaces {} with holdfast.", discovered.etcd.supervisor);
     if !arguments.yes && !prompt_yes_no(&prompt)? {
         output.line("Nothing was changed.");
         return Ok(Exit::Done);
@@ -100,9 +91,7 @@ pub(super) fn run(
         output,
     };
     let mut cluster = LiveCluster::new(spec, endpoint, &lock, output, &mut takeover);
-    let pause = arguments
-        .pause
-        .unwrap_or(prepared.configuration.spec.rolling_pause);
+    let pause = arguments.pause.unwrap_or(prepared.configuration.spec.rolling_pause);
     rolling::restart_or_roll_back(&mut cluster, pause.as_duration())?;
     finish(global, output)
 }
@@ -151,9 +140,7 @@ fn finish(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandErro
         let members = client.members()?.into_iter();
         let endpoints = members.flat_map(|member| member.client_urls);
         // kubeadm accepts only https endpoints.
-        let endpoints: Vec<String> = endpoints
-            .filter(|url| url.starts_with("https://"))
-            .collect();
+        let endpoints: Vec<String> = endpoints.filter(|url| url.starts_with("https://")).collect();
         update_kubeadm(&endpoints, output);
     }
     AdoptionRecord::mark_finished()?;
@@ -170,7 +157,8 @@ fn update_kubeadm(endpoints: &[String], output: &Output) {
     let (status, text) = match kubeadm::set_external_etcd(endpoints) {
         ConfigUpdate::Changed => (
             StepStatus::Changed,
-            "kubeadm's configuration has an external etcd now, so that kubeadm upgrade and join go on working".to_owned(),
+            "kubeadm's configuration has an external etcd now, so that kubeadm upgrade and join go on working"
+                .to_owned(),
         ),
         ConfigUpdate::Unchanged => return,
         ConfigUpdate::Failed(why) => (
@@ -186,11 +174,7 @@ fn update_kubeadm(endpoints: &[String], output: &Output) {
 
 /// Resumes an interrupted takeover. If the member is healthy, the takeover is completed. Otherwise the data is returned
 /// to etcd, and the takeover can start again.
-fn resume(
-    global: &GlobalArguments,
-    rollback: &AdoptionRecord,
-    output: &Output,
-) -> Result<Option<Exit>, CommandError> {
+fn resume(global: &GlobalArguments, rollback: &AdoptionRecord, output: &Output) -> Result<Option<Exit>, CommandError> {
     let _host = lock_host(global)?;
     let prepared = prepare(global, WhenMissing::Refuse)?;
     let endpoint = MemberAddress::local(&prepared.configuration.spec);
@@ -259,9 +243,7 @@ fn show(discovered: &DiscoveredEtcd, output: &Output) {
         format!("stop and disable {}", etcd.supervisor),
         format!("start holdfast.service on the data in {}", spec.data_dir),
         match etcd.supervisor {
-            Supervisor::StaticPod => {
-                "record an external etcd in kubeadm's configuration".to_owned()
-            }
+            Supervisor::StaticPod => "record an external etcd in kubeadm's configuration".to_owned(),
             Supervisor::Unit(_) | Supervisor::Hand(_) => String::new(),
         },
         format!(

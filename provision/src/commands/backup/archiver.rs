@@ -81,15 +81,13 @@ pub(crate) fn run(
     arguments: &ArchiveArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let recorded =
-        maintenance::archive_state(&arguments.test_paths.state_file(paths::ARCHIVE_STATE));
+    let recorded = maintenance::archive_state(&arguments.test_paths.state_file(paths::ARCHIVE_STATE));
     let mut archiver = Archiver {
         global,
         configuration,
         arguments,
         output,
-        is_stopping: host::catch_termination(STOP_TIMEOUT)
-            .map_err(host::file_error("handle", "signals"))?,
+        is_stopping: host::catch_termination(STOP_TIMEOUT).map_err(host::file_error("handle", "signals"))?,
         state: recorded.ok().flatten().unwrap_or_default(),
         failing: None,
         backup_failed: None,
@@ -104,10 +102,7 @@ pub(crate) fn run(
             Err(error) => error,
         };
         // A restarting member is back quickly, so do not back off.
-        let is_member_error = matches!(
-            error,
-            CommandError::Maintenance(MaintenanceError::Member(_))
-        );
+        let is_member_error = matches!(error, CommandError::Maintenance(MaintenanceError::Member(_)));
         let is_first = archiver.failing.is_none();
         backoff = if is_first || is_member_error {
             POLL_INTERVAL
@@ -115,11 +110,7 @@ pub(crate) fn run(
             (backoff * 2).min(BACKOFF_MAX)
         };
         archiver.record(0, Some(error.to_string()));
-        if arguments.once
-            || archiver
-                .failing
-                .is_some_and(|it| it.elapsed() > RESTART_AFTER)
-        {
+        if arguments.once || archiver.failing.is_some_and(|it| it.elapsed() > RESTART_AFTER) {
             return Err(error);
         }
         clock::wait_for(backoff, || archiver.is_last_run().then_some(()));
@@ -183,16 +174,13 @@ impl Archiver<'_> {
             }
             if is_due {
                 checked = Some(clock::now());
-                let storage =
-                    archive::open(&spec.backup, self.arguments.backup_dir.dir(spec), &id)?;
+                let storage = archive::open(&spec.backup, self.arguments.backup_dir.dir(spec), &id)?;
                 let newest = match head.take().filter(|(of, _)| *of == id) {
                     Some((_, head)) => {
                         let later = storage.list_after(head)?.into_iter().chain([head]);
                         later.max_by_key(|segment| (segment.end(), segment.last))
                     }
-                    None => SegmentChain::all(&storage.list()?)
-                        .last()
-                        .map(SegmentChain::head),
+                    None => SegmentChain::all(&storage.list()?).last().map(SegmentChain::head),
                 };
                 head = newest.map(|newest| (id, newest));
                 let age = newest.map_or(start_time.elapsed().as_secs(), |it| {
@@ -228,12 +216,8 @@ impl Archiver<'_> {
         if let Some(problem) = problem.as_ref().filter(|_| is_new && !self.arguments.once) {
             self.warn(problem);
         }
-        self.failing = problem
-            .as_ref()
-            .map(|_| self.failing.unwrap_or_else(clock::now));
-        let failing_since = problem
-            .as_ref()
-            .map(|_| self.state.failing_since.unwrap_or(now));
+        self.failing = problem.as_ref().map(|_| self.failing.unwrap_or_else(clock::now));
+        let failing_since = problem.as_ref().map(|_| self.state.failing_since.unwrap_or(now));
         self.state = ArchiveState {
             unix_seconds: now,
             behind_seconds: behind_seconds.max(now.saturating_sub(failing_since.unwrap_or(now))),

@@ -9,7 +9,8 @@ pub(super) const PHASE: &str = "backup";
 pub(super) const SCRATCH: &str = "trial.scratch";
 
 pub(super) fn remote_of(spec: &Spec) -> Result<&Remote, CommandError> {
-    spec.backup.remote.as_ref().ok_or_else(|| {
-        CommandError::Usage("--remote needs backup.remote, which is not configured".to_owned())
-    })
+    spec.backup
+        .remote
+        .as_ref()
+        .ok_or_else(|| CommandError::Usage("--remote needs backup.remote, which is not configured".to_owned()))
 }

@@ -10,16 +10,14 @@ use super::prune::remove_old;
 use crate::clock::{self, Deadline};
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
-use crate::commands::shared::maintenance_lock::{
-    LockAttempt, try_lock_maintenance, wait_for_maintenance_lock,
-};
+use crate::commands::shared::maintenance_lock::{LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
 use crate::commands::shared::prepare::{Configuration, WhenMissing, configuration};
 use crate::commands::shared::report::{deferred, record_run};
 use crate::exit_code::Exit;
 use crate::host::{chown_like, file_error};
 use crate::maintenance::{
-    self, BackupMeta, BackupOptions, CreatedBackup, MaintenanceError, RemoteBackups, ScratchDir,
-    SnapshotSource, catalog,
+    self, BackupMeta, BackupOptions, CreatedBackup, MaintenanceError, RemoteBackups, ScratchDir, SnapshotSource,
+    catalog,
 };
 use crate::member::MemberAddress;
 use crate::output::{Output, StepStatus};
@@ -52,13 +50,8 @@ pub(super) fn run(
     result
 }
 
-fn create(
-    configuration: &Configuration,
-    arguments: &CreateArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
-    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)?
-    else {
+fn create(configuration: &Configuration, arguments: &CreateArguments, output: &Output) -> Result<Exit, CommandError> {
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)? else {
         return Ok(deferred(PHASE, output));
     };
     let endpoint = MemberAddress::local(&configuration.spec);
@@ -171,26 +164,18 @@ fn save(
         bar: &bar,
     };
     if let Err(error) = ScratchDir::clear(&backup_job.dir.join(SCRATCH)) {
-        output.progress(&format!(
-            "Files of an earlier test could not be removed: {error}"
-        ));
+        output.progress(&format!("Files of an earlier test could not be removed: {error}"));
     }
     let created = match maintenance::create(&mut client, &backup_job) {
         // The previous run may have stopped after its backup, before it removed older backups. So prune now, and retry
         // if any backup was removed.
-        Err(error @ MaintenanceError::InsufficientSpace { .. }) => {
-            match remove_old(backup_job.dir, spec, output)? {
-                0 => return Err(error.into()),
-                _ => maintenance::create(&mut client, &backup_job)?,
-            }
-        }
+        Err(error @ MaintenanceError::InsufficientSpace { .. }) => match remove_old(backup_job.dir, spec, output)? {
+            0 => return Err(error.into()),
+            _ => maintenance::create(&mut client, &backup_job)?,
+        },
         created => created?,
     };
-    let CreatedBackup {
-        path,
-        meta,
-        elapsed,
-    } = created;
+    let CreatedBackup { path, meta, elapsed } = created;
     bar.clear();
     let text = format!(
         "saved {} from {address}: {why} ({}, revision {}, verified, took {:.3} s)",
@@ -222,12 +207,7 @@ fn upload(
     let start_time = clock::now();
     let backups = RemoteBackups::open(remote, output.bar(PHASE))?;
     let stored = backups.upload(path, meta, deadline)?;
-    let location = format!(
-        "{}{}/{}",
-        backups.display_url(),
-        meta.storage_key(),
-        meta.name
-    );
+    let location = format!("{}{}/{}", backups.display_url(), meta.storage_key(), meta.name);
     let text = format!(
         "sent to {location} ({}{}, read back and compared, took {:.3} s)",
         ByteSize::from_bytes(stored.size).rounded(),

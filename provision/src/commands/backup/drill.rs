@@ -11,9 +11,7 @@ use crate::commands::shared::arguments::{BackupDirArguments, TestPaths};
 use crate::commands::shared::maintenance_lock::{LockAttempt, try_lock_maintenance};
 use crate::commands::shared::report::deferred;
 use crate::exit_code::Exit;
-use crate::maintenance::{
-    self, BackupMeta, LastDrill, MaintenanceError, RemoteBackupInfo, RemoteBackups, ScratchDir,
-};
+use crate::maintenance::{self, BackupMeta, LastDrill, MaintenanceError, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::member::MemberAddress;
 use crate::output::{Output, StepStatus};
 use crate::paths;
@@ -37,13 +35,8 @@ pub(crate) struct DrillArguments {
     test_paths: TestPaths,
 }
 
-pub(crate) fn run(
-    spec: &Spec,
-    arguments: &DrillArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
-    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)?
-    else {
+pub(crate) fn run(spec: &Spec, arguments: &DrillArguments, output: &Output) -> Result<Exit, CommandError> {
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)? else {
         return Ok(deferred(PHASE, output));
     };
     let start_time = clock::now();
@@ -104,10 +97,7 @@ fn test_newest_backup(
 ) -> Result<(), MaintenanceError> {
     let dir = arguments.backup_dir.dir(spec);
     let local_backups = maintenance::list(dir)?;
-    let newest = local_backups
-        .iter()
-        .rev()
-        .find_map(|backup| backup.verified_meta());
+    let newest = local_backups.iter().rev().find_map(|backup| backup.verified_meta());
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
     let readable = remote.filter(|remote| can_decrypt_backups(remote, output));
     let deadline = Deadline::within(spec.drill.timeout.as_duration());
@@ -119,11 +109,7 @@ fn test_newest_backup(
             let member = maintenance::connect(&MemberAddress::local(spec));
             let running = member.and_then(|mut member| member.position()).ok();
             let running = running.map(|it| it.storage_key());
-            let mut backups = remote.list(
-                running
-                    .as_deref()
-                    .or(newest.map(BackupMeta::storage_key).as_deref()),
-            )?;
+            let mut backups = remote.list(running.as_deref().or(newest.map(BackupMeta::storage_key).as_deref()))?;
             // Just after a restore, the present incarnation has no backup yet, so fall back to the incarnation of the
             // newest local backup.
             if let Some(newest) = newest.filter(|_| !backups.iter().any(|backup| backup.verified)) {
@@ -152,10 +138,7 @@ fn test_newest_backup(
     };
     let tool = arguments.test_paths.tool();
     let bar = output.bar(PHASE);
-    bar.message(&format!(
-        "restoring and starting {} in a test member",
-        meta.name
-    ));
+    bar.message(&format!("restoring and starting {} in a test member", meta.name));
     match maintenance::drill(&scratch, &snapshot, &meta, &tool, deadline)? {
         Ok(contents) => {
             drill.passed = true;
@@ -194,23 +177,14 @@ fn test_point_in_time_restore(
     let incarnation = recovery.repository.incarnation(&id)?;
     let spans = incarnation.spans();
     let is_overdue = clock::unix_seconds()
-        > meta.unix_seconds()
-            + ARCHIVE_DELAY_MAX
-            + spec.backup.archive.interval.as_duration().as_secs();
-    if is_overdue
-        && spans
-            .last()
-            .is_none_or(|span| *span.end() < meta.usable_from())
-    {
-        return Ok(Err(
-            "no point in time after this backup can be restored".to_owned()
-        ));
+        > meta.unix_seconds() + ARCHIVE_DELAY_MAX + spec.backup.archive.interval.as_duration().as_secs();
+    if is_overdue && spans.last().is_none_or(|span| *span.end() < meta.usable_from()) {
+        return Ok(Err("no point in time after this backup can be restored".to_owned()));
     }
     let count: u64 = spans.iter().map(|span| span.end() - span.start() + 1).sum();
     let random = getrandom::u64().unwrap_or_default() % count.max(1);
     let second = spans.into_iter().flatten().nth(random as usize);
-    let Some((second, plan)) = second.and_then(|it| Some((it, incarnation.restore_plan(it)?)))
-    else {
+    let Some((second, plan)) = second.and_then(|it| Some((it, incarnation.restore_plan(it)?))) else {
         return Ok(Ok(None));
     };
     let restored = match recovery.replay(&plan, RestoreTarget::Second(second), deadline) {
@@ -227,12 +201,10 @@ fn test_point_in_time_restore(
     let revision = i64::try_from(restored.replayed.revision).unwrap_or(i64::MAX);
     let mut client = maintenance::connect(&MemberAddress::local(spec))?;
     Ok(match client.hash_kv(revision, deadline.remaining()) {
-        Ok((hash, compacted)) if compacted == found.compact_revision && hash != found.hash => {
-            Err(format!(
-                "the hash at revision {revision} is {}, but the member has {hash}",
-                found.hash
-            ))
-        }
+        Ok((hash, compacted)) if compacted == found.compact_revision && hash != found.hash => Err(format!(
+            "the hash at revision {revision} is {}, but the member has {hash}",
+            found.hash
+        )),
         // If the member has compacted since, the hashes cannot be compared, so the successful restore alone counts as a
         // pass.
         _ => Ok(Some(second)),

@@ -35,25 +35,16 @@ pub(crate) struct HistoryArguments {
     test_paths: TestPaths,
 }
 
-pub(crate) fn run(
-    spec: &Spec,
-    arguments: &HistoryArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) -> Result<Exit, CommandError> {
     let since = parse_time("--since", &arguments.since)?;
-    let until = arguments
-        .until
-        .as_ref()
-        .map(|time| parse_time("--until", time));
+    let until = arguments.until.as_ref().map(|time| parse_time("--until", time));
     let until = until.transpose()?;
     // Take the maintenance lock, because the drill uses the same scratch directory.
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
     let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
     let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
     let times = (since, until.unwrap_or(u64::MAX));
-    let lineage = recovery.lineage(BackupSelection::default(), |own| {
-        restore_plan(own, times).is_some()
-    })?;
+    let lineage = recovery.lineage(BackupSelection::default(), |own| restore_plan(own, times).is_some())?;
     let Some(plan) = restore_plan(&lineage, times) else {
         let text = "the log archive has nothing from that time; see: provision backup list";
         return Err(MaintenanceError::Refused(text.to_owned()).into());

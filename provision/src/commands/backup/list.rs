@@ -43,11 +43,7 @@ pub(super) fn run_on_all_hosts(
     Some(all_hosts::run(global, file, &line, output))
 }
 
-pub(crate) fn run(
-    spec: &Spec,
-    arguments: &ListArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Result<Exit, CommandError> {
     let directory = arguments.backup_dir.dir(spec);
     let row = |time: &str, size: u64, rest: String, is_verified: bool| {
         let size = ByteSize::from_bytes(size).rounded();
@@ -82,23 +78,16 @@ pub(crate) fn run(
             spans.extend(show_spans(incarnation, output));
         }
         if spans.is_empty() && spec.backup.archive.enabled {
-            output.line(
-                "the log archive cannot restore any time yet; see: journalctl -u holdfast-archive",
-            );
+            output.line("the log archive cannot restore any time yet; see: journalctl -u holdfast-archive");
         }
     }
-    let newest = spans
-        .last()
-        .map(|span| json!([span["from"], span["until"]]));
+    let newest = spans.last().map(|span| json!([span["from"], span["until"]]));
     output.result(json!({ "count": count, key: location, "archive": newest, "spans": spans }));
     Ok(Exit::Done)
 }
 
 /// The incarnations that `restore --at` would choose from, or all incarnations in the remote.
-fn incarnations(
-    recovery: &Recovery<'_>,
-    is_remote: bool,
-) -> Result<Vec<Incarnation>, CommandError> {
+fn incarnations(recovery: &Recovery<'_>, is_remote: bool) -> Result<Vec<Incarnation>, CommandError> {
     if !is_remote {
         return match recovery.lineage(BackupSelection::default(), |own| !own.spans().is_empty()) {
             Err(CommandError::Usage(_)) => Ok(Vec::new()),
@@ -117,10 +106,7 @@ fn incarnations(
 fn show_spans(incarnation: &Incarnation, output: &Output) -> Vec<Value> {
     let id = &incarnation.id;
     let show = |span: std::ops::RangeInclusive<u64>| {
-        let (from, until) = (
-            timespec::format_utc(*span.start()),
-            timespec::format_utc(*span.end()),
-        );
+        let (from, until) = (timespec::format_utc(*span.start()), timespec::format_utc(*span.end()));
         output.line(&format!(
             "with the log archive, any second from {from} to {until} can be restored (cluster {id})"
         ));

@@ -45,11 +45,7 @@ pub(crate) enum BackupCommand {
     Archive(archiver::ArchiveArguments),
 }
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    command: &BackupCommand,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, command: &BackupCommand, output: &Output) -> Result<Exit, CommandError> {
     if let BackupCommand::List(arguments) = command
         && let Some(result) = list::run_on_all_hosts(global, arguments, output)
     {
@@ -65,8 +61,6 @@ pub(crate) fn run(
         BackupCommand::Prune(arguments) => prune::run(spec, arguments, output),
         BackupCommand::Drill(arguments) => drill::run(spec, arguments, output),
         BackupCommand::History(arguments) => history::run(spec, arguments, output),
-        BackupCommand::Archive(arguments) => {
-            archiver::run(global, &configuration, arguments, output)
-        }
+        BackupCommand::Archive(arguments) => archiver::run(global, &configuration, arguments, output),
     }
 }

@@ -12,9 +12,7 @@ use crate::clock::{self, Deadline};
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::TestPaths;
 use crate::host::{LogSources, ReplaySummary, ServerTool, file_error};
-use crate::maintenance::catalog::{
-    BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage, RestorePlan,
-};
+use crate::maintenance::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage, RestorePlan};
 use crate::maintenance::{self, BackupMeta, MaintenanceError, ScratchDir};
 use crate::member::{MemberAddress, MemberClient};
 use crate::output::{Output, StepStatus};
@@ -187,9 +185,7 @@ impl<'a> Recovery<'a> {
     pub(crate) fn no_backup_error(&self, mut text: String, lineage: &Lineage) -> CommandError {
         let others = self.repository.others(lineage).unwrap_or_default();
         if !others.is_empty() {
-            text.push_str(
-                ". Other clusters are restored only with --cluster or the name of a backup.",
-            );
+            text.push_str(". Other clusters are restored only with --cluster or the name of a backup.");
             text.push_str(&newest_of_each(&others));
         }
         MaintenanceError::Refused(text).into()
@@ -237,9 +233,7 @@ impl<'a> Recovery<'a> {
             RestoreTarget::Second(second) => Some(second),
             RestoreTarget::Latest => None,
         };
-        let replayed = self
-            .tool
-            .replay(&sources, until, &snapshot, deadline.remaining())?;
+        let replayed = self.tool.replay(&sources, until, &snapshot, deadline.remaining())?;
         bar.clear();
         Ok(RestoredSnapshot {
             scratch,
@@ -257,9 +251,7 @@ impl<'a> Recovery<'a> {
         copies: u64,
         deadline: Deadline,
     ) -> Result<(ScratchDir, PathBuf), MaintenanceError> {
-        let BackupRepository {
-            directory, remote, ..
-        } = &self.repository;
+        let BackupRepository { directory, remote, .. } = &self.repository;
         let copies = copies + 2 * u64::from(base.remote.is_some());
         let space = ByteSize::from_bytes(base.meta.size.saturating_mul(copies));
         let scratch = ScratchDir::create(directory.join(SCRATCH), space)?;
@@ -274,11 +266,7 @@ impl<'a> Recovery<'a> {
         Ok((scratch, path))
     }
 
-    pub(crate) fn fetch(
-        &self,
-        plan: &RestorePlan<'_>,
-        deadline: Deadline,
-    ) -> Result<FetchedBackup, MaintenanceError> {
+    pub(crate) fn fetch(&self, plan: &RestorePlan<'_>, deadline: Deadline) -> Result<FetchedBackup, MaintenanceError> {
         let (scratch, backup) = self.fetch_backup(plan.base, 2, deadline)?;
         let log = scratch.path().join("log");
         std::fs::create_dir(&log).map_err(file_error("create", log.display()))?;
@@ -291,10 +279,7 @@ impl<'a> Recovery<'a> {
         segments.extend(&plan.duplicates);
         segments.sort_by_key(|it| (it.first, it.last));
         for (number, segment) in segments.iter().enumerate() {
-            bar.message(&format!(
-                "reading the log archive: {number} of {}",
-                segments.len()
-            ));
+            bar.message(&format!("reading the log archive: {number} of {}", segments.len()));
             let path = log.join(format!("{number:08}.log.gz"));
             let written = std::fs::write(&path, storage.read(*segment)?);
             written.map_err(file_error("write", path.display()))?;
@@ -313,14 +298,9 @@ impl<'a> Recovery<'a> {
 fn unrestorable_reason(lineage: &Lineage, second: u64) -> String {
     let spans = lineage.spans();
     let mut bases = lineage.incarnations.iter().flat_map(|it| &it.bases);
-    let has_later_log = lineage
-        .incarnations
-        .iter()
-        .any(|it| it.has_log_from(second));
+    let has_later_log = lineage.incarnations.iter().any(|it| it.has_log_from(second));
     let (cause, advice) = match (spans.first(), spans.last()) {
-        _ if !bases.any(|base| base.meta.usable_from() <= second) => {
-            ("there is no backup from before that time", "")
-        }
+        _ if !bases.any(|base| base.meta.usable_from() <= second) => ("there is no backup from before that time", ""),
         (Some(first), _) if second < *first.start() => ("the log archive begins later", ""),
         (_, Some(last)) if second > *last.end() && !has_later_log => (
             "the log archive ends before it",
@@ -341,16 +321,9 @@ fn unrestorable_reason(lineage: &Lineage, second: u64) -> String {
 
 fn newest_of_each(incarnations: &[Incarnation]) -> String {
     let mut text = " The newest of each:".to_owned();
-    for (id, base) in incarnations
-        .iter()
-        .filter_map(|it| Some((&it.id, it.bases.last()?)))
-    {
+    for (id, base) in incarnations.iter().filter_map(|it| Some((&it.id, it.bases.last()?))) {
         // Writing to a String cannot fail.
-        let _ = write!(
-            text,
-            "\n  {}  of cluster {id}, {}",
-            base.meta.name, base.meta.time
-        );
+        let _ = write!(text, "\n  {}  of cluster {id}, {}", base.meta.name, base.meta.time);
     }
     text
 }

@@ -34,11 +34,7 @@ pub(crate) struct PruneArguments {
     test_paths: TestPaths,
 }
 
-pub(super) fn run(
-    spec: &Spec,
-    arguments: &PruneArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> Result<Exit, CommandError> {
     let held = try_lock_maintenance(&arguments.test_paths.state_dir, !arguments.plan)?;
     if matches!(held, LockAttempt::Busy) {
         return Ok(deferred(PHASE, output));
@@ -58,11 +54,7 @@ pub(super) fn run(
             remote.list(Some(&cluster))?;
             match remote.prune(&cluster, spec.backup.retention, &needed, arguments.plan) {
                 // A bucket may refuse deletes by design, so a refusal is only a warning.
-                Err(
-                    error @ MaintenanceError::Remote(StoreError::Refused {
-                        status: 400..500, ..
-                    }),
-                ) => {
+                Err(error @ MaintenanceError::Remote(StoreError::Refused { status: 400..500, .. })) => {
                     let text = format!("old backups stay in the remote: {error}");
                     output.log(StepStatus::Warning, PHASE, &text, json!({}));
                     Vec::new()
@@ -78,25 +70,17 @@ pub(super) fn run(
         (StepStatus::Changed, "removed")
     };
     let local_names = removed.iter().map(|name| (name, ""));
-    let remote_names = removed_remotely
-        .iter()
-        .map(|name| (name, " from the remote"));
+    let remote_names = removed_remotely.iter().map(|name| (name, " from the remote"));
     for (name, location) in local_names.chain(remote_names) {
         let text = format!("{word} {name}{location}");
         output.log(status, PHASE, &text, json!({ "name": name }));
     }
     let kept = maintenance::list(dir)?.len();
-    let kept = if arguments.plan {
-        kept - removed.len()
-    } else {
-        kept
-    };
+    let kept = if arguments.plan { kept - removed.len() } else { kept };
     let text = format!("{word} {}, {kept} kept", pluralize(removed.len(), "backup"));
     let facts = json!({ "removed": removed.len(), "kept": kept });
     output.log(StepStatus::Ok, PHASE, &text, facts);
-    output.result(
-        json!({ "removed": removed, "removed_from_remote": removed_remotely, "kept": kept }),
-    );
+    output.result(json!({ "removed": removed, "removed_from_remote": removed_remotely, "kept": kept }));
     Ok(Exit::Done)
 }
 
@@ -115,11 +99,7 @@ fn refuse_if_last_backup_failed(test_paths: &TestPaths) -> Result<(), CommandErr
 }
 
 /// Removes the backups that the retention policy does not keep, and returns how many were removed.
-pub(super) fn remove_old(
-    dir: &Path,
-    spec: &Spec,
-    output: &Output,
-) -> Result<usize, MaintenanceError> {
+pub(super) fn remove_old(dir: &Path, spec: &Spec, output: &Output) -> Result<usize, MaintenanceError> {
     let needed = needed_by_archive(spec, dir, None, output)?;
     let removed = maintenance::prune(dir, spec.backup.retention, &needed, false)?;
     for name in &removed {

@@ -93,11 +93,7 @@ pub(crate) fn run(
         refuse_relative(at)?;
     }
     let member = LocalMember::new(&spec, &arguments.service)?;
-    let _host = if arguments.plan {
-        None
-    } else {
-        member.lock(global)?
-    };
+    let _host = if arguments.plan { None } else { member.lock(global)? };
     let running = member.describe_if_has_leader().map(|description| {
         MaintenanceError::Refused(format!(
             "the server answers at {} ({description}), and a restore would replace its data. To restore anyway, first run on all hosts of the cluster: systemctl disable --now holdfast.service",
@@ -117,25 +113,15 @@ pub(crate) fn run(
         .clone()
         .unwrap_or_else(|| own.initial_cluster());
     let token = format!("{}-{}", spec.token.as_str(), selected.token_suffix);
-    let alone = initial_cluster.split(',').all(|entry| {
-        entry
-            .split_once('=')
-            .is_some_and(|(name, _)| name == own.name)
-    });
+    let alone = initial_cluster
+        .split(',')
+        .all(|entry| entry.split_once('=').is_some_and(|(name, _)| name == own.name));
     let mut peers = member
         .known_peers(&arguments.test_paths.tool())
         // Unreadable data may be the reason for the restore, so on an error fall back to the peers in the
         // configuration.
-        .unwrap_or_else(|_| {
-            spec.cluster
-                .listed()
-                .iter()
-                .map(|it| it.peer.to_string())
-                .collect()
-        });
-    let listed = initial_cluster
-        .split(',')
-        .filter_map(|entry| entry.split_once('='));
+        .unwrap_or_else(|_| spec.cluster.listed().iter().map(|it| it.peer.to_string()).collect());
+    let listed = initial_cluster.split(',').filter_map(|entry| entry.split_once('='));
     peers.extend(listed.map(|(_, peer)| peer.to_owned()));
     let is_other = |peer: &String| !own.advertised.split(',').any(|own| own == peer);
     let had_others = peers.iter().any(is_other);
@@ -151,22 +137,13 @@ pub(crate) fn run(
         Err(refusal) if !arguments.plan => return Err(refusal),
         allowed => allowed.err().map(|refusal| refusal.to_string()),
     };
-    show_plan(
-        &spec,
-        arguments,
-        &member,
-        &selected,
-        &initial_cluster,
-        output,
-    );
+    show_plan(&spec, arguments, &member, &selected, &initial_cluster, output);
     if arguments.plan {
         if let Some(obstacle) = &obstacle {
             let text = format!("this would be refused now: {obstacle}");
             output.log(StepStatus::Warning, PHASE, &text, json!({}));
         }
-        output.result(
-            json!({ "backup": selected.description, "revision": selected.revision, "obstacle": obstacle }),
-        );
+        output.result(json!({ "backup": selected.description, "revision": selected.revision, "obstacle": obstacle }));
         return Ok(Exit::ChangesPending);
     }
 
@@ -189,8 +166,7 @@ pub(crate) fn run(
     let tool = arguments.test_paths.tool();
     let bar = output.bar(PHASE);
     bar.message("restoring the backup");
-    let replaced =
-        maintenance::restore_from_backup(dirs, &selected.snapshot, &new, &tool, deadline)?;
+    let replaced = maintenance::restore_from_backup(dirs, &selected.snapshot, &new, &tool, deadline)?;
     bar.clear();
     let text = format!(
         "{} is restored: {} keys, revision {}",
@@ -204,12 +180,8 @@ pub(crate) fn run(
     }
     member.start(alone)?;
     let next = match (alone, member.has_service()) {
-        (true, true) => {
-            "The member is running. Restart the clients that watch; then: provision backup create"
-        }
-        (true, false) => {
-            "Start the server, then restart the clients that watch; then: provision backup create"
-        }
+        (true, true) => "The member is running. Restart the clients that watch; then: provision backup create",
+        (true, false) => "Start the server, then restart the clients that watch; then: provision backup create",
         (false, _) => {
             "Run the same command on the other hosts, with the same backup and --initial-cluster; the cluster is available once a majority of them have started. To see whether it is: provision members"
         }
@@ -270,10 +242,7 @@ fn show_plan(
         "switch to the new data in one step; the present content of {data} is kept there under another name"
     ));
     if member.has_service() {
-        steps.push(format!(
-            "start holdfast.service, serving {}",
-            spec.local_client()
-        ));
+        steps.push(format!("start holdfast.service, serving {}", spec.local_client()));
     }
     for step in steps {
         output.log(StepStatus::Pending, PHASE, &step, json!({}));
@@ -305,10 +274,7 @@ fn select_snapshot(
         remote_of(spec)?;
     }
     if arguments.remote || arguments.at.is_some() || arguments.cluster.is_some() {
-        let target = arguments
-            .at
-            .as_ref()
-            .map(|at| RestoreTarget::parse("--at", at));
+        let target = arguments.at.as_ref().map(|at| RestoreTarget::parse("--at", at));
         let target = target.transpose()?;
         let directories = (dir, member.data_dir());
         let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
@@ -412,10 +378,7 @@ fn newest(
 ) -> Result<SelectedSnapshot, CommandError> {
     let lineage = recovery.lineage(selection, |_| false)?;
     let repository = &recovery.repository;
-    let remote = repository
-        .remote
-        .as_ref()
-        .map(maintenance::RemoteBackups::display_url);
+    let remote = repository.remote.as_ref().map(maintenance::RemoteBackups::display_url);
     let local = repository.directory.display().to_string();
     let Some(base) = lineage.newest_backup() else {
         let location = remote.unwrap_or(local);
@@ -455,11 +418,7 @@ fn record_lineage(
         let directories = (arguments.backup_dir.dir(spec), member.data_dir());
         let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
         let own = recovery.repository.lineage(&recovery.host)?;
-        let ids = if own.has_data()
-            || own
-                .get(selected.origin.as_deref().unwrap_or_default())
-                .is_some()
-        {
+        let ids = if own.has_data() || own.get(selected.origin.as_deref().unwrap_or_default()).is_some() {
             own.incarnations.into_iter().map(|it| it.id).collect()
         } else {
             Vec::from_iter(selected.origin.clone())

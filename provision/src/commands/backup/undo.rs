@@ -45,24 +45,21 @@ pub(crate) struct UndoArguments {
     test_paths: TestPaths,
 }
 
-pub(crate) fn run(
-    spec: &Spec,
-    arguments: &UndoArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Result<Exit, CommandError> {
     let second = parse_time("--to", &arguments.to)?;
     // Take the maintenance lock, because the restore drill (`provision backup drill`) uses the same scratch directory.
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
     let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
     let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
     // Unlike a restore, an undo never falls back to the archive of another cluster.
-    let own = recovery.host.running.as_deref().ok_or_else(|| {
-        MaintenanceError::Refused(format!("no member responds at {}", spec.local_client()))
-    })?;
+    let own = recovery
+        .host
+        .running
+        .as_deref()
+        .ok_or_else(|| MaintenanceError::Refused(format!("no member responds at {}", spec.local_client())))?;
     let lineage = recovery.repository.lineage(&recovery.host)?;
     let choice = BackupSelection {
-        cluster: (arguments.cluster.as_deref())
-            .or(Some(own).filter(|_| lineage.restore_plan(second).is_none())),
+        cluster: (arguments.cluster.as_deref()).or(Some(own).filter(|_| lineage.restore_plan(second).is_none())),
         ..BackupSelection::default()
     };
     let deadline = Deadline::within(spec.backup.timeout.as_duration());
@@ -80,11 +77,7 @@ pub(crate) fn run(
     ];
     flags.extend(switches.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
     flags.extend(arguments.exclude.iter().map(|it| format!("--exclude={it}")));
-    flags.extend(
-        arguments
-            .plan_revision
-            .map(|it| format!("--plan-revision={it}")),
-    );
+    flags.extend(arguments.plan_revision.map(|it| format!("--plan-revision={it}")));
     let (tool, member) = (arguments.test_paths.tool(), MemberAddress::local(spec));
     let code = tool.undo(&member, &restored.snapshot, &flags, &arguments.key);
     Ok(match code.map_err(MaintenanceError::Tool)? {

@@ -10,9 +10,7 @@ use crate::commands::shared::arguments::{BackupDirArguments, TestPaths};
 use crate::commands::shared::maintenance_lock::{LockAttempt, try_lock_maintenance};
 use crate::commands::shared::report::deferred;
 use crate::exit_code::Exit;
-use crate::maintenance::{
-    self, BackupInfo, BackupMeta, MaintenanceError, RemoteBackupInfo, RemoteBackups, ScratchDir,
-};
+use crate::maintenance::{self, BackupInfo, BackupMeta, MaintenanceError, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::output::{Output, StepStatus};
 use crate::spec::{ByteSize, Spec};
 
@@ -33,13 +31,8 @@ pub(crate) struct VerifyArguments {
     test_paths: TestPaths,
 }
 
-pub(super) fn run(
-    spec: &Spec,
-    arguments: &VerifyArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
-    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)?
-    else {
+pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> Result<Exit, CommandError> {
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)? else {
         return Ok(deferred(PHASE, output));
     };
     let dir = arguments.backup_dir.dir(spec);
@@ -56,18 +49,14 @@ pub(super) fn run(
             let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed)?;
             remote.verify(backup, &scratch.path().join("snapshot.db"), &tool, deadline)
         };
-        let results = chosen
-            .into_iter()
-            .map(|one| (one.name.clone(), verify_one(one)));
+        let results = chosen.into_iter().map(|one| (one.name.clone(), verify_one(one)));
         results.collect::<Vec<_>>()
     } else {
         let available: Vec<BackupInfo> = maintenance::list(dir)?;
         let location = dir.display().to_string();
         let chosen = select_backups(arguments, &available, |it| &it.name, &location)?;
         let verify_one = |name: &str| maintenance::verify(dir, name, &tool, deadline);
-        let results = chosen
-            .into_iter()
-            .map(|one| (one.name.clone(), verify_one(&one.name)));
+        let results = chosen.into_iter().map(|one| (one.name.clone(), verify_one(&one.name)));
         results.collect()
     };
     report_verification(results, output)
@@ -87,14 +76,11 @@ fn select_backups<'a, B>(
         return Ok(available.last().into_iter().collect());
     }
     let find = |wanted: &String| {
-        available
-            .iter()
-            .find(|one| name(one) == wanted)
-            .ok_or_else(|| {
-                CommandError::Usage(format!(
-                    "there is no backup {wanted:?} in {location}; see: provision backup list"
-                ))
-            })
+        available.iter().find(|one| name(one) == wanted).ok_or_else(|| {
+            CommandError::Usage(format!(
+                "there is no backup {wanted:?} in {location}; see: provision backup list"
+            ))
+        })
     };
     arguments.names.iter().map(find).collect()
 }

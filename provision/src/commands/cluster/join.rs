@@ -8,19 +8,13 @@ use serde_json::json;
 use crate::check::{DataState, data_state};
 use crate::clock;
 use crate::cluster::{
-    ClusterError, DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_removal,
-    join_cluster, plan_steps,
+    ClusterError, DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_removal, join_cluster,
+    plan_steps,
 };
-use crate::commands::shared::arguments::{
-    GlobalArguments, JoinArguments, MembershipArguments, ReplaceArguments,
-};
-use crate::commands::shared::confirm::{
-    PlannedStep, finish_plan_only, prompt_yes_no, reject_root_flag, show_steps,
-};
+use crate::commands::shared::arguments::{GlobalArguments, JoinArguments, MembershipArguments, ReplaceArguments};
+use crate::commands::shared::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, reject_root_flag, show_steps};
 use crate::commands::shared::contact::{ClusterContact, contact, contact_any, own_peer};
-use crate::commands::shared::prepare::{
-    PreparedTarget, WhenMissing, configuration, lock_host, prepare,
-};
+use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::commands::shared::wait_for_members::has_data;
 use crate::commands::shared::{check, cluster_lock, first_boot, plan};
 use crate::commands::{CommandError, backup};
@@ -51,8 +45,7 @@ pub(crate) fn run_join(
         attach_data_disk(&configuration(global, WhenMissing::Refuse)?.spec)?;
     }
     let prepared = prepare(global, WhenMissing::Refuse)?;
-    let mut environment =
-        HostJoinEnvironment::new(global, prepared, &arguments.membership, output)?;
+    let mut environment = HostJoinEnvironment::new(global, prepared, &arguments.membership, output)?;
     if arguments.undo {
         return environment.undo();
     }
@@ -74,8 +67,7 @@ pub(crate) fn run_replace(
     if prepared.configuration.spec.fixed_name() != Some(&arguments.name) {
         return remove_other(global, &prepared, arguments, output);
     }
-    let mut environment =
-        HostJoinEnvironment::new(global, prepared, &arguments.membership, output)?;
+    let mut environment = HostJoinEnvironment::new(global, prepared, &arguments.membership, output)?;
     let pending = environment.show_plan(JoinMode::Replace)?;
     if arguments.membership.plan {
         return Ok(finish_plan_only(pending, output));
@@ -94,10 +86,7 @@ pub(crate) fn run_replace(
     run_steps(&mut environment, JoinMode::Replace)
 }
 
-fn run_steps(
-    environment: &mut HostJoinEnvironment<'_>,
-    mode: JoinMode,
-) -> Result<Exit, CommandError> {
+fn run_steps(environment: &mut HostJoinEnvironment<'_>, mode: JoinMode) -> Result<Exit, CommandError> {
     let taken = join_cluster(environment, mode)?;
     let state = environment.observe()?;
     first_boot::mark_done("an operator")?;
@@ -134,11 +123,7 @@ fn remove_other(
     arguments: &ReplaceArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let ReplaceArguments {
-        name,
-        membership,
-        yes,
-    } = arguments;
+    let ReplaceArguments { name, membership, yes } = arguments;
     let spec = &prepared.configuration.spec;
     let refresh = || contact_any(spec, prepared.record(), membership.peer.as_ref());
     let contact = refresh()?;
@@ -148,8 +133,7 @@ fn remove_other(
         output.line(&format!("There is no member {name}. {next}"));
         return Ok(Exit::Done);
     };
-    let check =
-        |contact: &ClusterContact| check_removal(&contact.list.members, &contact.serving(), old);
+    let check = |contact: &ClusterContact| check_removal(&contact.list.members, &contact.serving(), old);
     check(&contact)?;
     let remove = JoinStep::Remove { id: old.id };
     let mut steps = preparations(membership);
@@ -350,8 +334,7 @@ impl<'a> HostJoinEnvironment<'a> {
         dirs.extend(spec.wal_dir.as_ref().map(|dir| (dir.as_path(), "wal")));
         for (dir, inner) in dirs {
             if let Some(to) = set_aside(dir, inner, seconds)? {
-                self.output
-                    .progress(&format!("The old data is in {}", to.display()));
+                self.output.progress(&format!("The old data is in {}", to.display()));
             }
         }
         if has_data(spec) {
@@ -440,9 +423,7 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         let data = match data_state(spec.data_dir.as_path(), wal) {
             DataState::Empty => DataDirContent::Empty,
             DataState::Member => DataDirContent::Member,
-            DataState::Incomplete(what) => {
-                other(&format!("has incomplete member data, without {what}"))
-            }
+            DataState::Incomplete(what) => other(&format!("has incomplete member data, without {what}")),
             DataState::NotADatabase => other("has another file in place of the database"),
             DataState::Foreign(name) => other(&format!("has {name}")),
             DataState::Unreadable => other("cannot be read"),
@@ -466,8 +447,7 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         }
         let own = own.filter(|own| own.cluster_id == cluster_id);
         // An unhealthy member does not count as serving, whatever its status says.
-        let own = own
-            .filter(|own| own.is_learner || health(&url).is_ok_and(|health| health.is_serving()));
+        let own = own.filter(|own| own.is_learner || health(&url).is_ok_and(|health| health.is_serving()));
         let healthy = contact.serving();
         self.via = Some(contact.via);
         Ok(JoinState {

@@ -36,11 +36,7 @@ pub(crate) struct BreakArguments {
     yes: bool,
 }
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    command: &LockCommand,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, command: &LockCommand, output: &Output) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Defaults)?.spec;
     let target = match command {
         LockCommand::Show(target) => target,

@@ -18,17 +18,13 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let (spec, record) = spec_and_record(global)?;
-    let ClusterContact { via, list, health } =
-        contact_any(&spec, record.as_ref(), arguments.peer.as_ref())?;
+    let ClusterContact { via, list, health } = contact_any(&spec, record.as_ref(), arguments.peer.as_ref())?;
     for member in &list.members {
         show(member, &health[&member.id], output);
     }
     let voters = list.members.iter().filter(|member| !member.is_learner);
     let voters: Vec<&MemberHealth> = voters.map(|member| &health[&member.id]).collect();
-    let healthy = voters
-        .iter()
-        .filter(|it| ***it == MemberHealth::Healthy)
-        .count();
+    let healthy = voters.iter().filter(|it| ***it == MemberHealth::Healthy).count();
     let serving = voters.iter().filter(|it| it.is_serving()).count();
     let needed = quorum(voters.len());
     let is_out_of_space = voters.contains(&&MemberHealth::OutOfSpace);
@@ -40,11 +36,7 @@ pub(crate) fn run(
         "out_of_space": is_out_of_space,
         "quorum": needed,
     }));
-    let word = if is_out_of_space {
-        "answer"
-    } else {
-        "are healthy"
-    };
+    let word = if is_out_of_space { "answer" } else { "are healthy" };
     output.line(&format!(
         "Cluster {:x}: {serving} of {} voting members {word}, {needed} are needed; {} more may fail.",
         list.cluster_id,

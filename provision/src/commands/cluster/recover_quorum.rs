@@ -53,11 +53,7 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let member = LocalMember::new(&spec, &arguments.service)?;
-    let _host = if arguments.look {
-        None
-    } else {
-        member.lock(global)?
-    };
+    let _host = if arguments.look { None } else { member.lock(global)? };
     if let Some(description) = member.describe_if_has_leader() {
         return Err(MaintenanceError::Refused(format!(
             "the cluster has a leader ({description}), so a majority of its members is running; replace the lost members instead"
@@ -105,8 +101,7 @@ pub(crate) fn run(
     let status = maintenance::force_new_cluster(dirs, &name, before, &log, &tool, deadline)?;
     // Record the incarnation that has just ended: its log archive may have writes that this member missed.
     if let Some(ended) = ended
-        && let Err(error) =
-            record_incarnation(state, &format!("{:x}-{ended:016x}", status.cluster_id))
+        && let Err(error) = record_incarnation(state, &format!("{:x}-{ended:016x}", status.cluster_id))
     {
         output.log(StepStatus::Warning, PHASE, &error.to_string(), json!({}));
     }
@@ -180,10 +175,7 @@ fn show_plan(spec: &Spec, member: &LocalMember<'_>, copies: &str, output: &Outpu
             .to_owned(),
     );
     if member.has_service() {
-        steps.push(format!(
-            "start holdfast.service, serving {}",
-            spec.local_client()
-        ));
+        steps.push(format!("start holdfast.service, serving {}", spec.local_client()));
     }
     steps.push("the other hosts join again, as new members with empty data directories".to_owned());
     for step in steps {

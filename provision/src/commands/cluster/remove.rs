@@ -7,9 +7,7 @@ use super::join::preparations;
 use crate::cluster::{ClusterError, check_departure};
 use crate::commands::shared::arguments::{GlobalArguments, MembershipArguments};
 use crate::commands::shared::cluster_lock;
-use crate::commands::shared::confirm::{
-    finish_plan_only, prompt_yes_no, reject_root_flag, show_steps,
-};
+use crate::commands::shared::confirm::{finish_plan_only, prompt_yes_no, reject_root_flag, show_steps};
 use crate::commands::shared::contact::contact_any;
 use crate::commands::shared::prepare::{WhenMissing, prepare};
 use crate::commands::{CommandError, backup};
@@ -48,9 +46,7 @@ pub(crate) fn run(
     let by_id = || members.iter().find(|it| format!("{:x}", it.id) == *name);
     let Some(leaving) = by_name.or_else(by_id) else {
         output.result(json!({ "changed": 0 }));
-        output.line(&format!(
-            "There is no member {name}. Next: provision members"
-        ));
+        output.line(&format!("There is no member {name}. Next: provision members"));
         return Ok(Exit::Done);
     };
     let serving = contact.serving();
@@ -61,8 +57,7 @@ pub(crate) fn run(
         .iter()
         .filter(stays)
         .find_map(|member| member.client_address(spec));
-    let endpoint = endpoint
-        .ok_or_else(|| ClusterError::NoQuorum("no other member serves clients".to_owned()))?;
+    let endpoint = endpoint.ok_or_else(|| ClusterError::NoQuorum("no other member serves clients".to_owned()))?;
     let mut steps = preparations(&arguments.membership);
     if leader(&rolling::inspect_cluster(spec, &endpoint)?, leaving.id).is_some() {
         steps.push((PHASE, format!("hand leadership over from {name}")));

@@ -54,10 +54,7 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     reject_root_flag(global, PHASE)?;
     if let Some(file) = &arguments.all_hosts.cluster {
-        let reboot = arguments
-            .reboot
-            .to_possible_value()
-            .expect("no value is hidden");
+        let reboot = arguments.reboot.to_possible_value().expect("no value is hidden");
         let wait = arguments.wait.to_string();
         let mut line = vec![PHASE, "--wait", &wait, "--reboot", reboot.get_name()];
         line.extend(arguments.plan.then_some("--plan"));
@@ -168,8 +165,7 @@ impl UpdateRun<'_> {
         let lock = wait_for_turn(self.spec, &self.endpoint, limit, PHASE, self.output)?;
         let _host = lock_host(self.global)?;
         let timeout = self.limited(self.spec.backup.timeout.as_duration());
-        let _maintenance =
-            wait_for_maintenance_lock(paths::MAINTENANCE_DIR.as_ref(), timeout, self.output)?;
+        let _maintenance = wait_for_maintenance_lock(paths::MAINTENANCE_DIR.as_ref(), timeout, self.output)?;
         let packages = self.install()?;
         let reason = reboot_reason::record(&packages)?;
         let rebooting = self.wants_reboot(reason.as_deref());
@@ -221,10 +217,7 @@ impl UpdateRun<'_> {
         if let Some(name) = rolling::shut_down(&mut cluster)?.new_leader {
             self.log(StepStatus::Changed, &format!("leadership moved to {name}"));
         }
-        let text = format!(
-            "rebooting in a moment: {}",
-            reason.unwrap_or("as requested")
-        );
+        let text = format!("rebooting in a moment: {}", reason.unwrap_or("as requested"));
         self.log(StepStatus::Changed, &text);
         Ok(())
     }

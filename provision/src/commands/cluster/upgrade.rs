@@ -21,9 +21,7 @@ use crate::maintenance::MaintenanceError;
 use crate::member::{MemberAddress, MemberClient};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
-use crate::rolling::{
-    self, GateStep, LiveCluster, LocalOperation, LockHolder, RollingError, find_blockers,
-};
+use crate::rolling::{self, GateStep, LiveCluster, LocalOperation, LockHolder, RollingError, find_blockers};
 use crate::spec::{Spec, TimeSpan};
 
 const PHASE: &str = "upgrade";
@@ -136,16 +134,11 @@ pub(crate) fn run(
     let mut cluster = LiveCluster::new(&spec, &endpoint, &lock, output, &mut swap);
     let outcome = rolling::restart_or_roll_back(&mut cluster, spec.rolling_pause.as_duration());
     if let Err(RollingError::RolledBack(_)) = &outcome {
-        let value =
-            serde_json::to_vec(&LockHolder::this_process(PHASE)).expect("strings serialize");
+        let value = serde_json::to_vec(&LockHolder::this_process(PHASE)).expect("strings serialize");
         // The failure cannot be recorded if the cluster is out of space or no member serves. Each host then tries the
         // version itself.
-        if let Err(error) =
-            MemberClient::connect(&endpoint).and_then(|mut client| client.put(&failed, value))
-        {
-            output.progress(&format!(
-                "The failure could not be recorded in the cluster: {error}"
-            ));
+        if let Err(error) = MemberClient::connect(&endpoint).and_then(|mut client| client.put(&failed, value)) {
+            output.progress(&format!("The failure could not be recorded in the cluster: {error}"));
         }
     }
     let outcome = outcome?;
@@ -162,10 +155,7 @@ pub(crate) fn run(
         "leadership_to": outcome.new_leader,
         "kept": old.path,
     }));
-    output.line(&format!(
-        "To roll back: provision upgrade {}",
-        old.path.display()
-    ));
+    output.line(&format!("To roll back: provision upgrade {}", old.path.display()));
     Ok(Exit::Done)
 }
 
@@ -222,8 +212,7 @@ fn start_stopped_server(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     if !wait_for_members::has_data(spec) {
-        let text =
-            format!("{SERVER_UNIT} is not running and has no data; first: provision bootstrap");
+        let text = format!("{SERVER_UNIT} is not running and has no data; first: provision bootstrap");
         return Err(HostError::NotServing(text).into());
     }
     let text = format!(
@@ -267,11 +256,7 @@ fn start(
     host.wait_until_serving(endpoint, trial)
 }
 
-fn refuse_failed(
-    endpoint: &MemberAddress,
-    key: &str,
-    new: &ServerBinary,
-) -> Result<(), CommandError> {
+fn refuse_failed(endpoint: &MemberAddress, key: &str, new: &ServerBinary) -> Result<(), CommandError> {
     let Some(value) = MemberClient::connect(endpoint)?.get(key)? else {
         return Ok(());
     };
@@ -319,11 +304,7 @@ mod tests {
             ("mode = \"files\"", old, false),
         ] {
             let spec = parse(&format!("[tls]\n{tls}\n"), None).expect("good");
-            assert_eq!(
-                would_require_client_certs(&spec, environment),
-                expected,
-                "{tls}"
-            );
+            assert_eq!(would_require_client_certs(&spec, environment), expected, "{tls}");
         }
     }
 }

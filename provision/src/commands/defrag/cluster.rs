@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::common::{
-    DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_skip,
-};
+use super::common::{DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_skip};
 use crate::clock;
 use crate::commands::CommandError;
 use crate::commands::shared::turn::no_space_message;
@@ -20,8 +18,8 @@ use crate::member::{self, Alarm, MemberAddress, MemberClient, MemberStatus};
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::rolling::{
-    self, AcquireResult, ClusterLock, ClusterView, DefragResult, DefragRun, DefragStep, GateStep,
-    LiveCluster, MemberView, RollingError, find_blockers,
+    self, AcquireResult, ClusterLock, ClusterView, DefragResult, DefragRun, DefragStep, GateStep, LiveCluster,
+    MemberView, RollingError, find_blockers,
 };
 use crate::spec::{ByteSize, Spec};
 
@@ -38,10 +36,7 @@ pub(super) fn run(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, C
         return Ok(job.show_plan(view));
     }
     let decisions = job.decisions(view);
-    if !decisions
-        .iter()
-        .any(|(_, it)| matches!(it, DefragDecision::Run { .. }))
-    {
+    if !decisions.iter().any(|(_, it)| matches!(it, DefragDecision::Run { .. })) {
         // An earlier run may have reclaimed space and stopped before it cleared the NOSPACE alarm, so try to clear the
         // alarm now.
         job.disarm()?;
@@ -156,11 +151,7 @@ impl<'a> ClusterDefrag<'a> {
                 continue;
             };
             let (status, word, why) = describe_decision(decision);
-            let role = if member.is_leader() {
-                "leader"
-            } else {
-                "follower"
-            };
+            let role = if member.is_leader() { "leader" } else { "follower" };
             let text = format!("{} ({role}): {word}: {why}", member.name());
             let facts = json!({ "member": format!("{id:x}"), "decision": word, "why": why });
             self.output.log(status, PHASE, &text, facts);
@@ -176,16 +167,12 @@ impl<'a> ClusterDefrag<'a> {
             self.log(StepStatus::Warning, &format!("not now: {why}"));
         }
         self.log(StepStatus::Pending, &format!("first: {first}"));
-        self.output
-            .result(json!({ "first": first, "against": blockers }));
+        self.output.result(json!({ "first": first, "against": blockers }));
         Exit::Done
     }
 
     /// Takes the cluster's lock. If the lock is not available, returns the exit code with which the command should end.
-    pub(crate) fn lock(
-        &self,
-        view: &ClusterView,
-    ) -> Result<Result<ClusterLock, Exit>, CommandError> {
+    pub(crate) fn lock(&self, view: &ClusterView) -> Result<Result<ClusterLock, Exit>, CommandError> {
         let result = rolling::acquire_lock(view, self.endpoint, OPERATION)?;
         Ok(match result {
             AcquireResult::Acquired(lock) => {
@@ -204,10 +191,7 @@ impl<'a> ClusterDefrag<'a> {
         })
     }
 
-    pub(crate) fn defragment(
-        &self,
-        lock: &ClusterLock,
-    ) -> Result<rolling::DefragOutcome, RollingError> {
+    pub(crate) fn defragment(&self, lock: &ClusterLock) -> Result<rolling::DefragOutcome, RollingError> {
         let mut work = rolling::ServiceRestart {
             endpoint: self.endpoint,
             timeout: self.spec.defrag.timeout.as_duration(),
@@ -240,8 +224,7 @@ impl<'a> ClusterDefrag<'a> {
                 done.in_use.rounded(),
                 done.elapsed.as_secs_f64()
             );
-            let facts =
-                json!({ "member": format!("{:x}", done.member), "size": done.after.bytes() });
+            let facts = json!({ "member": format!("{:x}", done.member), "size": done.after.bytes() });
             self.output.log(StepStatus::Changed, PHASE, &text, facts);
             self.record_history(done, own);
         };
@@ -262,21 +245,17 @@ impl<'a> ClusterDefrag<'a> {
         if !self.arguments.recover_space {
             let value = serde_json::to_vec(&last).expect("numbers serialize");
             let key = format!("{HISTORY_PREFIX}{:x}", done.member);
-            let recorded =
-                MemberClient::connect(self.endpoint).and_then(|mut client| client.put(&key, value));
+            let recorded = MemberClient::connect(self.endpoint).and_then(|mut client| client.put(&key, value));
             if let Err(error) = recorded {
-                self.output.progress(&format!(
-                    "This run could not be recorded in the cluster: {error}"
-                ));
+                self.output
+                    .progress(&format!("This run could not be recorded in the cluster: {error}"));
             }
         }
         if done.member == own
-            && let Err(error) =
-                maintenance::record_defrag(&history_path(&self.arguments.state_dir), last)
+            && let Err(error) = maintenance::record_defrag(&history_path(&self.arguments.state_dir), last)
         {
-            self.output.progress(&format!(
-                "This run could not be recorded on this host: {error}"
-            ));
+            self.output
+                .progress(&format!("This run could not be recorded on this host: {error}"));
         }
     }
 
@@ -320,11 +299,7 @@ impl<'a> ClusterDefrag<'a> {
         Ok(true)
     }
 
-    pub(crate) fn all_have_headroom(
-        &self,
-        view: &ClusterView,
-        size: impl Fn(&MemberStatus) -> ByteSize,
-    ) -> bool {
+    pub(crate) fn all_have_headroom(&self, view: &ClusterView, size: impl Fn(&MemberStatus) -> ByteSize) -> bool {
         let has_headroom = |status: &MemberStatus| has_headroom(size(status), self.quota(status));
         let mut statuses = view.members.iter().map(|member| &member.status);
         statuses.all(|status| status.as_ref().is_ok_and(has_headroom))
@@ -381,12 +356,9 @@ fn skip_reasons(view: &ClusterView, decisions: &[(u64, DefragDecision)]) -> (Str
         .iter()
         .map(|(id, it)| format!("{}: {}", member_name(view, *id), describe_decision(it).2))
         .collect();
-    let is_deferred = decisions.iter().any(|(_, it)| {
-        matches!(
-            it,
-            DefragDecision::Defer { .. } | DefragDecision::Unhealthy { .. }
-        )
-    });
+    let is_deferred = decisions
+        .iter()
+        .any(|(_, it)| matches!(it, DefragDecision::Defer { .. } | DefragDecision::Unhealthy { .. }));
     (why.join("; "), is_deferred)
 }
 

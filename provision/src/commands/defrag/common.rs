@@ -45,9 +45,7 @@ pub(super) fn free_disk_space(spec: &Spec, arguments: &DefragArguments) -> Optio
     }
     let found = nix::sys::statvfs::statvfs(&check::existing_ancestor(spec.data_dir.as_path()));
     found.ok().map(|found| {
-        let bytes = found
-            .blocks_available()
-            .saturating_mul(found.fragment_size());
+        let bytes = found.blocks_available().saturating_mul(found.fragment_size());
         ByteSize::from_bytes(bytes)
     })
 }

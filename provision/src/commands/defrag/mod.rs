@@ -11,9 +11,7 @@ use serde_json::json;
 
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
-use crate::commands::shared::maintenance_lock::{
-    LockAttempt, MAINTENANCE_BUSY, try_lock_maintenance,
-};
+use crate::commands::shared::maintenance_lock::{LockAttempt, MAINTENANCE_BUSY, try_lock_maintenance};
 use crate::commands::shared::prepare::{WhenMissing, configuration};
 use crate::commands::shared::report::record_run;
 use crate::exit_code::Exit;
@@ -42,10 +40,10 @@ fn decide_and_run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Defaults)?.spec;
-    let url = arguments.endpoint.clone().map_or_else(
-        || MemberAddress::local(&spec),
-        |url| MemberAddress::new(&spec, url),
-    );
+    let url = arguments
+        .endpoint
+        .clone()
+        .map_or_else(|| MemberAddress::local(&spec), |url| MemberAddress::new(&spec, url));
     let _lock = match try_lock_maintenance(&arguments.state_dir, !arguments.plan)? {
         LockAttempt::Acquired(lock) => Some(lock),
         LockAttempt::NotNeeded => None,

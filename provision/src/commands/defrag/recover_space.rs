@@ -13,9 +13,7 @@ use crate::commands::shared::turn::show_steps_and_blockers;
 use crate::exit_code::Exit;
 use crate::member::{Alarm, MemberClient, MemberError, MemberStatus};
 use crate::output::StepStatus;
-use crate::rolling::{
-    self, ClusterLock, ClusterView, GateStep, MemberView, find_blockers, no_space_advice,
-};
+use crate::rolling::{self, ClusterLock, ClusterView, GateStep, MemberView, find_blockers, no_space_advice};
 use crate::spec::{ByteSize, Compaction};
 
 /// How long members may take to delete compacted revisions, and how often to check. Some members report the freed space
@@ -120,8 +118,7 @@ fn compact(job: &ClusterDefrag<'_>, to: i64) -> Result<(), CommandError> {
     bar.message("waiting until all members have deleted the compacted revisions");
     wait_for_free_space(job)?;
     bar.clear();
-    let text =
-        format!("compacted to revision {to}; watchers that are further behind have to start over");
+    let text = format!("compacted to revision {to}; watchers that are further behind have to start over");
     job.output
         .log(StepStatus::Changed, PHASE, &text, json!({ "revision": to }));
     Ok(())
@@ -200,10 +197,7 @@ fn show_plan(job: &ClusterDefrag<'_>, view: &ClusterView, compaction: Option<i64
     steps.push("clear the NOSPACE alarm if every member is below its quota again".to_owned());
 
     let mut blockers = find_blockers(view, GateStep::HealthCheck);
-    if view
-        .leader()
-        .is_some_and(|it| it.listed.id != view.local_id)
-    {
+    if view.leader().is_some_and(|it| it.listed.id != view.local_id) {
         let text = format!("not on this host: {}", no_space_advice(view));
         blockers.push(text);
     }

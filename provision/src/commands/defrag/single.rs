@@ -5,8 +5,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::common::{
-    DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_skip,
-    report_would_run,
+    DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_skip, report_would_run,
 };
 use crate::clock;
 use crate::commands::CommandError;
@@ -55,10 +54,7 @@ pub(super) fn run(
             .into())
         }
         DefragDecision::Run { why, forecast } => {
-            let text = format!(
-                "{why}; a pause of about {:.1} s is expected",
-                forecast.as_secs_f64()
-            );
+            let text = format!("{why}; a pause of about {:.1} s is expected", forecast.as_secs_f64());
             if arguments.plan {
                 return Ok(report_would_run(output, &text));
             }

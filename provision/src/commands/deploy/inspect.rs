@@ -45,18 +45,15 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let name = |spec: &Spec| spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
     let mut state = HostState {
         config_files: config_files()?,
-        name: etcd
-            .and_then(Result::ok)
-            .or(present.clone())
-            .map(|it| name(&it)),
+        name: etcd.and_then(Result::ok).or(present.clone()).map(|it| name(&it)),
         etcd_config,
         is_adopting: adopt::is_unfinished()?,
         addresses: own_addresses(),
         has_data: has_data(spec) || has_data(&wanted) || is_data_disk_unmounted(&wanted),
         record: recorded_state(&RealHost::open(None)?)?.cluster,
-        is_binary_stale: running.as_ref().is_some_and(|running| {
-            ServerBinary::is_on_trial() || installed.is_none_or(|it| it.hash != running.hash)
-        }),
+        is_binary_stale: running
+            .as_ref()
+            .is_some_and(|running| ServerBinary::is_on_trial() || installed.is_none_or(|it| it.hash != running.hash)),
         running_version: running.map(|running| running.version),
         pki: PkiInventory::read(&wanted, &pki::host_name(), clock::unix_seconds())?,
         ..HostState::default()
@@ -106,13 +103,7 @@ fn config_files() -> Result<Vec<ConfigFile>, CommandError> {
     };
     let main = vec![paths::CONFIG_FILE.to_owned()];
     let mut files = Vec::new();
-    for path in [
-        in_dir(paths::IMAGE_LAYERS),
-        main,
-        in_dir(paths::CONFIG_LAYERS),
-    ]
-    .concat()
-    {
+    for path in [in_dir(paths::IMAGE_LAYERS), main, in_dir(paths::CONFIG_LAYERS)].concat() {
         match std::fs::read_to_string(&path) {
             Ok(text) => files.push(ConfigFile { path, text }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}

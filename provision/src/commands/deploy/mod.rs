@@ -82,8 +82,7 @@ pub(crate) fn run(
     } else {
         error.exit = Exit::PartlyDone;
         let path = file.path.display();
-        let next =
-            format!("Once the cause is fixed, this resumes from here: provision deploy {path}");
+        let next = format!("Once the cause is fixed, this resumes from here: provision deploy {path}");
         error.problems.push(next);
     }
     Err(error.into())

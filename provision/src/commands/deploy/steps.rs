@@ -62,10 +62,7 @@ impl Executor<'_> {
         let host = &self.hosts[index];
         let package = self.fleet.hosts[index].package.as_ref();
         let version = package.map_or("", |package| &package.version);
-        let restart = match (
-            host.needs_restart,
-            host.state.is_leader() && self.hosts.len() > 1,
-        ) {
+        let restart = match (host.needs_restart, host.state.is_leader() && self.hosts.len() > 1) {
             (false, _) => "",
             (true, false) => ", restart the member",
             (true, true) => ", hand leadership over, restart the member",
@@ -95,10 +92,7 @@ impl Executor<'_> {
             Action::Bootstrap => ("start", "start as a first member, with its timers"),
             Action::RemoveLost(name) => ("members", &*format!("remove the lost member {name}")),
             Action::Remove(name) => ("members", &*format!("remove the member {name}")),
-            Action::Replace if host.state.has_data => (
-                "members",
-                "move the data aside, join as a learner, then vote",
-            ),
+            Action::Replace if host.state.has_data => ("members", "move the data aside, join as a learner, then vote"),
             Action::Join | Action::Replace => ("members", "join as a learner, then vote"),
             Action::Upgrade => (
                 "upgrade",
@@ -114,13 +108,7 @@ impl Executor<'_> {
 
     /// Prints a line about a host.
     pub(super) fn show(&self, status: StepStatus, index: usize, (phase, text): (&str, &str)) {
-        show(
-            self.output,
-            status,
-            self.hosts[index].name(),
-            (phase, text),
-            None,
-        );
+        show(self.output, status, self.hosts[index].name(), (phase, text), None);
     }
 
     /// Runs the step on its hosts in parallel, and waits for all of them.
@@ -135,8 +123,7 @@ impl Executor<'_> {
         });
         drop(table);
         let report = |(&index, (warnings, elapsed)): (&usize, (Result<Vec<String>, _>, _))| {
-            let (name, (phase, text)) =
-                (self.hosts[index].name(), self.describe(&step.action, index));
+            let (name, (phase, text)) = (self.hosts[index].name(), self.describe(&step.action, index));
             let status = match (&warnings, &step.action) {
                 (Err(_), _) => StepStatus::Failed,
                 (Ok(_), Action::Check) => StepStatus::Ok,
@@ -152,12 +139,7 @@ impl Executor<'_> {
     }
 
     /// Returns the warnings of the action.
-    fn execute_on(
-        &self,
-        action: &Action,
-        index: usize,
-        progress: Progress<'_>,
-    ) -> Result<Vec<String>, DeployError> {
+    fn execute_on(&self, action: &Action, index: usize, progress: Progress<'_>) -> Result<Vec<String>, DeployError> {
         let (remote, arguments) = (&self.fleet.hosts[index], self.arguments);
         let tls_dir = remote.entry.spec.tls.dir.as_str();
         let wait = format!("--wait={}", arguments.wait);
@@ -166,9 +148,7 @@ impl Executor<'_> {
             remote.script(script, Input::None, progress).map(drop)
         };
         let staged = |line: &[&str]| {
-            self.repeat_while_locked(remote, progress, || {
-                remote.provision(line, Input::None, progress)
-            })
+            self.repeat_while_locked(remote, progress, || remote.provision(line, Input::None, progress))
         };
         let as_configured = |line: &[&str], flag: Option<&str>| {
             let line = [line, flag.as_slice()].concat();
@@ -245,8 +225,7 @@ impl Executor<'_> {
                 let server = format!("{}{}", root.unwrap_or_default(), paths::SERVER_BINARY);
                 let trial = format!("--trial={}", arguments.trial);
                 let line = ["upgrade", &server, "--rolling", &wait, &trial];
-                as_configured(&line, arguments.again.then_some("--again"))
-                    .map_err(suggest_old_package)?;
+                as_configured(&line, arguments.again.then_some("--again")).map_err(suggest_old_package)?;
                 if let Some(dir) = staged {
                     remote.script((INSTALL, &[&dir]), Input::None, progress)?;
                     // Points the unit to the installed binary, without a restart.
@@ -293,23 +272,13 @@ impl Executor<'_> {
             _ => remote.require(outcome)?,
         };
         let is_strict = !host.state.has_data && host.entry.spec.profile == Profile::Prod;
-        let is_required = |event: &Value| {
-            is_strict
-                && REQUIRED_FOR_NEW_MEMBERS
-                    .iter()
-                    .any(|id| event["check"] == id.name())
-        };
+        let is_required =
+            |event: &Value| is_strict && REQUIRED_FOR_NEW_MEMBERS.iter().any(|id| event["check"] == id.name());
         let (failed, warnings): (Vec<&Value>, Vec<&Value>) = (outcome.events.iter())
             .filter(|event| event["status"] == "fail" || event["status"] == "warn")
             .partition(|event| event["status"] == "fail" || is_required(event));
         if failed.is_empty() {
-            let brief = |it: &Value| {
-                Some(format!(
-                    "{}: {}",
-                    it["check"].as_str()?,
-                    it["value"].as_str()?
-                ))
-            };
+            let brief = |it: &Value| Some(format!("{}: {}", it["check"].as_str()?, it["value"].as_str()?));
             return Ok(warnings.into_iter().filter_map(brief).collect());
         }
         let problem = |event: &Value| {
@@ -347,8 +316,7 @@ impl Executor<'_> {
         let deadline = Deadline::within(SIGNER_TIMEOUT);
         let joined = self.repeat_while_locked(remote, progress, || {
             loop {
-                let outcome =
-                    remote.provision(&["pki", "join", "-"], Input::Text(&target), progress)?;
+                let outcome = remote.provision(&["pki", "join", "-"], Input::Text(&target), progress)?;
                 if outcome.exit != Exit::Failed || deadline.remaining().is_zero() {
                     return Ok(outcome);
                 }
@@ -366,11 +334,7 @@ impl Executor<'_> {
         }
         let remote = &self.fleet.hosts[index];
         let path = CertDir::for_host(&remote.entry.spec.tls).authority_path("ca.key");
-        let text = remote.script(
-            (READ_FILE, &[&path.to_string_lossy()]),
-            Input::None,
-            &|_| {},
-        )?;
+        let text = remote.script((READ_FILE, &[&path.to_string_lossy()]), Input::None, &|_| {})?;
         let ca = CertificateAuthority::read(None, &text)
             .map_err(|why| remote.error(Exit::Failed, &format!("{}: {why}", path.display())))?;
         let save = || match self.secrets.ca()? {
@@ -384,10 +348,7 @@ impl Executor<'_> {
     pub(super) fn issue_client(&self, index: usize) -> Result<(), DeployError> {
         let remote = &self.fleet.hosts[index];
         let text = remote.script((ISSUE_CLIENT, &[&remote.program()]), Input::None, &|_| {})?;
-        let files: Vec<String> = text
-            .split_terminator("\n\n")
-            .map(|it| format!("{it}\n"))
-            .collect();
+        let files: Vec<String> = text.split_terminator("\n\n").map(|it| format!("{it}\n")).collect();
         let [bundle, certificate, key] = &files[..] else {
             return Err(remote.error(Exit::Failed, "the client's certificate is incomplete"));
         };
@@ -416,9 +377,7 @@ impl Executor<'_> {
         // The value is in the key, so that concurrent runs do not disturb each other.
         let value = clock::unix_time().as_nanos().to_string();
         let key = format!("{TEST_KEY}/{value}");
-        let client = |remote: &Remote<'_>, line: &[&str]| {
-            remote.script((CLIENT, line), Input::None, &|_| {})
-        };
+        let client = |remote: &Remote<'_>, line: &[&str]| remote.script((CLIENT, line), Input::None, &|_| {});
         let first = &self.fleet.hosts[0];
         client(first, &["put", &key, &value])?;
         let read = parallel_map(&self.fleet.hosts, |remote| {
@@ -452,10 +411,7 @@ fn finding_text(event: &Value) -> Option<String> {
 }
 
 fn suggest_old_package(mut error: DeployError) -> DeployError {
-    if matches!(
-        error.exit,
-        Exit::VerificationFailed | Exit::RefusedForSafety
-    ) {
+    if matches!(error.exit, Exit::VerificationFailed | Exit::RefusedForSafety) {
         let text = "To keep the previous version, name its package in deploy.packages.";
         error.problems.push(text.to_owned());
     }

@@ -17,13 +17,7 @@ pub(super) fn show_settings(hosts: &[Observed<'_>], output: &Output) {
     for host in hosts {
         for SettingChange { key, old, new, .. } in &host.changes {
             let text = format!("{key}: {old} -> {new}");
-            show(
-                output,
-                StepStatus::Pending,
-                host.name(),
-                ("setting", &text),
-                None,
-            );
+            show(output, StepStatus::Pending, host.name(), ("setting", &text), None);
         }
     }
 }
@@ -31,9 +25,7 @@ pub(super) fn show_settings(hosts: &[Observed<'_>], output: &Output) {
 fn show_notes(executor: &Executor<'_>, plan: &DeployPlan) {
     let size = size_warning(executor.hosts.len());
     for note in plan.notes.iter().chain(&size) {
-        executor
-            .output
-            .log(StepStatus::Warning, "cluster", note, json!({}));
+        executor.output.log(StepStatus::Warning, "cluster", note, json!({}));
     }
 }
 
@@ -58,9 +50,7 @@ pub(super) fn show_plan(executor: &Executor<'_>, plan: &DeployPlan) -> Exit {
         output.line("Further steps are determined once these members run.");
     }
     let steps = pluralize(count, "step");
-    output.line(&format!(
-        "{steps} pending. Next: the same command without --plan"
-    ));
+    output.line(&format!("{steps} pending. Next: the same command without --plan"));
     Exit::ChangesPending
 }
 
@@ -72,17 +62,12 @@ pub(super) fn finish(
     elapsed: Duration,
 ) -> Result<Exit, CommandError> {
     let Executor {
-        hosts,
-        secrets,
-        output,
-        ..
+        hosts, secrets, output, ..
     } = *executor;
     let cluster_id = hosts[0].state.member.as_ref().map(|it| &*it.cluster_id);
     let cluster_id = cluster_id.unwrap_or_default();
     if let Some(old) = secrets.cluster_id()?.filter(|old| old != cluster_id) {
-        let text = format!(
-            "the cluster's id was {old} and is {cluster_id} now: it was restored or created again"
-        );
+        let text = format!("the cluster's id was {old} and is {cluster_id} now: it was restored or created again");
         output.log(StepStatus::Warning, "cluster", &text, json!({}));
     }
     secrets.save_cluster_id(cluster_id)?;
@@ -119,10 +104,7 @@ pub(super) fn finish(
     }
     output.line(&match changes {
         0 => format!("Nothing changed: cluster {cluster_id} matches the file and is healthy."),
-        _ => format!(
-            "Cluster {cluster_id} is healthy after {} s.",
-            elapsed.as_secs()
-        ),
+        _ => format!("Cluster {cluster_id} is healthy after {} s.", elapsed.as_secs()),
     });
     output.line(&format!(
         "Clients: . {}; holdfast put hello world",
@@ -136,8 +118,7 @@ pub(super) fn finish(
 
 /// Prints the table of members, and returns it as JSON.
 fn show_members(hosts: &[Observed<'_>], output: &Output) -> Vec<serde_json::Value> {
-    let mut rows =
-        vec![["NAME", "ID", "ENDPOINT", "ROLE", "VERSION", "DATABASE"].map(str::to_owned)];
+    let mut rows = vec![["NAME", "ID", "ENDPOINT", "ROLE", "VERSION", "DATABASE"].map(str::to_owned)];
     let mut members = Vec::new();
     for host in hosts {
         let member = host.state.member.clone().unwrap_or_default();
@@ -154,16 +135,9 @@ fn show_members(hosts: &[Observed<'_>], output: &Output) -> Vec<serde_json::Valu
             host.name().to_owned(),
             member.id,
             url,
-            if member.is_leader {
-                "leader"
-            } else {
-                "follower"
-            }
-            .to_owned(),
+            if member.is_leader { "leader" } else { "follower" }.to_owned(),
             version.clone().unwrap_or_default(),
-            ByteSize::from_bytes(member.database_bytes)
-                .rounded()
-                .to_string(),
+            ByteSize::from_bytes(member.database_bytes).rounded().to_string(),
         ]);
     }
     output.line("");

@@ -30,10 +30,7 @@ pub(super) fn observe<'a>(
     })
 }
 
-fn observe_host<'a>(
-    host: &mut Remote<'a>,
-    progress: Progress<'_>,
-) -> Result<Observed<'a>, DeployError> {
+fn observe_host<'a>(host: &mut Remote<'a>, progress: Progress<'_>) -> Result<Observed<'a>, DeployError> {
     let entry = host.entry;
     // The first script waits for the commands of an earlier run, which may install the package.
     host.script((":", &[]), Input::None, progress)?;
@@ -43,12 +40,8 @@ fn observe_host<'a>(
     host.stage_package(progress)?;
     host.stage_config(&entry.config_text())?;
     let state = host.inspect(progress)?;
-    let present = PresentConfig::of(&state).map_err(|why| {
-        host.error(
-            Exit::BadConfiguration,
-            &format!("{why}; correct or remove it"),
-        )
-    })?;
+    let present = PresentConfig::of(&state)
+        .map_err(|why| host.error(Exit::BadConfiguration, &format!("{why}; correct or remove it")))?;
     host.stage_config(&present.complete(&entry.settings).to_config())?;
 
     let plan = host.provision(&["plan"], Input::None, progress)?;

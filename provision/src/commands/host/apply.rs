@@ -17,11 +17,7 @@ use crate::plan::Goal;
 use crate::spec::CheckId;
 use crate::state::Stage;
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    arguments: &ApplyArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: &Output) -> Result<Exit, CommandError> {
     // With `--root`, a directory tree can be prepared before it has a configuration, so the defaults are used.
     let when_missing = if global.root.is_some() {
         WhenMissing::Defaults
@@ -99,10 +95,7 @@ fn refuse_taken_port(ready: &ReadyPlan) -> Result<(), CommandError> {
 
 /// Records the membership of a running member that an interrupted bootstrap left unrecorded. Without the record, a
 /// member that lost its data would start again as an empty member.
-fn record_bootstrapped_member(
-    prepared: &mut PreparedTarget,
-    output: &Output,
-) -> Result<(), CommandError> {
+fn record_bootstrapped_member(prepared: &mut PreparedTarget, output: &Output) -> Result<(), CommandError> {
     let record = prepared.facts.state.cluster.as_ref();
     if record.is_none_or(|record| record.stage != Stage::Founding) {
         return Ok(());

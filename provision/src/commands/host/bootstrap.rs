@@ -24,8 +24,7 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     if global.root.is_some() {
-        let message =
-            "bootstrap works on this host only; for a directory tree use apply --root".to_owned();
+        let message = "bootstrap works on this host only; for a directory tree use apply --root".to_owned();
         return Err(CommandError::Usage(message));
     }
     if arguments.plan {
@@ -146,11 +145,7 @@ pub(crate) fn client_usage_hint(url: &MemberAddress) -> String {
 }
 
 /// Verifies that the server is healthy, even if nothing was changed.
-fn verify_serving(
-    prepared: &mut PreparedTarget,
-    plan: &Plan,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<Exit, CommandError> {
     let url = MemberAddress::local(&prepared.configuration.spec);
     let health = member::health(&url).map_err(|error| {
         HostError::NotServing(format!(
@@ -168,9 +163,7 @@ fn verify_serving(
             // This run started the server, so stop and disable it again. The server must not be mistaken for a member
             // of the configured cluster.
             prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
-            prepared
-                .host
-                .act_on_unit(SERVER_UNIT, UnitAction::Disable)?;
+            prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Disable)?;
             prepared.host.reload_manager()?;
         }
         return Err(refusal.into());
@@ -187,14 +180,9 @@ fn verify_serving(
         "revision": status.revision,
     }));
     if plan.is_empty() {
-        output.line(
-            "Nothing changed: the host matches the configuration, and the server is healthy.",
-        );
+        output.line("Nothing changed: the host matches the configuration, and the server is healthy.");
     } else {
-        output.line(&format!(
-            "{} steps done, and the server is healthy.",
-            plan.steps.len()
-        ));
+        output.line(&format!("{} steps done, and the server is healthy.", plan.steps.len()));
     }
     output.line(&format!(
         "  member {:x} of cluster {:x}, etcd {} at {url}, revision {}",

@@ -8,9 +8,7 @@ use serde_json::json;
 use crate::check;
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
-use crate::commands::shared::check::{
-    CheckOptions, FixMode, findings_and_fixes, has_failed, other_members, show_fix,
-};
+use crate::commands::shared::check::{CheckOptions, FixMode, findings_and_fixes, has_failed, other_members, show_fix};
 use crate::commands::shared::confirm::reject_root_flag;
 use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host};
 use crate::exit_code::Exit;
@@ -54,11 +52,7 @@ enum FixAction {
     Undo,
 }
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    arguments: &CheckArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: &Output) -> Result<Exit, CommandError> {
     reject_root_flag(global, "check")?;
     if arguments.fix == Some(FixAction::Undo) {
         return undo(global, arguments.plan, output);

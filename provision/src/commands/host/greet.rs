@@ -44,10 +44,7 @@ const FIRST_BOOT_LOG: Hint = (
 );
 const FIRST_BOOT: Hint = ("systemctl restart provision-first-boot", "try again");
 const BOOTSTRAP: Hint = ("provision bootstrap", "make this host a member");
-const PLAN: Hint = (
-    "provision plan",
-    "check the configuration after you have corrected it",
-);
+const PLAN: Hint = ("provision plan", "check the configuration after you have corrected it");
 const PENDING: Hint = ("provision plan", "changes that have not been applied");
 const BECOME_ROOT: Hint = ("sudo -i", "log in as root");
 
@@ -60,20 +57,16 @@ struct Greeting {
 /// Succeeds in every state of the member; `provision status` has exit codes for scripts.
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
     reject_root_flag(global, "greet")?;
-    let is_first_boot =
-        Path::new(paths::FIRST_BOOT_UNIT).exists() && !Path::new(paths::FIRST_BOOT_DONE).exists();
+    let is_first_boot = Path::new(paths::FIRST_BOOT_UNIT).exists() && !Path::new(paths::FIRST_BOOT_DONE).exists();
     let Greeting { state, hints } = match configuration(global, WhenMissing::Refuse) {
-        Ok(configuration) if configuration.spec.cluster == Cluster::Unset => {
-            unconfigured(is_first_boot)
-        }
+        Ok(configuration) if configuration.spec.cluster == Cluster::Unset => unconfigured(is_first_boot),
         Ok(_) if !is_first_boot && !Path::new(paths::UNIT_DIR).join(SERVER_UNIT).exists() => {
             greeting("this host is not a member yet.", &[BOOTSTRAP])
         }
         Ok(configuration) => {
             let spec = &configuration.spec;
-            query(spec, QUERY_TIMEOUT).unwrap_or_else(|error| {
-                without_response(&error, unit_state(SERVER_UNIT).as_deref(), is_first_boot)
-            })
+            query(spec, QUERY_TIMEOUT)
+                .unwrap_or_else(|error| without_response(&error, unit_state(SERVER_UNIT).as_deref(), is_first_boot))
         }
         Err(error) => without_configuration(&error, is_first_boot),
     };
@@ -127,10 +120,7 @@ fn without_response(error: &MemberError, unit: Option<&str>, is_first_boot: bool
         // With authentication, a member may refuse to report its status.
         (
             MemberError::Refused {
-                code:
-                    tonic::Code::Unauthenticated
-                    | tonic::Code::PermissionDenied
-                    | tonic::Code::InvalidArgument,
+                code: tonic::Code::Unauthenticated | tonic::Code::PermissionDenied | tonic::Code::InvalidArgument,
                 ..
             },
             _,
@@ -138,10 +128,7 @@ fn without_response(error: &MemberError, unit: Option<&str>, is_first_boot: bool
             "the member is running, and requires authentication.",
             &[STATUS, KEYS, LOG],
         ),
-        _ if is_first_boot => greeting(
-            "this host is not a member yet.",
-            &[FIRST_BOOT_LOG, STATUS, FIRST_BOOT],
-        ),
+        _ if is_first_boot => greeting("this host is not a member yet.", &[FIRST_BOOT_LOG, STATUS, FIRST_BOOT]),
         (_, Some("inactive")) => greeting("the server is stopped.", &[START, STATUS, LOG]),
         (_, Some("failed")) => greeting("the server has failed.", &[LOG, STATUS, START]),
         (_, Some("activating")) => greeting(
@@ -153,10 +140,7 @@ fn without_response(error: &MemberError, unit: Option<&str>, is_first_boot: bool
             format!("the member cannot be queried: {error}"),
             &[PENDING, STATUS, LOG],
         ),
-        _ => greeting(
-            format!("the member does not respond: {error}"),
-            &[STATUS, LOG, RESTART],
-        ),
+        _ => greeting(format!("the member does not respond: {error}"), &[STATUS, LOG, RESTART]),
     }
 }
 
@@ -174,14 +158,8 @@ fn without_configuration(error: &CommandError, is_first_boot: bool) -> Greeting 
                 &[BECOME_ROOT],
             )
         }
-        _ if is_first_boot => greeting(
-            format!("the configuration is invalid: {error}"),
-            &[PLAN, FIRST_BOOT],
-        ),
-        _ => greeting(
-            format!("the configuration is invalid: {error}"),
-            &[PLAN, LOG],
-        ),
+        _ if is_first_boot => greeting(format!("the configuration is invalid: {error}"), &[PLAN, FIRST_BOOT]),
+        _ => greeting(format!("the configuration is invalid: {error}"), &[PLAN, LOG]),
     }
 }
 
@@ -227,11 +205,7 @@ mod tests {
         let timeout = Duration::from_millis(200);
         server.signal(Signal::SIGSTOP);
         let error = query(&spec, timeout).expect_err("frozen");
-        assert!(
-            without_response(&error, Some("active"), false)
-                .hints
-                .contains(&RESTART)
-        );
+        assert!(without_response(&error, Some("active"), false).hints.contains(&RESTART));
 
         let error = MemberError::Tls(TlsError::Off("https://n1:2379".to_owned()));
         let hints = without_response(&error, Some("active"), false).hints;
@@ -239,11 +213,7 @@ mod tests {
 
         drop(server);
         let error = query(&spec, timeout).expect_err("stopped");
-        let first_hint =
-            |is_first_boot| without_response(&error, Some("inactive"), is_first_boot).hints[0];
-        assert_eq!(
-            [first_hint(false), first_hint(true)],
-            [START, FIRST_BOOT_LOG]
-        );
+        let first_hint = |is_first_boot| without_response(&error, Some("inactive"), is_first_boot).hints[0];
+        assert_eq!([first_hint(false), first_hint(true)], [START, FIRST_BOOT_LOG]);
     }
 }

@@ -32,11 +32,7 @@ pub(crate) struct CheckArguments {
 }
 
 /// Runs an image subcommand. `arguments` are the arguments of the process, starting with the program's name.
-pub(crate) fn run(
-    command: &ImageCommand,
-    arguments: &[OsString],
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(command: &ImageCommand, arguments: &[OsString], output: &Output) -> Result<Exit, CommandError> {
     match command {
         ImageCommand::Builder(_) => match exec_builder(&arguments[1..])? {},
         ImageCommand::Check(arguments) => check(&arguments.checks, output),
@@ -63,15 +59,12 @@ fn check(path: &Path, output: &Output) -> Result<Exit, CommandError> {
         std::fs::read_to_string(path)
     };
     let text = text.map_err(file_error("read", path.display()))?;
-    let checks = Checks::parse(&text)
-        .map_err(|message| CommandError::Usage(format!("{}: {message}", path.display())))?;
+    let checks =
+        Checks::parse(&text).map_err(|message| CommandError::Usage(format!("{}: {message}", path.display())))?;
     let verdicts: Vec<CheckResult> = checks.booted.iter().map(image_verdict).collect();
     for verdict in &verdicts {
         let word = if verdict.passed { "ok" } else { "FAIL" };
-        output.line(&format!(
-            "{word:<4}  {:<58}  {}",
-            verdict.name, verdict.found
-        ));
+        output.line(&format!("{word:<4}  {:<58}  {}", verdict.name, verdict.found));
     }
     output.result(json!(verdicts));
     let failed = verdicts.iter().filter(|verdict| !verdict.passed);

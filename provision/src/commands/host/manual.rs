@@ -33,11 +33,7 @@ pub(crate) fn completion(
     Ok(Exit::Done)
 }
 
-pub(crate) fn man(
-    arguments: &ManArguments,
-    program: &clap::Command,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn man(arguments: &ManArguments, program: &clap::Command, output: &Output) -> Result<Exit, CommandError> {
     let pages = pages(program);
     match &arguments.out {
         None => output.raw(&pages[0].1),

@@ -92,26 +92,15 @@ pub(crate) fn missing_dir(spec: &Spec) -> Option<String> {
 }
 
 /// Atomically replaces node exporter's file, readable by all users.
-fn write(
-    dir: &AbsolutePath,
-    collected: &CollectedMetrics,
-    output: &Output,
-) -> Result<(), CommandError> {
+fn write(dir: &AbsolutePath, collected: &CollectedMetrics, output: &Output) -> Result<(), CommandError> {
     let path = dir.as_path().join(paths::TEXTFILE_NAME);
-    let ownership = Ownership {
-        ids: None,
-        mode: 0o644,
-    };
+    let ownership = Ownership { ids: None, mode: 0o644 };
     replace_file(&path, collected.text.as_bytes(), ownership)?;
     output.result(json!({
         "path": path,
         "samples": collected.samples,
         "unknown": collected.errors.iter().map(|problem| problem.part).collect::<Vec<_>>(),
     }));
-    output.line(&format!(
-        "{} metrics in {}",
-        collected.samples,
-        path.display()
-    ));
+    output.line(&format!("{} metrics in {}", collected.samples, path.display()));
     Ok(())
 }

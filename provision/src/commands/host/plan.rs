@@ -8,11 +8,7 @@ use crate::exit_code::Exit;
 use crate::output::Output;
 use crate::plan::Goal;
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    arguments: &PlanArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, arguments: &PlanArguments, output: &Output) -> Result<Exit, CommandError> {
     let prepared = prepare(global, WhenMissing::Refuse)?;
     let plan = plan::make(&prepared, Goal::Configured, arguments.overwrite_drift);
     drop_ins::show_ineffective(&prepared, output);

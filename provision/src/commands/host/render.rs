@@ -44,10 +44,7 @@ pub(crate) fn run(
         let dir = path.parent().unwrap_or(Path::new("."));
         std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
         // The files are readable by all users, because the tree is only for inspection and no server runs from it.
-        let ownership = host::Ownership {
-            ids: None,
-            mode: 0o644,
-        };
+        let ownership = host::Ownership { ids: None, mode: 0o644 };
         host::replace_file(&path, file.content.as_bytes(), ownership)?;
         output.step(&StepLine {
             status: StepStatus::Ok,
@@ -57,8 +54,6 @@ pub(crate) fn run(
             facts: json!({ "path": file.path, "access": file.access.to_string() }),
         });
     }
-    output.result(
-        json!({ "files": desired.files.len(), "source": configuration.source.to_string() }),
-    );
+    output.result(json!({ "files": desired.files.len(), "source": configuration.source.to_string() }));
     Ok(Exit::Done)
 }

@@ -59,11 +59,7 @@ pub(crate) fn run(
     let host = nix::unistd::gethostname()
         .map(|name| name.to_string_lossy().into_owned())
         .map_err(|error| file_error("read", "the host name")(error.into()))?;
-    let cluster = arguments
-        .all_hosts
-        .cluster
-        .as_deref()
-        .and_then(Path::file_stem);
+    let cluster = arguments.all_hosts.cluster.as_deref().and_then(Path::file_stem);
     let host = cluster.map_or(host, |name| name.display().to_string());
     let time = timespec::format_utc(clock::unix_seconds());
     let out = match &arguments.out {
@@ -92,9 +88,7 @@ pub(crate) fn run(
         }
     })?;
     if let Some(mut file) = file {
-        let written = file
-            .write_all(text.as_bytes())
-            .and_then(|()| file.sync_all());
+        let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
         written.map_err(file_error("write", out.display()))?;
         output.line(&format!("{} is ready to be read and sent", out.display()));
         output.result(json!({ "report": out, "bytes": text.len() }));
@@ -120,12 +114,7 @@ fn host_report(
         let (text, failure) = section.source.collect(&own_binary, global);
         let failure = failure.map(|failure| format!(": {failure}"));
         // Writing to a String cannot fail.
-        let _ = writeln!(
-            contents,
-            "  {}{}",
-            section.title,
-            failure.unwrap_or_default()
-        );
+        let _ = writeln!(contents, "  {}{}", section.title, failure.unwrap_or_default());
         let _ = writeln!(body, "\n=== {}\n{}", section.title, text.trim_end());
     }
     let text = format!(
@@ -134,9 +123,7 @@ fn host_report(
          {contents}{body}",
         env!("CARGO_PKG_VERSION")
     );
-    let lines = text
-        .lines()
-        .map(|line| redact_secrets(&sanitize(line)) + "\n");
+    let lines = text.lines().map(|line| redact_secrets(&sanitize(line)) + "\n");
     Ok(lines.collect())
 }
 
@@ -175,10 +162,7 @@ fn sections(arguments: &ReportArguments) -> Vec<ReportSection> {
     };
     let program = |title, program, arguments: &[&str]| ReportSection {
         title,
-        source: SectionSource::Program(
-            program,
-            arguments.iter().map(ToString::to_string).collect(),
-        ),
+        source: SectionSource::Program(program, arguments.iter().map(ToString::to_string).collect()),
     };
     let file = |title, path| ReportSection {
         title,
@@ -186,27 +170,16 @@ fn sections(arguments: &ReportArguments) -> Vec<ReportSection> {
     };
     let lines = arguments.lines.to_string();
     let journal = ["--no-pager", "--output=short-iso", "--lines"];
-    let log = |title, lines: &str, of: &[&str]| {
-        program(title, "journalctl", &[&journal[..], &[lines], of].concat())
-    };
-    let systemctl = |title, arguments: &[&str]| {
-        program(title, "systemctl", &[&["--no-pager"], arguments].concat())
-    };
+    let log = |title, lines: &str, of: &[&str]| program(title, "journalctl", &[&journal[..], &[lines], of].concat());
+    let systemctl = |title, arguments: &[&str]| program(title, "systemctl", &[&["--no-pager"], arguments].concat());
     let mut sections = vec![
         own("status", &["status"]),
         own("members", &["members"]),
         own("checks of this host", &["check"]),
         own("pending changes", &["plan"]),
         own("backups", &["backup", "list"]),
-        own(
-            "settings and where they come from",
-            &["render", "--show-origin"],
-        ),
-        program(
-            "version of the server",
-            paths::SERVER_BINARY,
-            &["--version"],
-        ),
+        own("settings and where they come from", &["render", "--show-origin"]),
+        program("version of the server", paths::SERVER_BINARY, &["--version"]),
         systemctl("units", &["--all", "list-units", "holdfast*", "provision*"]),
         systemctl("timers", &["--all", "list-timers", "holdfast*"]),
         systemctl("unit of the server", &["cat", "holdfast.service"]),
@@ -216,11 +189,7 @@ fn sections(arguments: &ReportArguments) -> Vec<ReportSection> {
             "300",
             &["--unit=holdfast-*", "--unit=provision-*"],
         ),
-        log(
-            "warnings of the kernel",
-            "100",
-            &["--dmesg", "--priority=warning"],
-        ),
+        log("warnings of the kernel", "100", &["--dmesg", "--priority=warning"]),
         program("space on the disks", "df", &["--human-readable"]),
         program("disks", "lsblk", &[]),
         program("clock", "timedatectl", &[]),
@@ -249,9 +218,7 @@ impl SectionSource {
                     Err(error) => (format!("{path}: {error}"), Some("not readable".to_owned())),
                 };
             }
-            SectionSource::Program(program, arguments) => {
-                ChildCommand::new(program).args(arguments)
-            }
+            SectionSource::Program(program, arguments) => ChildCommand::new(program).args(arguments),
             SectionSource::Subcommand(command) => {
                 let profile = global.profile.map(|profile| format!("--profile={profile}"));
                 ChildCommand::new(own_binary.to_string_lossy().into_owned())

@@ -53,9 +53,7 @@ pub(crate) fn prepare_plan(
         let host = lock_host(global)?;
         let (prepared, plan) = make()?;
         let endpoint = match policy {
-            RestartPolicy::InTurn(limit) if turn.is_none() => {
-                member_to_restart(&prepared, &plan).map(|it| (it, limit))
-            }
+            RestartPolicy::InTurn(limit) if turn.is_none() => member_to_restart(&prepared, &plan).map(|it| (it, limit)),
             _ => None,
         };
         let Some((endpoint, limit)) = endpoint else {
@@ -70,8 +68,7 @@ pub(crate) fn prepare_plan(
         // after the wait.
         drop(host);
         let spec = &prepared.configuration.spec;
-        let taken = turn::wait_for_turn(spec, &endpoint, limit, OPERATION, output)
-            .map_err(suggest_now_flag)?;
+        let taken = turn::wait_for_turn(spec, &endpoint, limit, OPERATION, output).map_err(suggest_now_flag)?;
         turn = Some((endpoint, taken));
     }
 }
@@ -79,10 +76,7 @@ pub(crate) fn prepare_plan(
 /// The address of the member that the plan would restart, if other members depend on it.
 fn member_to_restart(prepared: &PreparedTarget, plan: &Plan) -> Option<MemberAddress> {
     // A member that never served, or that fails to start, is already down, so its restart need not wait for a turn.
-    if !plan.conflicts.is_empty()
-        || !plan.restarts_server()
-        || !prepared.facts.unit(SERVER_UNIT).ready
-    {
+    if !plan.conflicts.is_empty() || !plan.restarts_server() || !prepared.facts.unit(SERVER_UNIT).ready {
         return None;
     }
     let spec = &prepared.configuration.spec;
@@ -106,9 +100,7 @@ fn running_endpoint(prepared: &PreparedTarget) -> MemberAddress {
     };
     match prepared.facts.entries.get(paths::ENVIRONMENT_FILE) {
         Some(Entry::File { content, .. }) => match listens(content) {
-            Some(url) if url != spec.listen.client[0] => {
-                MemberAddress::new(spec, url.for_local_connect())
-            }
+            Some(url) if url != spec.listen.client[0] => MemberAddress::new(spec, url.for_local_connect()),
             _ => MemberAddress::local(spec),
         },
         _ => MemberAddress::local(spec),
@@ -118,7 +110,10 @@ fn running_endpoint(prepared: &PreparedTarget) -> MemberAddress {
 fn suggest_now_flag(error: CommandError) -> CommandError {
     match error {
         CommandError::Rolling(RollingError::Deferred(mut blockers)) => {
-            blockers.push("nothing was changed. To restart this member without waiting for the others: provision apply --now".to_owned());
+            blockers.push(
+                "nothing was changed. To restart this member without waiting for the others: provision apply --now"
+                    .to_owned(),
+            );
             RollingError::Deferred(blockers).into()
         }
         other => other,

@@ -24,8 +24,8 @@ use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 use crate::plan::{Conflict, Goal};
 use crate::render::{
-    ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER,
-    METRICS_TIMER, OS_UPDATE_TIMER,
+    ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, METRICS_TIMER,
+    OS_UPDATE_TIMER,
 };
 use crate::spec::{ByteSize, HttpUrl, Spec, TimeSpan};
 use crate::state::ClusterRecord;
@@ -128,11 +128,7 @@ fn without_systemd(
 }
 
 /// Refreshes the status, `--times` times if that is given. The last state determines the exit code.
-fn watch(
-    prepared: &PreparedTarget,
-    arguments: &StatusArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+fn watch(prepared: &PreparedTarget, arguments: &StatusArguments, output: &Output) -> Result<Exit, CommandError> {
     let spec = &prepared.configuration.spec;
     let is_drawn = output.is_interactive();
     let every = arguments.every.as_duration();
@@ -147,13 +143,11 @@ fn watch(
     let mut refreshes = 0;
     loop {
         let start_time = clock::now();
-        let snapshot =
-            live_status::gather(query, &prepared.host, &wanted_units(spec), next_elapse)?;
+        let snapshot = live_status::gather(query, &prepared.host, &wanted_units(spec), next_elapse)?;
         refreshes += 1;
         output.event(live_status::render_json(&snapshot));
         if is_drawn {
-            let lines =
-                live_status::render_table(&snapshot, &|code, text| output.paint(code, text));
+            let lines = live_status::render_table(&snapshot, &|code, text| output.paint(code, text));
             output.redraw(&lines);
         } else {
             output.line(&live_status::render_line(&snapshot));
@@ -193,11 +187,7 @@ fn wanted_units(spec: &Spec) -> Vec<(&'static str, bool)> {
 }
 
 fn show(output: &Output, good: bool, phase: &str, detail: &str, facts: serde_json::Value) {
-    let status = if good {
-        StepStatus::Ok
-    } else {
-        StepStatus::Warning
-    };
+    let status = if good { StepStatus::Ok } else { StepStatus::Warning };
     output.step(&StepLine {
         status,
         phase,
@@ -328,10 +318,7 @@ fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) -> bool {
         Some(leader) => format!("{leader} is the leader"),
         None => "no leader, so writes are blocked".to_owned(),
     };
-    let text = format!(
-        "{}, {leads}{unreachable_note}",
-        responding_summary(&members)
-    );
+    let text = format!("{}, {leads}{unreachable_note}", responding_summary(&members));
     let facts = json!({
         "members": members.len(),
         "answering": members.len() - unreachable.len(),
@@ -381,12 +368,7 @@ fn describe(status: &MemberStatus) -> String {
     };
     format!(
         "member {:x} of cluster {:x}, {role}, etcd {}, term {}, applied {}, revision {}{errors}",
-        status.member_id,
-        status.cluster_id,
-        status.version,
-        status.term,
-        status.applied_index,
-        status.revision
+        status.member_id, status.cluster_id, status.version, status.term, status.applied_index, status.revision
     )
 }
 
@@ -409,12 +391,8 @@ fn show_backups(spec: &Spec, output: &Output) {
     if !spec.backup.enabled {
         return report(true, "disabled in the configuration", json!({}));
     }
-    let runs = maintenance::last_runs(Path::new(paths::BACKUP_RUNS))
-        .ok()
-        .flatten();
-    let has_failed = runs
-        .and_then(|runs| runs.result)
-        .is_some_and(|code| code != 0);
+    let runs = maintenance::last_runs(Path::new(paths::BACKUP_RUNS)).ok().flatten();
+    let has_failed = runs.and_then(|runs| runs.result).is_some_and(|code| code != 0);
     let failed = if has_failed {
         "; the last run failed, see: journalctl -u holdfast-backup"
     } else {
@@ -426,8 +404,7 @@ fn show_backups(spec: &Spec, output: &Output) {
     };
     let facts = json!({ "count": backups.len() });
     let Some(newest) = backups.last() else {
-        let text =
-            format!("none yet; create one with: systemctl start holdfast-backup.service{failed}");
+        let text = format!("none yet; create one with: systemctl start holdfast-backup.service{failed}");
         return report(!has_failed, &text, facts);
     };
     let age = clock::unix_seconds().saturating_sub(newest.unix_seconds());

@@ -36,10 +36,7 @@ pub(crate) fn rows(spec: &Spec) -> Vec<StatusRow> {
         }
     });
     let next = |timeout: Duration| {
-        let late = format!(
-            "no response from backup.remote within {} s",
-            timeout.as_secs()
-        );
+        let late = format!("no response from backup.remote within {} s", timeout.as_secs());
         results.recv_timeout(timeout).unwrap_or(Err(late))
     };
     let bucket = next(TIMEOUT);
@@ -48,10 +45,7 @@ pub(crate) fn rows(spec: &Spec) -> Vec<StatusRow> {
         Err(_) => Err("nothing is archived or restorable without the bucket".to_owned()),
     });
     let bucket = spec.backup.remote.as_ref().map(|_| ("bucket", bucket));
-    bucket
-        .into_iter()
-        .chain(archive.map(|it| ("archive", it)))
-        .collect()
+    bucket.into_iter().chain(archive.map(|it| ("archive", it))).collect()
 }
 
 fn repository(spec: &Spec) -> Result<BackupRepository<'_>, MaintenanceError> {
@@ -65,10 +59,7 @@ fn bucket(spec: &Spec) -> Result<String, String> {
     }
     let repository = repository(spec).map_err(|error| error.to_string())?;
     repository.ids().map_err(|error| error.to_string())?;
-    let remote = repository
-        .remote
-        .as_ref()
-        .map(maintenance::RemoteBackups::display_url);
+    let remote = repository.remote.as_ref().map(maintenance::RemoteBackups::display_url);
     Ok(format!("{} responds", remote.unwrap_or_default()))
 }
 
@@ -83,19 +74,13 @@ fn archive(spec: &Spec) -> Result<Result<String, String>, MaintenanceError> {
     let state_directory = Path::new(paths::MAINTENANCE_DIR);
     let host = HostIdentity::new(position.as_ref(), spec.data_dir.as_path(), state_directory);
     let lineage = repository(spec)?.lineage(&host)?;
-    let current = lineage
-        .incarnations
-        .last()
-        .filter(|it| it.replaced_at.is_none());
+    let current = lineage.incarnations.last().filter(|it| it.replaced_at.is_none());
     let Some(span) = current.and_then(|current| current.spans().pop()) else {
         return Ok(Err(format!(
             "no point in time of this member's incarnation of the cluster can be restored; {ADVICE}"
         )));
     };
-    let (from, until) = (
-        timespec::format_utc(*span.start()),
-        timespec::format_utc(*span.end()),
-    );
+    let (from, until) = (timespec::format_utc(*span.start()), timespec::format_utc(*span.end()));
     let now = position.map_or_else(clock::unix_seconds, |position| position.now);
     let age_max = AGE_MAX + spec.backup.archive.interval.as_duration();
     Ok(if now.saturating_sub(*span.end()) > age_max.as_secs() {

@@ -12,11 +12,7 @@ use crate::output::Output;
 use crate::pki::{self, CertDir};
 use crate::spec::Spec;
 
-pub(super) fn run(
-    global: &GlobalArguments,
-    spec: &Spec,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(super) fn run(global: &GlobalArguments, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
     let _lock = lock_host(global)?;
     let cert_dir = CertDir::for_host(&spec.tls);
     let is_new_ca = !cert_dir.has_authority();

@@ -29,11 +29,7 @@ pub(crate) struct IssueArguments {
     names: Vec<String>,
 }
 
-pub(super) fn run(
-    spec: &Spec,
-    arguments: &IssueArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(super) fn run(spec: &Spec, arguments: &IssueArguments, output: &Output) -> Result<Exit, CommandError> {
     let roles = match arguments.role.as_slice() {
         [] => LeafRole::ALL.to_vec(),
         roles => roles.to_vec(),
@@ -41,9 +37,7 @@ pub(super) fn run(
     let requests = requests(spec, arguments, &roles)?;
     let own = CertDir::for_host(&spec.tls);
     let authority = own.authority()?;
-    let trust = own
-        .trust()?
-        .ok_or_else(|| PkiError::NoAuthority(own.bundle_path()))?;
+    let trust = own.trust()?.ok_or_else(|| PkiError::NoAuthority(own.bundle_path()))?;
     let bundle = std::fs::read_to_string(own.bundle_path())
         .map_err(crate::host::file_error("read", own.bundle_path().display()))?;
     let out = CertDir::new(&arguments.out, FileOwner::current_user());
@@ -69,10 +63,7 @@ pub(super) fn run(
     let destination = if roles == [LeafRole::Client] {
         "to where the client reads it".to_owned()
     } else {
-        format!(
-            "to the other host's {} (root:holdfast, keys 0640)",
-            spec.tls.dir
-        )
+        format!("to the other host's {} (root:holdfast, keys 0640)", spec.tls.dir)
     };
     output.line(&format!(
         "Next: copy {} {destination} over a secure channel, and remove it here",
@@ -81,11 +72,7 @@ pub(super) fn run(
     Ok(Exit::Done)
 }
 
-fn requests(
-    spec: &Spec,
-    arguments: &IssueArguments,
-    roles: &[LeafRole],
-) -> Result<Vec<CertificateSpec>, CommandError> {
+fn requests(spec: &Spec, arguments: &IssueArguments, roles: &[LeafRole]) -> Result<Vec<CertificateSpec>, CommandError> {
     let usage = |message: String| Err(CommandError::Usage(message));
     if let Some(bad) = arguments.names.iter().find(|it| !is_certificate_name(it)) {
         return usage(format!("{bad:?} is neither an IP address nor a host name"));
@@ -108,11 +95,7 @@ fn requests(
         };
         if *role == LeafRole::Server {
             let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-            names.extend(
-                local
-                    .into_iter()
-                    .filter(|name| !arguments.names.contains(name)),
-            );
+            names.extend(local.into_iter().filter(|name| !arguments.names.contains(name)));
         }
         CertificateSpec {
             role: *role,

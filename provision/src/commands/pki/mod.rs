@@ -40,15 +40,9 @@ pub(crate) enum PkiCommand {
     FinishRenewal,
 }
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    command: &PkiCommand,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, command: &PkiCommand, output: &Output) -> Result<Exit, CommandError> {
     if global.root.is_some() {
-        let message =
-            "certificates belong to a single host and cannot be created in a directory tree"
-                .to_owned();
+        let message = "certificates belong to a single host and cannot be created in a directory tree".to_owned();
         return Err(CommandError::Usage(message));
     }
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
@@ -68,9 +62,7 @@ pub(crate) fn run(
 fn require_tls(spec: &Spec, command: &PkiCommand) -> Result<(), CommandError> {
     let message = match (spec.tls.mode, command) {
         (TlsMode::ClusterCa, _) | (TlsMode::Files, PkiCommand::Status) => return Ok(()),
-        (TlsMode::Files, PkiCommand::Renew(_) | PkiCommand::FinishRenewal)
-            if spec.tls.is_renewed() =>
-        {
+        (TlsMode::Files, PkiCommand::Renew(_) | PkiCommand::FinishRenewal) if spec.tls.is_renewed() => {
             return Ok(());
         }
         (TlsMode::Off, _) => {

@@ -66,8 +66,7 @@ pub(super) fn run(
                     let text = format!("waiting for {member}");
                     output.log(StepStatus::Pending, PHASE, &text, facts);
                 }
-                output
-                    .result(json!({ "rotated": false, "phase": phase, "waiting": pending.len() }));
+                output.result(json!({ "rotated": false, "phase": phase, "waiting": pending.len() }));
                 output.line("They take this step at their next renewal. Next: provision pki renew on each of them (or wait for the timers), then here again: provision pki rotate-ca");
                 return Ok(Exit::PartlyDone);
             }

@@ -21,11 +21,7 @@ pub(crate) struct ServeArguments {
     listen: SocketAddr,
 }
 
-pub(super) fn run(
-    spec: &Spec,
-    arguments: &ServeArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(super) fn run(spec: &Spec, arguments: &ServeArguments, output: &Output) -> Result<Exit, CommandError> {
     let cert_dir = CertDir::for_host(&spec.tls);
     let listen = arguments.listen;
     if pki::admission(&cert_dir, clock::unix_seconds())? == Admission::Closed {

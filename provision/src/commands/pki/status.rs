@@ -29,10 +29,7 @@ pub(super) fn run(spec: &Spec, output: &Output) -> Exit {
         _ if spec.tls.is_renewed() => "provision pki renew",
         _ => "install new files; the server reloads them by itself",
     };
-    output.line(&format!(
-        "{urgent} of {} need attention. Next: {next}",
-        rows.len()
-    ));
+    output.line(&format!("{urgent} of {} need attention. Next: {next}", rows.len()));
     Exit::Failed
 }
 
@@ -41,9 +38,7 @@ fn show_row(row: &CertificateStatus, output: &Output) {
         Some(leaf) => (leaf.common_name.as_str(), leaf.names.join(" ")),
         None => ("-", String::new()),
     };
-    let left = row
-        .days_left
-        .map_or("-".to_owned(), |days| format!("{days} days left"));
+    let left = row.days_left.map_or("-".to_owned(), |days| format!("{days} days left"));
     let mut detail = format!(
         "{:<28} {common_name:<16} {left:<15} renewed by {}",
         file_name(&row.path),
@@ -78,8 +73,5 @@ fn show_row(row: &CertificateStatus, output: &Output) {
 }
 
 fn file_name(path: &Path) -> String {
-    path.file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned()
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }

@@ -47,14 +47,9 @@ pub(crate) struct RevokeArguments {
     id: String,
 }
 
-pub(crate) fn run(
-    global: &GlobalArguments,
-    command: &TokenCommand,
-    output: &Output,
-) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, command: &TokenCommand, output: &Output) -> Result<Exit, CommandError> {
     if global.root.is_some() {
-        let message =
-            "tokens belong to a single host and cannot be created in a directory tree".to_owned();
+        let message = "tokens belong to a single host and cannot be created in a directory tree".to_owned();
         return Err(CommandError::Usage(message));
     }
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
@@ -65,9 +60,7 @@ pub(crate) fn run(
     let dir = CertDir::for_host(&spec.tls);
     let authority = dir.authority()?;
     match command {
-        TokenCommand::Create(arguments) => {
-            create(&dir, &spec, authority.fingerprint(), arguments, output)
-        }
+        TokenCommand::Create(arguments) => create(&dir, &spec, authority.fingerprint(), arguments, output),
         TokenCommand::List => list(&dir, output),
         TokenCommand::Revoke(arguments) => revoke(&dir, &arguments.id, output),
     }
@@ -137,8 +130,7 @@ pub(crate) fn start_signing(spec: &Spec, output: &Output) {
 /// Starts the unit that signs certificates, which exits by itself when it is not needed. The unit is also enabled,
 /// because hosts that have joined still need it after a reboot.
 fn start_serving() -> Result<(), String> {
-    let systemctl =
-        |arguments: &[&str]| ChildCommand::new("systemctl").args(arguments).arg(PKI_UNIT);
+    let systemctl = |arguments: &[&str]| ChildCommand::new("systemctl").args(arguments).arg(PKI_UNIT);
     // Enabling a unit that is already enabled would make systemd reload all units, so check first.
     let is_enabled = systemctl(&["is-enabled", "--quiet"])
         .run()
@@ -148,10 +140,7 @@ fn start_serving() -> Result<(), String> {
     } else {
         systemctl(&["enable", "--now"])
     };
-    start
-        .run_checked()
-        .map(|_| ())
-        .map_err(|error| error.to_string())
+    start.run_checked().map(|_| ()).map_err(|error| error.to_string())
 }
 
 fn list(dir: &CertDir, output: &Output) -> Result<Exit, CommandError> {

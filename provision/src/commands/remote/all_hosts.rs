@@ -34,9 +34,7 @@ pub(crate) fn collect(
     let file = read_file(global, path)?;
     let mut fleet = Fleet::new(&file, None)?;
     Ok(parallel_map(&mut fleet.hosts, |host| {
-        let reply = host
-            .probe(&[])
-            .and_then(|()| host.provision_text(arguments));
+        let reply = host.probe(&[]).and_then(|()| host.provision_text(arguments));
         (host.entry.name.to_string(), reply)
     }))
 }
@@ -78,12 +76,6 @@ pub(crate) fn run(
     }
     output.result(json!({ "hosts": results }));
     // Any failure outweighs pending changes.
-    let rank = |exit: &Exit| {
-        (
-            *exit != Exit::Done,
-            *exit != Exit::ChangesPending,
-            exit.code(),
-        )
-    };
+    let rank = |exit: &Exit| (*exit != Exit::Done, *exit != Exit::ChangesPending, exit.code());
     Ok(exits.into_iter().max_by_key(rank).unwrap_or(Exit::Done))
 }

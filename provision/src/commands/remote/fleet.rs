@@ -8,9 +8,7 @@ use serde_json::{Value, json};
 
 use crate::commands::CommandError;
 use crate::commands::shared::arguments::GlobalArguments;
-use crate::deploy::{
-    ClusterFile, ControlDir, DeployError, HostEntry, HostState, Input, Package, Reply, Ssh,
-};
+use crate::deploy::{ClusterFile, ControlDir, DeployError, HostEntry, HostState, Input, Package, Reply, Ssh};
 use crate::exit_code::Exit;
 use crate::member::parallel_map;
 use crate::output::{Output, PROGRESS_VARIABLE, StepLine, StepStatus};
@@ -93,10 +91,7 @@ pub(crate) struct Outcome {
 pub(crate) type Progress<'a> = &'a dyn Fn(&str);
 
 /// Reads a cluster's file.
-pub(crate) fn read_file(
-    global: &GlobalArguments,
-    path: &Path,
-) -> Result<ClusterFile, CommandError> {
+pub(crate) fn read_file(global: &GlobalArguments, path: &Path) -> Result<ClusterFile, CommandError> {
     let is_local = global.config != Path::new(crate::paths::CONFIG_FILE);
     if is_local || global.root.is_some() || global.profile.is_some() {
         let text = "--config, --root and --profile are for one host; a cluster has all settings in its file";
@@ -107,16 +102,9 @@ pub(crate) fn read_file(
 
 impl<'a> Fleet<'a> {
     /// Prepares the connections.
-    pub(crate) fn new(
-        file: &'a ClusterFile,
-        lock_timeout: Option<Duration>,
-    ) -> Result<Fleet<'a>, DeployError> {
-        let control = ControlDir::create().map_err(|error| {
-            DeployError::new(
-                Exit::Failed,
-                format!("cannot create a directory in /tmp: {error}"),
-            )
-        })?;
+    pub(crate) fn new(file: &'a ClusterFile, lock_timeout: Option<Duration>) -> Result<Fleet<'a>, DeployError> {
+        let control = ControlDir::create()
+            .map_err(|error| DeployError::new(Exit::Failed, format!("cannot create a directory in /tmp: {error}")))?;
         let remote = |(number, entry): (usize, &'a HostEntry)| Remote {
             entry,
             ssh: control.ssh(number, &entry.ssh, file.ssh_config.as_deref()),
@@ -147,10 +135,7 @@ impl<'a> Fleet<'a> {
             host.probe(&packages)
         })?;
         for (position, host) in fleet.hosts.iter().enumerate() {
-            if let Some(other) = fleet.hosts[..position]
-                .iter()
-                .find(|it| it.boot == host.boot)
-            {
+            if let Some(other) = fleet.hosts[..position].iter().find(|it| it.boot == host.boot) {
                 let text = format!(
                     "{} is the same machine as {} ({}); correct its address or ssh destination",
                     host.entry.ssh, other.entry.name, other.entry.ssh
@@ -192,15 +177,9 @@ impl Remote<'_> {
     /// Logs in, and verifies that `provision` can run as root.
     pub(crate) fn probe(&mut self, packages: &[Package]) -> Result<(), DeployError> {
         self.ssh.use_sudo = false;
-        let reply = self
-            .ssh
-            .run((PROBE, &[]), Input::None, SHORT_LIMIT, &mut |_, _| {});
+        let reply = self.ssh.run((PROBE, &[]), Input::None, SHORT_LIMIT, &mut |_, _| {});
         let reply = reply.map_err(|why| self.error(Exit::Failed, &why))?;
-        let facts: BTreeMap<&str, &str> = reply
-            .stdout
-            .lines()
-            .filter_map(|it| it.split_once('='))
-            .collect();
+        let facts: BTreeMap<&str, &str> = reply.stdout.lines().filter_map(|it| it.split_once('=')).collect();
         let fact = |name: &str| facts.get(name).copied().unwrap_or_default();
         let architecture = fact("architecture");
         let package = packages.iter().find(|it| it.architecture == architecture);
@@ -225,9 +204,8 @@ impl Remote<'_> {
             self.boot = fact("boot").to_owned();
             // Hosts from an image have the binaries without a package.
             let is_broken = !["", "installed", "not-installed"].contains(&fact("package"));
-            self.needs_install = package.is_some_and(|it| {
-                is_broken || it.binaries != [fact("holdfast"), fact("provision")]
-            });
+            self.needs_install =
+                package.is_some_and(|it| is_broken || it.binaries != [fact("holdfast"), fact("provision")]);
             self.package = package.cloned();
             return Ok(());
         };
@@ -255,10 +233,7 @@ impl Remote<'_> {
         let (Some(package), Some(dir)) = (&self.package, self.staged_package()) else {
             return Ok(());
         };
-        if self
-            .script((IS_STAGED, &[&dir]), Input::None, progress)?
-            .is_empty()
-        {
+        if self.script((IS_STAGED, &[&dir]), Input::None, progress)?.is_empty() {
             progress("copying the package");
             let script = (STAGE_PACKAGE, &[&dir, package.sha256.as_str()][..]);
             self.script(script, Input::File(&package.path), progress)?;
@@ -271,11 +246,7 @@ impl Remote<'_> {
         let hash = Sha256Hex::of(text.as_bytes());
         let path = format!("/run/provision/deploy-{}.toml", &hash.as_str()[..16]);
         if self.config.as_ref() != Some(&path) {
-            self.script(
-                (STAGE_CONFIG, &[&path, hash.as_str()]),
-                Input::Text(text),
-                &|_| {},
-            )?;
+            self.script((STAGE_CONFIG, &[&path, hash.as_str()]), Input::Text(text), &|_| {})?;
             self.config = Some(path);
         }
         Ok(())
@@ -407,11 +378,7 @@ fn failure_text(reply: &Reply) -> String {
     const LINES_MAX: usize = 10;
     let lines: Vec<&str> = reply.stderr.lines().collect();
     let last = &lines[lines.len().saturating_sub(LINES_MAX)..];
-    format!(
-        "a command ended with exit code {}: {}",
-        reply.code,
-        last.join("\n")
-    )
+    format!("a command ended with exit code {}: {}", reply.code, last.join("\n"))
 }
 
 /// Prints a line about the host `name`.

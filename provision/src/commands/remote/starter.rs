@@ -39,9 +39,7 @@ pub(crate) fn text(
     }
     let packages = packages(&arguments.package)?;
     if packages.is_empty() {
-        output.progress(
-            "No package was found; unless the hosts have Holdfast already, set deploy.packages",
-        );
+        output.progress("No package was found; unless the hosts have Holdfast already, set deploy.packages");
     }
     let unique = getrandom::u32().map_err(|_| crate::pki::PkiError::RandomUnavailable)?;
     let token = format!("holdfast-{unique:08x}");
@@ -81,12 +79,7 @@ fn packages(given: &[PathBuf]) -> Result<Vec<PathBuf>, CommandError> {
         found
     };
     let mut candidates = [given.to_vec()].into_iter().chain(PACKAGE_DIRS.map(in_dir));
-    let paths = candidates
-        .find(|paths| !paths.is_empty())
-        .unwrap_or_default();
-    let resolve = |path: &PathBuf| {
-        path.canonicalize()
-            .map_err(file_error("find", path.display()))
-    };
+    let paths = candidates.find(|paths| !paths.is_empty()).unwrap_or_default();
+    let resolve = |path: &PathBuf| path.canonicalize().map_err(file_error("find", path.display()));
     Ok(paths.iter().map(resolve).collect::<Result<_, _>>()?)
 }

@@ -34,9 +34,7 @@ pub(crate) fn run(
     let states = fleet.on_all("inspect", output, |host, progress| host.inspect(progress))?;
     let mut hosts: Vec<(&mut Remote<'_>, HostState)> = fleet.hosts.iter_mut().zip(states).collect();
     let health = hosts.iter().map(|(host, state)| match unhealthy(state) {
-        Some(why) if !is_plan => {
-            Err(host.error(Exit::Unhealthy, &format!("{why}, so no host was updated")))
-        }
+        Some(why) if !is_plan => Err(host.error(Exit::Unhealthy, &format!("{why}, so no host was updated"))),
         _ => Ok(()),
     });
     DeployError::collect(health)?;
@@ -73,22 +71,13 @@ pub(crate) fn run(
         if outcome.exit == Exit::ChangesPending {
             (exit, outcome.exit) = (outcome.exit, Exit::Done);
         }
-        let result = host
-            .require(outcome)
-            .map_err(|error| stop(has_changed, error))?
-            .result;
+        let result = host.require(outcome).map_err(|error| stop(has_changed, error))?.result;
         if result["rebooting"] == true && !is_plan {
             let (start_time, row) = (clock::now(), table.row(name));
             wait_for_reboot(host, &|text| row.show(text)).map_err(|error| stop(true, error))?;
             drop(row);
             let text = "rebooted, and all members are healthy";
-            show(
-                output,
-                StepStatus::Ok,
-                name,
-                (PHASE, text),
-                Some(start_time.elapsed()),
-            );
+            show(output, StepStatus::Ok, name, (PHASE, text), Some(start_time.elapsed()));
         }
         results.insert(name.to_owned(), result);
     }

@@ -154,7 +154,6 @@ impl TestPaths {
 
     /// The file in the state directory that corresponds to `path` on a host.
     pub(crate) fn state_file(&self, path: &str) -> PathBuf {
-        self.state_dir
-            .join(Path::new(path).file_name().unwrap_or_default())
+        self.state_dir.join(Path::new(path).file_name().unwrap_or_default())
     }
 }

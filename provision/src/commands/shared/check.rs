@@ -34,9 +34,7 @@ pub(crate) fn other_members(spec: &Spec) -> OtherMembers {
         _ => None,
     };
     // A lookup error is ignored, because a separate check reports errors in the DNS records.
-    let by_dns = srv_domain
-        .as_deref()
-        .map(|domain| listed_by_dns(spec, domain));
+    let by_dns = srv_domain.as_deref().map(|domain| listed_by_dns(spec, domain));
     let by_dns = by_dns.and_then(Result::ok).unwrap_or_default();
     OtherMembers {
         peers: spec
@@ -147,7 +145,5 @@ pub(crate) fn show_fix(output: &Output, status: StepStatus, detail: &str, fix: &
 
 /// Whether a finding blocks further steps.
 pub(crate) fn has_failed(findings: &[Finding]) -> bool {
-    findings
-        .iter()
-        .any(|finding| finding.verdict == Verdict::Fail)
+    findings.iter().any(|finding| finding.verdict == Verdict::Fail)
 }

@@ -28,8 +28,6 @@ pub(crate) fn acquire(
     match rolling::acquire_lock(&view, endpoint, operation)? {
         AcquireResult::Acquired(lock) => Ok(Some(lock)),
         AcquireResult::NotLeader => Ok(None),
-        AcquireResult::HeldBy(holder) => {
-            Err(RollingError::Deferred(vec![holder.to_string()]).into())
-        }
+        AcquireResult::HeldBy(holder) => Err(RollingError::Deferred(vec![holder.to_string()]).into()),
     }
 }

@@ -20,10 +20,7 @@ pub(crate) fn show_steps(steps: &[PlannedStep], output: &Output) {
     }
 }
 
-pub(crate) fn reject_root_flag(
-    global: &GlobalArguments,
-    command: &str,
-) -> Result<(), CommandError> {
+pub(crate) fn reject_root_flag(global: &GlobalArguments, command: &str) -> Result<(), CommandError> {
     match global.root {
         None => Ok(()),
         Some(_) => Err(CommandError::Usage(format!(
@@ -53,12 +50,7 @@ pub(crate) fn prompt_yes_no(question: &str) -> Result<bool, CommandError> {
 }
 
 /// Requires the cluster's name as confirmation: `given` on the command line, or typed now.
-pub(crate) fn confirm(
-    name: &str,
-    given: Option<&str>,
-    what: &str,
-    output: &Output,
-) -> Result<(), CommandError> {
+pub(crate) fn confirm(name: &str, given: Option<&str>, what: &str, output: &Output) -> Result<(), CommandError> {
     let answer = match given {
         Some(given) => given.to_owned(),
         None if std::io::stdin().is_terminal() && !output.is_json() => prompt_for_name(name, what),
@@ -79,10 +71,7 @@ pub(crate) fn confirm(
 fn prompt_for_name(name: &str, what: &str) -> String {
     let mut stderr = std::io::stderr();
     // A write error is ignored: without a prompt the operator gives no answer, so the confirmation fails.
-    let _ = write!(
-        stderr,
-        "Type the cluster's name ({name}) to confirm {what}: "
-    );
+    let _ = write!(stderr, "Type the cluster's name ({name}) to confirm {what}: ");
     let _ = stderr.flush();
     let mut line = String::new();
     let _ = std::io::stdin().lock().read_line(&mut line);

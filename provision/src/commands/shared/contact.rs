@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::cluster::{ClusterError, listed_by_dns};
 use crate::member::{
-    MemberAddress, MemberClient, MemberList, MembershipClient, PeerMember, ProbeResult, health,
-    parallel_map, peer_address, probe_peer,
+    MemberAddress, MemberClient, MemberList, MembershipClient, PeerMember, ProbeResult, health, parallel_map,
+    peer_address, probe_peer,
 };
 use crate::spec::{AdvertisedUrl, Cluster, HttpUrl, Spec};
 use crate::state::ClusterRecord;
@@ -88,8 +88,7 @@ pub(crate) fn contact(
     peers.extend(other_peer_urls(spec, record));
     if peers.is_empty() {
         return Err(ClusterError::Usage(
-            "no other member is known; name one with --peer URL, or list some in cluster.members"
-                .to_owned(),
+            "no other member is known; name one with --peer URL, or list some in cluster.members".to_owned(),
         ));
     }
     let mut failures = Vec::new();

@@ -99,18 +99,13 @@ pub(crate) fn show_ineffective(prepared: &PreparedTarget, output: &Output) {
     };
     match ServerTool::new(SERVER_BINARY.as_ref()).settings(&process, SETTINGS_TIMEOUT) {
         Ok(found) => {
-            for Variable { name, file, .. } in
-                theirs.iter().filter(|it| found.ignored.contains(&it.name))
-            {
-                let text =
-                    format!("{name} in {file} has no effect: the server has no such setting");
+            for Variable { name, file, .. } in theirs.iter().filter(|it| found.ignored.contains(&it.name)) {
+                let text = format!("{name} in {file} has no effect: the server has no such setting");
                 warn(&text, json!({ "path": file, "variable": name }));
             }
         }
         Err(ToolError::Child(ChildError::Failed { message, .. })) => warn(
-            &format!(
-                "with its drop-ins, the server will not start: {message}; see: systemctl cat holdfast"
-            ),
+            &format!("with its drop-ins, the server will not start: {message}; see: systemctl cat holdfast"),
             json!({}),
         ),
         // A missing or hanging binary is reported elsewhere.
@@ -153,12 +148,7 @@ fn assignments(text: &str) -> impl Iterator<Item = (String, String)> {
 
 fn setting_for(variable: &str, prepared: &PreparedTarget) -> Option<&'static str> {
     let flag = variable.trim_start_matches("ETCD_").replace('_', "-");
-    if prepared
-        .configuration
-        .spec
-        .flags
-        .contains_key(&flag.to_lowercase())
-    {
+    if prepared.configuration.spec.flags.contains_key(&flag.to_lowercase()) {
         return Some("server.flags");
     }
     let known = KEYS.iter().find(|(part, _)| variable.contains(part));

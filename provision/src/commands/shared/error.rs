@@ -50,9 +50,7 @@ pub(crate) enum CommandError {
     OsUpdate(#[from] OsUpdateError),
     #[error(transparent)]
     Seed(#[from] SeedError),
-    #[error(
-        "another provision command is changing this host; wait until it has finished (lock: {0})"
-    )]
+    #[error("another provision command is changing this host; wait until it has finished (lock: {0})")]
     Locked(String),
     /// A directory that the setup creates on every host is missing.
     #[error(

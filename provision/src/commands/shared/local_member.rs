@@ -43,10 +43,7 @@ pub(crate) struct LocalMember<'a> {
 }
 
 impl<'a> LocalMember<'a> {
-    pub(crate) fn new(
-        spec: &'a Spec,
-        arguments: &'a ServiceArguments,
-    ) -> Result<LocalMember<'a>, CommandError> {
+    pub(crate) fn new(spec: &'a Spec, arguments: &'a ServiceArguments) -> Result<LocalMember<'a>, CommandError> {
         let host = if arguments.no_service {
             None
         } else {
@@ -69,10 +66,7 @@ impl<'a> LocalMember<'a> {
     ///
     /// # Errors
     /// When another command is changing the host.
-    pub(crate) fn lock(
-        &self,
-        global: &GlobalArguments,
-    ) -> Result<Option<host::lock::FileLock>, CommandError> {
+    pub(crate) fn lock(&self, global: &GlobalArguments) -> Result<Option<host::lock::FileLock>, CommandError> {
         if self.has_service() {
             return lock_host(global).map(Some);
         }
@@ -114,8 +108,7 @@ impl<'a> LocalMember<'a> {
             let recorded = record.into_iter().flat_map(|it| it.members);
             peers.extend(recorded.map(|it| it.peer));
         }
-        let listed_members = MemberClient::connect(&MemberAddress::local(self.spec))
-            .and_then(|mut own| own.members());
+        let listed_members = MemberClient::connect(&MemberAddress::local(self.spec)).and_then(|mut own| own.members());
         match listed_members {
             Ok(members) => peers.extend(members.into_iter().flat_map(|member| member.peer_urls)),
             Err(_) if !self.data_dir().join(DATABASE).exists() => {}

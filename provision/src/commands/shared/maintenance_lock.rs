@@ -10,8 +10,7 @@ use crate::output::Output;
 use crate::paths;
 
 /// The reason for deferring a timer-triggered run; the next run retries.
-pub(crate) const MAINTENANCE_BUSY: &str =
-    "another maintenance command is running on this host; try again later";
+pub(crate) const MAINTENANCE_BUSY: &str = "another maintenance command is running on this host; try again later";
 
 /// The result of an attempt to take the maintenance lock.
 pub(crate) enum LockAttempt {

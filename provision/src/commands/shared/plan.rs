@@ -25,10 +25,7 @@ pub(crate) fn is_server_running_if_enabled(prepared: &PreparedTarget) -> bool {
     let mut wanted = wanted.filter(|unit| unit.name == SERVER_UNIT && unit.enabled);
     !prepared.facts.is_live()
         || wanted.next().is_none()
-        || prepared
-            .host
-            .unit(SERVER_UNIT)
-            .is_ok_and(|unit| unit.active)
+        || prepared.host.unit(SERVER_UNIT).is_ok_and(|unit| unit.active)
 }
 
 /// The plan for a prepared target.
@@ -148,11 +145,7 @@ pub(crate) fn show_conflicts(plan: &Plan, output: &Output) {
 }
 
 /// Makes a plan and executes it. If the plan has conflicts, prints them and fails.
-pub(crate) fn apply(
-    prepared: &mut PreparedTarget,
-    goal: Goal,
-    output: &Output,
-) -> Result<(), ClusterError> {
+pub(crate) fn apply(prepared: &mut PreparedTarget, goal: Goal, output: &Output) -> Result<(), ClusterError> {
     let plan = make(prepared, goal, false);
     if !plan.conflicts.is_empty() {
         show_conflicts(&plan, output);
@@ -162,11 +155,7 @@ pub(crate) fn apply(
 }
 
 /// Executes a plan that has no conflicts, and prints each step.
-pub(crate) fn execute_plan(
-    prepared: &mut PreparedTarget,
-    plan: &Plan,
-    output: &Output,
-) -> Result<(), ApplyError> {
+pub(crate) fn execute_plan(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<(), ApplyError> {
     if plan.resumes && !plan.steps.is_empty() {
         output.progress("An earlier run was interrupted; resuming it.");
     }

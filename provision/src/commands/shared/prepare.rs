@@ -76,11 +76,7 @@ pub(crate) fn configuration(
 
 /// Merges the files of `provision.d` into the configuration, but only if the main file is the target's default
 /// configuration file.
-fn layered(
-    global: &GlobalArguments,
-    name: String,
-    text: String,
-) -> Result<Configuration, CommandError> {
+fn layered(global: &GlobalArguments, name: String, text: String) -> Result<Configuration, CommandError> {
     let base = Layer {
         name: name.clone(),
         text: text.clone(),
@@ -175,9 +171,7 @@ impl PreparedTarget {
 }
 
 /// The configuration and the recorded cluster membership, whether or not systemd runs here.
-pub(crate) fn spec_and_record(
-    global: &GlobalArguments,
-) -> Result<(Spec, Option<ClusterRecord>), CommandError> {
+pub(crate) fn spec_and_record(global: &GlobalArguments) -> Result<(Spec, Option<ClusterRecord>), CommandError> {
     let configuration = configuration(global, WhenMissing::Refuse)?;
     let root = global.root.as_deref().unwrap_or(Path::new("/"));
     let record = recorded_state(&RealHost::open(Some(root))?)?.cluster;
@@ -185,10 +179,7 @@ pub(crate) fn spec_and_record(
 }
 
 /// Gathers everything that a plan needs.
-pub(crate) fn prepare(
-    global: &GlobalArguments,
-    when_missing: WhenMissing,
-) -> Result<PreparedTarget, CommandError> {
+pub(crate) fn prepare(global: &GlobalArguments, when_missing: WhenMissing) -> Result<PreparedTarget, CommandError> {
     let mut configuration = configuration(global, when_missing)?;
     let host = RealHost::open(global.root.as_deref())?;
     let record = recorded_state(&host)?.cluster;

@@ -18,23 +18,14 @@ pub(crate) fn deferred(phase: &str, output: &Output) -> Exit {
 }
 
 /// Records how a maintenance command ended. A failure to write the record does not change the command's result.
-pub(crate) fn record_run(
-    dir: &Path,
-    runs: &str,
-    result: &Result<Exit, CommandError>,
-    output: &Output,
-) {
-    let exit = result
-        .as_ref()
-        .map_or_else(CommandError::exit, |exit| *exit);
+pub(crate) fn record_run(dir: &Path, runs: &str, result: &Result<Exit, CommandError>, output: &Output) {
+    let exit = result.as_ref().map_or_else(CommandError::exit, |exit| *exit);
     if let Err(CommandError::NotSetUp(_)) = result {
         return;
     }
     let path = dir.join(Path::new(runs).file_name().unwrap_or_default());
     if let Err(error) = maintenance::record_run(&path, exit, clock::unix_seconds()) {
-        output.progress(&format!(
-            "The result of this run could not be recorded: {error}"
-        ));
+        output.progress(&format!("The result of this run could not be recorded: {error}"));
     }
 }
 

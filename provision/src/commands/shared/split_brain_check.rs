@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use crate::commands::CommandError;
 use crate::maintenance::MaintenanceError;
-use crate::member::{
-    MemberAddress, MemberClient, PeerMember, ProbeResult, parallel_map, peer_address, probe_peer,
-};
+use crate::member::{MemberAddress, MemberClient, PeerMember, ProbeResult, parallel_map, peer_address, probe_peer};
 use crate::output::Output;
 use crate::spec::{HttpUrl, MEMBERS_MAX, Spec};
 
@@ -87,20 +85,15 @@ fn blocking_reason(
     let is_new = |cluster: &u64| allowed.is_some_and(|new| new.id == *cluster);
     let own = allowed.map_or("", |new| new.own);
     let is_own = |url: &String| own.split(',').any(|own| own == url);
-    let has_served =
-        |it: &PeerMember| !it.client_urls.is_empty() && it.peer_urls.iter().any(is_own);
+    let has_served = |it: &PeerMember| !it.client_urls.is_empty() && it.peer_urls.iter().any(is_own);
     Some(match state {
         PeerState::Unreachable | PeerState::NoLeader => return None,
-        PeerState::HasLeader { cluster, .. }
-            if is_new(cluster) && members.iter().any(has_served) =>
-        {
+        PeerState::HasLeader { cluster, .. } if is_new(cluster) && members.iter().any(has_served) => {
             format!(
                 "according to the member at {peer}, this host already serves in cluster {cluster:x}, which is the one that this restore would create; to start it again: systemctl start holdfast.service"
             )
         }
-        PeerState::HasLeader { cluster, .. } | PeerState::Starting { cluster }
-            if is_new(cluster) =>
-        {
+        PeerState::HasLeader { cluster, .. } | PeerState::Starting { cluster } if is_new(cluster) => {
             return None;
         }
         PeerState::Starting { cluster } => format!(

@@ -10,8 +10,7 @@ use crate::exit_code::Exit;
 use crate::member::MemberAddress;
 use crate::output::{Output, StepStatus};
 use crate::rolling::{
-    self, AcquireResult, ClusterLock, ClusterView, GateStep, RollingError, find_blockers,
-    no_space_advice,
+    self, AcquireResult, ClusterLock, ClusterView, GateStep, RollingError, find_blockers, no_space_advice,
 };
 use crate::spec::Spec;
 
@@ -62,9 +61,7 @@ fn try_take_turn(
     Ok(match rolling::acquire_lock(&view, endpoint, operation)? {
         // When the cluster is out of space, leadership is used in place of the lock and must not move, so no member can
         // be stopped.
-        AcquireResult::Acquired(ClusterLock::Leader) | AcquireResult::NotLeader => {
-            Err(vec![no_space_message(&view)])
-        }
+        AcquireResult::Acquired(ClusterLock::Leader) | AcquireResult::NotLeader => Err(vec![no_space_message(&view)]),
         AcquireResult::Acquired(lock) => Ok(lock),
         AcquireResult::HeldBy(holder) => Err(vec![holder.to_string()]),
     })
@@ -79,13 +76,7 @@ pub(crate) fn no_space_message(view: &ClusterView) -> String {
 }
 
 /// Shows the steps of a turn, including `work`, and what prevents them now.
-pub(crate) fn show_plan(
-    view: &ClusterView,
-    phase: &str,
-    no_backup: bool,
-    work: &[&str],
-    output: &Output,
-) -> Exit {
+pub(crate) fn show_plan(view: &ClusterView, phase: &str, no_backup: bool, work: &[&str], output: &Output) -> Exit {
     let member = view.local_id;
     let blockers = find_blockers(view, GateStep::TakeOffline { member });
     let mut steps = vec!["take the cluster's lock"];
@@ -101,12 +92,7 @@ pub(crate) fn show_plan(
 }
 
 /// Prints a plan and what prevents it now; returns the exit code of `--plan`.
-pub(crate) fn show_steps_and_blockers(
-    phase: &str,
-    steps: &[&str],
-    blockers: &[String],
-    output: &Output,
-) -> Exit {
+pub(crate) fn show_steps_and_blockers(phase: &str, steps: &[&str], blockers: &[String], output: &Output) -> Exit {
     for step in steps {
         output.log(StepStatus::Pending, phase, step, json!({}));
     }

@@ -8,8 +8,8 @@ use serde_json::json;
 use crate::check::{DataState, data_state};
 use crate::clock;
 use crate::cluster::{
-    BootstrapDecision, BootstrapRefusal, BootstrapSpec, ClusterError, ReadyListener,
-    decide_bootstrap, initial_cluster_id, listed_by_dns, unknown_members,
+    BootstrapDecision, BootstrapRefusal, BootstrapSpec, ClusterError, ReadyListener, decide_bootstrap,
+    initial_cluster_id, listed_by_dns, unknown_members,
 };
 use crate::commands::CommandError;
 use crate::commands::shared::local_member::OwnUrls;
@@ -18,8 +18,8 @@ use crate::commands::shared::prepare::PreparedTarget;
 use crate::execute::record_cluster;
 use crate::facts::{Facts, recorded_state};
 use crate::member::{
-    BootstrapReady, MemberAddress, MemberClient, MemberError, MemberStatus, MembershipClient,
-    ProbeResult, parallel_map, peer_address, probe_peer,
+    BootstrapReady, MemberAddress, MemberClient, MemberError, MemberStatus, MembershipClient, ProbeResult,
+    parallel_map, peer_address, probe_peer,
 };
 use crate::output::{Output, StepLine, StepStatus};
 use crate::plan::Goal;
@@ -168,9 +168,7 @@ fn bootstrap_spec(spec: &Spec) -> Option<BootstrapSpec<'_>> {
 
 fn others<'a>(bootstrap: &BootstrapSpec<'a>) -> Vec<&'a ListedMember> {
     let members = bootstrap.members.iter();
-    members
-        .filter(|member| member.name != bootstrap.own.name)
-        .collect()
+    members.filter(|member| member.name != bootstrap.own.name).collect()
 }
 
 /// Queries the other members once, before anything is changed, and refuses to continue if the cluster already exists.
@@ -199,10 +197,7 @@ fn poll_until_ready(
             BootstrapDecision::Create { ready } => return Ok(ready),
             BootstrapDecision::Wait { ready, missing } => (ready, missing),
         };
-        let missing: Vec<String> = missing
-            .iter()
-            .map(|(name, why)| format!("{name} ({why})"))
-            .collect();
+        let missing: Vec<String> = missing.iter().map(|(name, why)| format!("{name} ({why})")).collect();
         let text = format!(
             "{ready} of {} members are ready, {} are needed; no response from: {}",
             bootstrap.members.len(),
@@ -222,10 +217,7 @@ fn poll_until_ready(
     }
 }
 
-fn probe_all<'a>(
-    spec: &Spec,
-    members: &[&'a ListedMember],
-) -> Vec<(&'a ListedMember, ProbeResult)> {
+fn probe_all<'a>(spec: &Spec, members: &[&'a ListedMember]) -> Vec<(&'a ListedMember, ProbeResult)> {
     parallel_map(members, |&member| {
         let address = peer_address(spec, member.peer.clone());
         (member, probe_peer(&address, PROBE_TIMEOUT))
@@ -309,11 +301,7 @@ pub(crate) fn update_peer_urls(spec: &Spec, status: &MemberStatus, output: &Outp
     }
 }
 
-fn try_update_peer_urls(
-    spec: &Spec,
-    status: &MemberStatus,
-    output: &Output,
-) -> Result<(), CommandError> {
+fn try_update_peer_urls(spec: &Spec, status: &MemberStatus, output: &Output) -> Result<(), CommandError> {
     let wanted: Vec<String> = OwnUrls::from_spec(spec)?
         .advertised
         .split(',')
@@ -346,8 +334,7 @@ impl PreparedTarget {
     pub(crate) fn refresh(&mut self) -> Result<(), ClusterError> {
         let state = recorded_state(&self.host)?;
         let configuration = &mut self.configuration;
-        configuration.spec.start =
-            StartMode::from_record(state.cluster.as_ref(), &configuration.spec);
+        configuration.spec.start = StartMode::from_record(state.cluster.as_ref(), &configuration.spec);
         self.desired = crate::read_only_usr::relocate(configuration.desired()?, &self.host)?;
         self.facts = Facts::gather(&self.host, &self.desired)?;
         Ok(())

@@ -33,8 +33,7 @@ impl SegmentChain {
     pub(crate) fn all(segments: &[Segment]) -> Vec<SegmentChain> {
         let (mut legacy, mut linked): (Vec<Segment>, Vec<Segment>) =
             segments.iter().partition(|it| it.legacy_term.is_some());
-        let by_checksum: HashMap<u64, Segment> =
-            linked.iter().map(|it| (it.checksum, *it)).collect();
+        let by_checksum: HashMap<u64, Segment> = linked.iter().map(|it| (it.checksum, *it)).collect();
         let continued: HashSet<u64> = linked.iter().map(|it| it.previous).collect();
         linked.retain(|it| !continued.contains(&it.checksum));
         linked.sort_by_key(|leaf| std::cmp::Reverse((leaf.last, leaf.end())));
@@ -119,9 +118,7 @@ impl SegmentChain {
                 let mut requests = other[later..]
                     .iter()
                     .filter(|it| it.to > claim.to && it.first <= it.last);
-                let is_early = requests
-                    .next()
-                    .is_some_and(|it| it.to + COMMIT_TIME_MAX < claim.until);
+                let is_early = requests.next().is_some_and(|it| it.to + COMMIT_TIME_MAX < claim.until);
                 let differs = other[..later].last().is_some_and(|it| {
                     let checksums = [it.entry_checksum, claim.entry_checksum];
                     it.last == claim.last && checksums[0] != checksums[1] && !checksums.contains(&0)
@@ -162,17 +159,13 @@ impl SegmentChain {
 
     /// The time spans in which every timestamp can be mapped to a position in the log.
     pub(crate) fn spans(&self) -> Vec<RangeInclusive<u64>> {
-        self.timeline
-            .spans(self.segments[self.segments.len() - 1].until)
+        self.timeline.spans(self.segments[self.segments.len() - 1].until)
     }
 
     /// The index of the segment that determines which entries were committed at the start of the Unix time `second`.
     pub(crate) fn locate(&self, second: u64) -> Option<usize> {
         let last = self.segments.len() - 1;
-        let period = self
-            .timeline
-            .locate(second, self.segments[last].until)
-            .ok()?;
+        let period = self.timeline.locate(second, self.segments[last].until).ok()?;
         let next = self.readings[period].iter().find(|it| it.0 >= second);
         Some(next.map_or(last, |next| next.1))
     }
@@ -212,10 +205,7 @@ pub(crate) mod tests {
     }
 
     fn spans(segments: &[Segment]) -> Vec<Vec<RangeInclusive<u64>>> {
-        SegmentChain::all(segments)
-            .iter()
-            .map(SegmentChain::spans)
-            .collect()
+        SegmentChain::all(segments).iter().map(SegmentChain::spans).collect()
     }
 
     #[test]

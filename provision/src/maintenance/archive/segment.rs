@@ -47,11 +47,7 @@ pub(crate) struct Segment {
 impl fmt::Display for Segment {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Segment {
-            first,
-            last,
-            from,
-            to,
-            ..
+            first, last, from, to, ..
         } = *self;
         if let Some(term) = self.legacy_term {
             return write!(
@@ -93,21 +89,9 @@ impl Segment {
                 legacy_term: Some(number(term)?),
                 ..Segment::default()
             },
-            [
-                first,
-                entries,
-                clock,
-                from,
-                seconds,
-                until,
-                entry,
-                previous,
-                checksum,
-            ] => Segment {
+            [first, entries, clock, from, seconds, until, entry, previous, checksum] => Segment {
                 first: number(first)?,
-                last: number(first)?
-                    .checked_add(number(entries)?)?
-                    .checked_sub(1)?,
+                last: number(first)?.checked_add(number(entries)?)?.checked_sub(1)?,
                 clock: number(clock).map(ClockId),
                 from: parse_compact(from)?,
                 to: parse_compact(from)?.checked_add(number(seconds)?)?,
@@ -124,10 +108,7 @@ impl Segment {
 
     /// Returns this segment with its checksum, computed over `content` and the directory name `cluster`.
     pub(crate) fn with_checksum(self, cluster: &str, content: &[u8]) -> Segment {
-        let unsealed = Segment {
-            checksum: 0,
-            ..self
-        };
+        let unsealed = Segment { checksum: 0, ..self };
         let hash = Sha256::new_with_prefix(format!("{cluster}/{unsealed}"));
         let hash = hash.chain_update(content).finalize();
         Segment {

@@ -10,9 +10,7 @@ use super::super::MaintenanceError;
 use super::super::remote::open_store;
 use super::Segment;
 use crate::encryption::{self, EncryptionError};
-use crate::host::{
-    Ownership, chown_like, file_error, parent_dir, read_secret, replace_file, sync_parent,
-};
+use crate::host::{Ownership, chown_like, file_error, parent_dir, read_secret, replace_file, sync_parent};
 use crate::spec::{Backup, Remote};
 use crate::store::{Object, Store};
 
@@ -89,9 +87,7 @@ impl ArchiveStore<'_> {
                     Ok(parse(entries.filter_map(|entry| name(entry.ok()?))))
                 }
             },
-            ArchiveLocation::Bucket(bucket) => {
-                Ok(bucket.parse(&bucket.store.list(&bucket.prefix)?))
-            }
+            ArchiveLocation::Bucket(bucket) => Ok(bucket.parse(&bucket.store.list(&bucket.prefix)?)),
         }
     }
 
@@ -111,11 +107,7 @@ impl ArchiveStore<'_> {
     }
 
     /// Stores a segment atomically and durably. Returns the segment with its checksum filled in.
-    pub(super) fn put(
-        &self,
-        segment: Segment,
-        content: &[u8],
-    ) -> Result<Segment, MaintenanceError> {
+    pub(super) fn put(&self, segment: Segment, content: &[u8]) -> Result<Segment, MaintenanceError> {
         let segment = segment.with_checksum(&self.cluster, content);
         match &self.location {
             ArchiveLocation::Directory(path) => {
@@ -145,10 +137,8 @@ impl ArchiveStore<'_> {
             }
             ArchiveLocation::Bucket(bucket) => bucket.read(segment)?,
         };
-        let is_intact = |content: &[u8]| {
-            segment.legacy_term.is_some()
-                || segment.with_checksum(&self.cluster, content) == segment
-        };
+        let is_intact =
+            |content: &[u8]| segment.legacy_term.is_some() || segment.with_checksum(&self.cluster, content) == segment;
         let problem = match content {
             Some(content) if is_intact(&content) => return Ok(content),
             Some(_) => {
@@ -197,9 +187,7 @@ impl Bucket<'_> {
     }
 
     fn parse(&self, objects: &[Object]) -> Vec<Segment> {
-        let names = objects
-            .iter()
-            .filter_map(|it| it.key.strip_prefix(&self.prefix));
+        let names = objects.iter().filter_map(|it| it.key.strip_prefix(&self.prefix));
         parse(names.map(|name| name.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(name)))
     }
 

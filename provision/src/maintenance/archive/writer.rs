@@ -109,8 +109,7 @@ impl<'s> SegmentWriter<'s> {
         if message.complete_until != 0 {
             self.open.until = message.complete_until;
         }
-        self.content
-            .extend(message.encode_length_delimited_to_vec());
+        self.content.extend(message.encode_length_delimited_to_vec());
     }
 
     /// Whether any entries are buffered.
@@ -137,9 +136,7 @@ impl<'s> SegmentWriter<'s> {
         // Use the fastest compression level: in a busy cluster, a higher one would take CPU time from the leader's
         // host.
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        let compressed = encoder
-            .write_all(&self.content)
-            .and_then(|()| encoder.finish());
+        let compressed = encoder.write_all(&self.content).and_then(|()| encoder.finish());
         let compressed = compressed.expect("memory can always be written");
         let segment = self.storage.put(self.open, &compressed)?;
         let mut stored = self.take_stored();
@@ -161,9 +158,7 @@ fn reading(moment: &PastMoment) -> Option<ClockReading> {
 
 /// Moves the entries up to `index` and all timestamps (`moments`) out of `message`, and returns them as a new message.
 fn split_off_up_to(message: &mut PastLogResponse, index: u64) -> PastLogResponse {
-    let count = message
-        .entries
-        .partition_point(|entry| entry.index <= index);
+    let count = message.entries.partition_point(|entry| entry.index <= index);
     PastLogResponse {
         entries: message.entries.drain(..count).collect(),
         moments: std::mem::take(&mut message.moments),
@@ -207,10 +202,7 @@ mod tests {
         let storage = ArchiveStore::local(directory.path(), "c-1");
         let mut writer = SegmentWriter::start_chain(&storage, 4, 100).expect("stored");
         let mut spans_after = |message| {
-            writer
-                .push(message)
-                .and_then(|()| writer.flush())
-                .expect("stored");
+            writer.push(message).and_then(|()| writer.flush()).expect("stored");
             let chains = SegmentChain::all(&storage.list().expect("listed"));
             assert_eq!(chains.len(), 1);
             chains[0].spans()

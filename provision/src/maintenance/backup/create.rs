@@ -14,9 +14,7 @@ use super::super::backup_name::BackupName;
 use super::meta::{BackupInfo, BackupMeta, META_SCHEMA};
 use super::prune::remove_leftovers;
 use super::verify::summarize_snapshot;
-use super::{
-    CONFIG, META, PART, SNAPSHOT, SUMS, check_free_space, list, new_file, sums_text, write_private,
-};
+use super::{CONFIG, META, PART, SNAPSHOT, SUMS, check_free_space, list, new_file, sums_text, write_private};
 use crate::clock::{self, Deadline};
 use crate::host::{ServerTool, chown_like, file_error, sync_parent};
 use crate::member::MemberClient;
@@ -148,11 +146,7 @@ fn create_private_dir(path: &Path) -> Result<(), MaintenanceError> {
 }
 
 /// Writes a snapshot's accompanying files into the snapshot's directory.
-pub(super) fn write_sidecar_files(
-    dir: &Path,
-    meta: &BackupMeta,
-    config: &str,
-) -> Result<(), MaintenanceError> {
+pub(super) fn write_sidecar_files(dir: &Path, meta: &BackupMeta, config: &str) -> Result<(), MaintenanceError> {
     let mut meta_text = serde_json::to_string_pretty(meta).expect("strings and numbers serialize");
     meta_text.push('\n');
     let sums = sums_text(&[
@@ -197,8 +191,7 @@ fn download_snapshot(
         )));
     }
     let whole = check.finish().map_err(MaintenanceError::InvalidSnapshot)?;
-    file.sync_all()
-        .map_err(file_error("sync", path.display()))?;
+    file.sync_all().map_err(file_error("sync", path.display()))?;
     Ok(whole)
 }
 
@@ -234,9 +227,7 @@ impl TrailerCheck {
         let expected = Sha256Hex::from_digest(&self.tail);
         if found != expected {
             let (found, expected) = (found.as_str(), expected.as_str());
-            return Err(format!(
-                "its SHA-256 is {found}, but its trailer has {expected}"
-            ));
+            return Err(format!("its SHA-256 is {found}, but its trailer has {expected}"));
         }
         whole.update(&self.tail);
         Ok((self.size, Sha256Hex::from_digest(&whole.finalize())))

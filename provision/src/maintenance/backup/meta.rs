@@ -63,9 +63,7 @@ impl BackupMeta {
     /// The earliest Unix time that can be restored from this backup plus the log archive.
     pub(crate) fn usable_from(&self) -> u64 {
         self.completed
-            .map_or(self.unix_seconds() + ASSUMED_SAVE_SECONDS, |second| {
-                second + 1
-            })
+            .map_or(self.unix_seconds() + ASSUMED_SAVE_SECONDS, |second| second + 1)
     }
 
     /// When the backup was started, in seconds since 1970, according to its name.

@@ -92,13 +92,8 @@ fn file_names(dir: &Path) -> Result<Vec<String>, MaintenanceError> {
 
 /// Checks that `size` plus a margin fits into the directory.
 pub(super) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), MaintenanceError> {
-    let found = nix::sys::statvfs::statvfs(dir)
-        .map_err(|errno| file_error("examine", dir.display())(errno.into()))?;
-    let available = ByteSize::from_bytes(
-        found
-            .blocks_available()
-            .saturating_mul(found.fragment_size()),
-    );
+    let found = nix::sys::statvfs::statvfs(dir).map_err(|errno| file_error("examine", dir.display())(errno.into()))?;
+    let available = ByteSize::from_bytes(found.blocks_available().saturating_mul(found.fragment_size()));
     let needed = size.plus(FREE_SPACE_MARGIN);
     if available < needed {
         return Err(MaintenanceError::InsufficientSpace {
@@ -119,19 +114,12 @@ pub(super) fn remove_tree(path: &Path) -> Result<(), MaintenanceError> {
 }
 
 pub(super) fn new_file(path: &Path) -> Result<File, MaintenanceError> {
-    let made = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path);
+    let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     Ok(made.map_err(file_error("create", path.display()))?)
 }
 
 pub(super) fn write_private(path: &Path, text: &str) -> Result<(), MaintenanceError> {
-    let ownership = Ownership {
-        ids: None,
-        mode: 0o600,
-    };
+    let ownership = Ownership { ids: None, mode: 0o600 };
     Ok(replace_file(path, text.as_bytes(), ownership)?)
 }
 

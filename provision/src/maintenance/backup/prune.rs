@@ -36,9 +36,7 @@ pub(crate) fn prune(
     let now = clock::unix_seconds();
     let mut removed = Vec::new();
     for name in to_prune(&backups, retention, now) {
-        let is_last = last_per_cluster
-            .values()
-            .any(|last| *last == name.to_string());
+        let is_last = last_per_cluster.values().any(|last| *last == name.to_string());
         let is_recent = now.saturating_sub(name.unix_seconds) < LAST_BACKUP_MIN_RETENTION;
         if is_last && is_recent || needed.contains(&name.to_string()) {
             continue;

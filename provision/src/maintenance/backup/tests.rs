@@ -9,10 +9,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
 use proto::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
 use proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest,
-    DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
-    MoveLeaderResponse, ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest,
-    StatusResponse,
+    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest, DowngradeResponse,
+    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, ResponseHeader,
+    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use sha2::{Digest, Sha256};
 use tonic::codegen::tokio_stream;
@@ -52,14 +51,9 @@ impl Maintenance for MockMember {
         }))
     }
 
-    type SnapshotStream = std::pin::Pin<
-        Box<dyn tokio_stream::Stream<Item = Result<SnapshotResponse, Status>> + Send>,
-    >;
+    type SnapshotStream = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
-    async fn snapshot(
-        &self,
-        _: Request<SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let mut left: u64 = self.chunks.iter().map(|chunk| chunk.len() as u64).sum();
         let mut responses: Vec<Result<SnapshotResponse, Status>> = Vec::new();
         for chunk in &self.chunks {
@@ -81,10 +75,7 @@ impl Maintenance for MockMember {
         Err(Status::unimplemented("alarm"))
     }
 
-    async fn defragment(
-        &self,
-        _: Request<DefragmentRequest>,
-    ) -> Result<Response<DefragmentResponse>, Status> {
+    async fn defragment(&self, _: Request<DefragmentRequest>) -> Result<Response<DefragmentResponse>, Status> {
         Err(Status::unimplemented("defragment"))
     }
 
@@ -96,17 +87,11 @@ impl Maintenance for MockMember {
         Err(Status::unimplemented("hash_kv"))
     }
 
-    async fn move_leader(
-        &self,
-        _: Request<MoveLeaderRequest>,
-    ) -> Result<Response<MoveLeaderResponse>, Status> {
+    async fn move_leader(&self, _: Request<MoveLeaderRequest>) -> Result<Response<MoveLeaderResponse>, Status> {
         Err(Status::unimplemented("move_leader"))
     }
 
-    async fn downgrade(
-        &self,
-        _: Request<DowngradeRequest>,
-    ) -> Result<Response<DowngradeResponse>, Status> {
+    async fn downgrade(&self, _: Request<DowngradeRequest>) -> Result<Response<DowngradeResponse>, Status> {
         Err(Status::unimplemented("downgrade"))
     }
 }
@@ -117,9 +102,7 @@ fn serve(member: MockMember) -> MemberClient {
     let address: SocketAddr = listener.local_addr().expect("address");
     listener.set_nonblocking(true).expect("nonblocking");
     std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("runtime").block_on(async move {
             let listener = tokio::net::TcpListener::from_std(listener).expect("listener");
             loop {
@@ -127,8 +110,7 @@ fn serve(member: MockMember) -> MemberClient {
                 let service = TowerToHyperService::new(MaintenanceServer::new(member.clone()));
                 let executor = TokioExecutor::new();
                 tokio::spawn(
-                    hyper::server::conn::http2::Builder::new(executor)
-                        .serve_connection(TokioIo::new(stream), service),
+                    hyper::server::conn::http2::Builder::new(executor).serve_connection(TokioIo::new(stream), service),
                 );
             }
         });
@@ -223,11 +205,7 @@ fn invalid_snapshot_creates_no_backup_and_keeps_old_backups() {
     let cut = valid_chunks().concat()[..4096 - 512].to_vec();
     let cases = [
         (vec![Bytes::from(flipped)], false, "its trailer has"),
-        (
-            vec![Bytes::from(cut)],
-            false,
-            "not a multiple of the page size",
-        ),
+        (vec![Bytes::from(cut)], false, "not a multiple of the page size"),
         (Vec::new(), false, "0 bytes"),
         (valid_chunks(), true, "going down"),
         // The hash is right, but no server could start with this content.
@@ -255,10 +233,7 @@ fn cleanup_removes_only_our_partial_backups() {
         write_unverified(dir.path(), name);
     }
     remove_leftovers(dir.path()).expect("removed");
-    assert_eq!(
-        names(dir.path()),
-        ["holdfast-20260102T000000Z-r2", "notes.part"]
-    );
+    assert_eq!(names(dir.path()), ["holdfast-20260102T000000Z-r2", "notes.part"]);
 }
 
 #[test]

@@ -57,12 +57,7 @@ pub(super) fn start_of(incarnation: u64) -> u64 {
 }
 
 impl Incarnation {
-    pub(super) fn new(
-        id: &str,
-        mut bases: Vec<BaseBackup>,
-        chains: Vec<SegmentChain>,
-        now: u64,
-    ) -> Incarnation {
+    pub(super) fn new(id: &str, mut bases: Vec<BaseBackup>, chains: Vec<SegmentChain>, now: u64) -> Incarnation {
         let horizon = now + AHEAD_MAX;
         bases.sort_by_key(|base| {
             let time = base.meta.usable_from();
@@ -99,8 +94,7 @@ impl Incarnation {
 
     pub(super) fn newest_backup(&self) -> Option<&BaseBackup> {
         let until = self.replaced_at.unwrap_or(u64::MAX);
-        let is_own =
-            |base: &&BaseBackup| self.has_ended_by(until) || base.meta.unix_seconds() <= until;
+        let is_own = |base: &&BaseBackup| self.has_ended_by(until) || base.meta.unix_seconds() <= until;
         self.bases.iter().rfind(is_own)
     }
 
@@ -109,9 +103,7 @@ impl Incarnation {
     pub(crate) fn bases_of(&self, chain: &SegmentChain) -> Vec<(&BaseBackup, usize)> {
         let position = |meta: &BackupMeta| chain.after_backup(meta.log_index?, meta.usable_from());
         let bases = self.bases.iter().filter(|base| !contradicts(base, chain));
-        bases
-            .filter_map(|base| Some((base, position(&base.meta)?)))
-            .collect()
+        bases.filter_map(|base| Some((base, position(&base.meta)?))).collect()
     }
 
     fn spans_of(&self, chain: &SegmentChain) -> Vec<RangeInclusive<u64>> {
@@ -119,9 +111,7 @@ impl Incarnation {
         let Some(first) = bases.map(|(base, _)| base.meta.usable_from()).min() else {
             return Vec::new();
         };
-        let ends = [self.replaced_at, chain.diverged_at()]
-            .into_iter()
-            .flatten();
+        let ends = [self.replaced_at, chain.diverged_at()].into_iter().flatten();
         let mut last = ends.fold(self.horizon, u64::min);
         if let Some(other) = self.bases.iter().find(|base| contradicts(base, chain)) {
             let ends = chain.segments().iter().map(Segment::end);
@@ -139,13 +129,11 @@ impl Incarnation {
     }
 
     pub(crate) fn restore_plan(&self, second: u64) -> Option<RestorePlan<'_>> {
-        let covers =
-            |chain: &&SegmentChain| self.spans_of(chain).iter().any(|it| it.contains(&second));
+        let covers = |chain: &&SegmentChain| self.spans_of(chain).iter().any(|it| it.contains(&second));
         let chain = self.chains.iter().rfind(covers)?;
         let last = chain.locate(second)?;
         let mut bases = self.bases_of(chain).into_iter();
-        let (base, first) =
-            bases.rfind(|(base, at)| base.meta.usable_from() <= second && *at <= last)?;
+        let (base, first) = bases.rfind(|(base, at)| base.meta.usable_from() <= second && *at <= last)?;
         Some(self.plan_from(base, chain, first..=last))
     }
 
@@ -169,16 +157,11 @@ impl Incarnation {
         };
         let (head, base) = (chain.head(), self.bases_of(chain).pop());
         let has_backup = base.is_some_and(|(base, _)| base.meta.name == backup.meta.name);
-        let is_older =
-            head.end() < backup.meta.unix_seconds() && backup.meta.usable_from() <= self.horizon;
+        let is_older = head.end() < backup.meta.unix_seconds() && backup.meta.usable_from() <= self.horizon;
         Some(match base {
             _ if is_older && !has_backup => Ok(backup_alone),
-            _ if chain.diverged_at().is_some() => {
-                Err("two copies of a data directory have written to the archive")
-            }
-            Some((base, first)) => {
-                Ok(self.plan_from(base, chain, first..=chain.segments().len() - 1))
-            }
+            _ if chain.diverged_at().is_some() => Err("two copies of a data directory have written to the archive"),
+            Some((base, first)) => Ok(self.plan_from(base, chain, first..=chain.segments().len() - 1)),
             None => Err("segments are missing between the last backup and the end of the archive"),
         })
     }
@@ -197,9 +180,7 @@ impl Incarnation {
             let oldest = bases
                 .iter()
                 .find(|(base, _)| base.meta.usable_from() <= until.min(self.horizon))?;
-            let before = bases
-                .iter()
-                .rfind(|(base, _)| base.meta.usable_from() <= since);
+            let before = bases.iter().rfind(|(base, _)| base.meta.usable_from() <= since);
             let (base, first) = *before.unwrap_or(oldest);
             let last = chain.locate(until).unwrap_or(chain.segments().len() - 1);
             (first <= last).then(|| self.plan_from(base, chain, first..=last))
@@ -232,11 +213,7 @@ impl Incarnation {
             id: &self.id,
             base,
             segments: segments.to_vec(),
-            duplicates: others
-                .chain(chain.branches())
-                .filter(overlaps)
-                .copied()
-                .collect(),
+            duplicates: others.chain(chain.branches()).filter(overlaps).copied().collect(),
         }
     }
 
@@ -245,9 +222,7 @@ impl Incarnation {
     /// `since` or has no base backup.
     fn first_needed(&self, chain: &SegmentChain, since: u64) -> Option<(&BaseBackup, usize)> {
         let bases = self.bases_of(chain);
-        let before = bases
-            .iter()
-            .rfind(|(base, _)| base.meta.usable_from() <= since);
+        let before = bases.iter().rfind(|(base, _)| base.meta.usable_from() <= since);
         let needed = before
             .or(bases.iter().min_by_key(|(base, _)| base.meta.usable_from()))
             .copied();
@@ -256,10 +231,7 @@ impl Incarnation {
 
     /// The names of the backups that retention must keep, so that every point in time from `since` on stays restorable.
     pub(crate) fn needed_backups(&self, since: u64) -> BTreeSet<String> {
-        let bases = self
-            .chains
-            .iter()
-            .filter_map(|it| self.first_needed(it, since));
+        let bases = self.chains.iter().filter_map(|it| self.first_needed(it, since));
         bases.map(|(base, _)| base.meta.name.clone()).collect()
     }
 

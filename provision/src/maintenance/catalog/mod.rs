@@ -80,21 +80,17 @@ impl<'a> BackupRepository<'a> {
     pub(crate) fn incarnation(&self, id: &str) -> Result<Incarnation, MaintenanceError> {
         let remote = self.remote.as_ref().map(|remote| remote.list(Some(id)));
         let remote = remote.transpose()?.unwrap_or_default().into_iter();
-        let remote = remote
-            .filter(|backup| backup.verified)
-            .filter_map(|backup| {
-                Some(BaseBackup {
-                    meta: backup.meta.clone()?,
-                    remote: Some(backup),
-                })
-            });
+        let remote = remote.filter(|backup| backup.verified).filter_map(|backup| {
+            Some(BaseBackup {
+                meta: backup.meta.clone()?,
+                remote: Some(backup),
+            })
+        });
         let local = self.local.iter().filter_map(BackupInfo::verified_meta);
-        let local = local
-            .filter(|meta| meta.storage_key() == id)
-            .map(|meta| BaseBackup {
-                meta: meta.clone(),
-                remote: None,
-            });
+        let local = local.filter(|meta| meta.storage_key() == id).map(|meta| BaseBackup {
+            meta: meta.clone(),
+            remote: None,
+        });
         let chains = SegmentChain::all(&self.storage(id)?.list()?);
         Ok(Incarnation::new(
             id,
@@ -127,10 +123,7 @@ impl<'a> BackupRepository<'a> {
         Ok(Lineage::new(incarnations, Some(id), None))
     }
 
-    fn with_predecessors(
-        &self,
-        mut open: Vec<String>,
-    ) -> Result<Vec<Incarnation>, MaintenanceError> {
+    fn with_predecessors(&self, mut open: Vec<String>) -> Result<Vec<Incarnation>, MaintenanceError> {
         let mut found: Vec<Incarnation> = Vec::new();
         while let Some(id) = open.pop() {
             if found.iter().all(|known| known.id != id) {
@@ -145,9 +138,7 @@ impl<'a> BackupRepository<'a> {
     /// The newest incarnation of each other cluster that has backups in this repository.
     pub(crate) fn others(&self, own: &Lineage) -> Result<Vec<Incarnation>, MaintenanceError> {
         let ids = self.ids()?.into_iter().filter(|id| own.get(id).is_none());
-        let all: Vec<Incarnation> = ids
-            .map(|id| self.incarnation(&id))
-            .collect::<Result<_, _>>()?;
+        let all: Vec<Incarnation> = ids.map(|id| self.incarnation(&id)).collect::<Result<_, _>>()?;
         Ok(not_replaced(all))
     }
 }
@@ -156,9 +147,7 @@ impl<'a> BackupRepository<'a> {
 /// was copied to another cluster does not count as replaced.
 fn not_replaced(mut all: Vec<Incarnation>) -> Vec<Incarnation> {
     let is_replaced = |old: &Incarnation| {
-        let replaces = |new: &Incarnation| {
-            new.predecessors().any(|id| *id == old.id) && old.has_ended_by(new.start())
-        };
+        let replaces = |new: &Incarnation| new.predecessors().any(|id| *id == old.id) && old.has_ended_by(new.start());
         all.iter().any(replaces)
     };
     let replaced: Vec<String> = all
@@ -172,19 +161,13 @@ fn not_replaced(mut all: Vec<Incarnation>) -> Vec<Incarnation> {
 
 impl Lineage {
     /// `started_at` is the start of the host's current incarnation, which may have no files yet.
-    fn new(
-        mut incarnations: Vec<Incarnation>,
-        current: Option<&str>,
-        started_at: Option<u64>,
-    ) -> Lineage {
+    fn new(mut incarnations: Vec<Incarnation>, current: Option<&str>, started_at: Option<u64>) -> Lineage {
         let is_current = |it: &Incarnation| Some(it.id.as_str()) == current;
         incarnations.sort_by_key(|it| (is_current(it), it.start()));
         let mut next = started_at.filter(|_| current.is_none());
         for incarnation in incarnations.iter_mut().rev() {
             incarnation.replaced_at = next;
-            next = Some(incarnation.start())
-                .filter(|start| *start < u64::MAX)
-                .or(next);
+            next = Some(incarnation.start()).filter(|start| *start < u64::MAX).or(next);
         }
         Lineage { incarnations }
     }
@@ -213,10 +196,7 @@ impl Lineage {
 
     /// The plan that restores the state at the Unix time `second`. Every time within [`Lineage::spans`] has a plan.
     pub(crate) fn restore_plan(&self, second: u64) -> Option<RestorePlan<'_>> {
-        self.incarnations
-            .iter()
-            .rev()
-            .find_map(|it| it.restore_plan(second))
+        self.incarnations.iter().rev().find_map(|it| it.restore_plan(second))
     }
 
     /// The plan that restores the newest data.
@@ -229,9 +209,6 @@ impl Lineage {
     }
 
     pub(crate) fn newest_backup(&self) -> Option<&BaseBackup> {
-        self.incarnations
-            .iter()
-            .rev()
-            .find_map(Incarnation::newest_backup)
+        self.incarnations.iter().rev().find_map(Incarnation::newest_backup)
     }
 }

@@ -60,10 +60,7 @@ fn restore_plan_exists_exactly_for_times_listed_as_restorable() {
     }
     let route = own.restore_plan(1062).expect("listed");
     let ends: Vec<u64> = route.segments.iter().map(|it| it.last).collect();
-    assert_eq!(
-        (route.base.meta.log_index, ends),
-        (Some(1045), vec![1050, 1060, 1070])
-    );
+    assert_eq!((route.base.meta.log_index, ends), (Some(1045), vec![1050, 1060, 1070]));
 }
 
 #[test]
@@ -72,19 +69,14 @@ fn pruning_keeps_retention_window_restorable() {
     let bases = [1005, 1045, 1150].map(|at| base(at, at, &[])).to_vec();
     let own = incarnation(800, bases.clone(), &log);
     for since in 900..1300 {
-        let (backups, obsolete) = (
-            own.needed_backups(since),
-            own.obsolete_segments(&log, since),
-        );
+        let (backups, obsolete) = (own.needed_backups(since), own.obsolete_segments(&log, since));
         let (mut bases, mut log) = (bases.clone(), log.clone());
         bases.retain(|base| backups.contains(&base.meta.name));
         log.retain(|segment| !obsolete.contains(segment));
         let pruned = incarnation(800, bases, &log);
         let promised = since.max(1006)..=1200;
         assert!(
-            promised
-                .into_iter()
-                .all(|second| pruned.restore_plan(second).is_some()),
+            promised.into_iter().all(|second| pruned.restore_plan(second).is_some()),
             "{since}"
         );
         assert_eq!(log.is_empty(), since > 1200);
@@ -112,10 +104,7 @@ fn catalog_does_not_treat_running_cluster_as_replaced_by_its_restored_copy() {
     assert_eq!(not_replaced(both(1500)).len(), 2);
     let lineage = Lineage::new(both(1500), Some(&id(1100)), None);
     assert_eq!(lineage.spans(), [1006..=1100]);
-    assert_eq!(
-        lineage.newest_backup().map(|it| it.meta.log_index),
-        Some(Some(5))
-    );
+    assert_eq!(lineage.newest_backup().map(|it| it.meta.log_index), Some(Some(5)));
 }
 
 #[test]
@@ -127,10 +116,7 @@ fn legacy_format_archive_is_not_restorable_past_a_repeated_restore() {
     };
     let mut log: Vec<Segment> = segments(1010..=1050).into_iter().map(legacy).collect();
     let first = base(1005, 1005, &[]);
-    assert_eq!(
-        incarnation(0, vec![first.clone()], &log).spans(),
-        [1006..=1050]
-    );
+    assert_eq!(incarnation(0, vec![first.clone()], &log).spans(), [1006..=1050]);
     log[4].to = 2050;
     let bases = vec![first, base(1005, 2000, &[])];
     assert_eq!(incarnation(0, bases, &log).spans(), [1006..=1040]);
@@ -150,8 +136,5 @@ fn future_dated_backup_is_not_selected_as_newest() {
     let own = incarnation(800, bases, &segments(1010..=1100));
     let route = own.plan_to_end().expect("a backup").expect("no gap");
     assert_eq!(route.segments.last().map(|it| it.last), Some(1100));
-    assert_eq!(
-        own.newest_backup().map(|it| it.meta.log_index),
-        Some(Some(1005))
-    );
+    assert_eq!(own.newest_backup().map(|it| it.meta.log_index), Some(Some(1005)));
 }

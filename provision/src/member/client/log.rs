@@ -84,10 +84,7 @@ impl MemberClient {
             after_checksum: checksum,
         };
         let messages = self.call(CALL, self.read_timeout, past.log(request))?;
-        Ok(LogStream {
-            client: self,
-            messages,
-        })
+        Ok(LogStream { client: self, messages })
     }
 }
 

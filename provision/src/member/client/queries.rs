@@ -3,9 +3,7 @@
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::{
-    AuthStatusRequest, Member, MemberListRequest, RangeRequest, ResponseHeader,
-};
+use proto::etcdserverpb::{AuthStatusRequest, Member, MemberListRequest, RangeRequest, ResponseHeader};
 
 use super::{MemberClient, MemberError, READ_TIMEOUT};
 use crate::member::PeerMember;
@@ -15,9 +13,7 @@ impl MemberClient {
     /// This member's local view of the member list. The call works without a leader.
     pub(crate) fn members(&mut self) -> Result<Vec<PeerMember>, MemberError> {
         let mut cluster = ClusterClient::new(self.channel.clone());
-        let request = MemberListRequest {
-            linearizable: false,
-        };
+        let request = MemberListRequest { linearizable: false };
         let call = cluster.member_list(request);
         let response = self.call("Cluster.MemberList", self.read_timeout, call)?;
         self.convert_members(response.members)
@@ -25,10 +21,7 @@ impl MemberClient {
 
     /// # Errors
     /// When there are more members than a cluster can have.
-    pub(in crate::member) fn convert_members(
-        &self,
-        members: Vec<Member>,
-    ) -> Result<Vec<PeerMember>, MemberError> {
+    pub(in crate::member) fn convert_members(&self, members: Vec<Member>) -> Result<Vec<PeerMember>, MemberError> {
         if members.len() > MEMBERS_MAX {
             return Err(MemberError::Implausible {
                 url: self.url.clone(),

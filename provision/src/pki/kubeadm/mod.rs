@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use super::authority::PrivateKey;
 use super::{
-    CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, RenewalReason,
-    TrustedCas, verify_key_pair,
+    CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, RenewalReason, TrustedCas,
+    verify_key_pair,
 };
 use crate::host::{Ownership, file_error, replace_file};
 use crate::spec::{API_SERVER_CLIENT, LeafRole, Tls};
@@ -37,13 +37,7 @@ pub(crate) struct RenewalOutcome {
 
 /// Renews the certificates in kubeadm's `dir` that are due, or every certificate if `all` is set, and updates the
 /// copies in `cert_dir`. A copy is also updated if somebody else has replaced its original.
-pub(crate) fn renew(
-    dir: &Path,
-    cert_dir: &CertDir,
-    tls: &Tls,
-    all: bool,
-    now: u64,
-) -> RenewalOutcome {
+pub(crate) fn renew(dir: &Path, cert_dir: &CertDir, tls: &Tls, all: bool, now: u64) -> RenewalOutcome {
     let mut renewal = RenewalOutcome::default();
     let of_api_server = (API_SERVER_CLIENT, LeafRole::Client);
     for (name, role) in MEMBER_CERTIFICATES.into_iter().chain([of_api_server]) {
@@ -93,9 +87,7 @@ fn update_copies(
     }
     for pair in pairs {
         let copy = cert_dir.certificate_path(pair.role);
-        if !contains(&copy, &pair.certificate)
-            || !contains(&cert_dir.key_path(pair.role), &pair.key)
-        {
+        if !contains(&copy, &pair.certificate) || !contains(&cert_dir.key_path(pair.role), &pair.key) {
             cert_dir.write_pair(pair.role, &pair.certificate, &pair.key, |_| Ok(()))?;
             changed.push((copy, copied(&pair.path)));
         }
@@ -117,8 +109,7 @@ impl CertificatePair {
     fn read(dir: &Path, name: &str, role: LeafRole) -> Result<CertificatePair, PkiError> {
         let path = dir.join(format!("{name}.crt"));
         let (certificate, key) = (read(&path)?, read(&path.with_extension("key"))?);
-        let leaf =
-            verify_key_pair(&certificate, &key).and_then(|()| LeafCertificate::read(&certificate));
+        let leaf = verify_key_pair(&certificate, &key).and_then(|()| LeafCertificate::read(&certificate));
         Ok(CertificatePair {
             leaf: leaf.map_err(invalid(&path))?,
             path,
@@ -138,8 +129,7 @@ impl CertificatePair {
                 ca_key.display()
             )));
         }
-        let authority =
-            CertificateAuthority::read(Some(&bundle), &read(&ca_key)?).map_err(invalid(&ca_key))?;
+        let authority = CertificateAuthority::read(Some(&bundle), &read(&ca_key)?).map_err(invalid(&ca_key))?;
         let key = PrivateKey::read(self.key.clone())
             .ok_or_else(|| invalid(&self.path)("its type of key is not supported".to_owned()))?;
         let request = CertificateSpec {
@@ -155,10 +145,8 @@ impl CertificatePair {
             leaf.verify(self.role, &TrustedCas::read(&bundle)?, now)?;
             Ok(leaf)
         };
-        let leaf = verified()
-            .map_err(|why: String| invalid(&self.path)(format!("its renewal is invalid: {why}")))?;
-        let old =
-            std::fs::metadata(&self.path).map_err(file_error("access", self.path.display()))?;
+        let leaf = verified().map_err(|why: String| invalid(&self.path)(format!("its renewal is invalid: {why}")))?;
+        let old = std::fs::metadata(&self.path).map_err(file_error("access", self.path.display()))?;
         let ownership = Ownership {
             ids: Some((old.uid(), old.gid())),
             mode: old.mode() & 0o777,

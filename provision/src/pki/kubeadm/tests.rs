@@ -8,12 +8,7 @@ use crate::pki::{FileOwner, certificate_statuses};
 use crate::spec::{self, Spec};
 
 const DAY: u64 = 86_400;
-const ALL: [&str; 4] = [
-    "etcd/server",
-    "etcd/peer",
-    "etcd/healthcheck-client",
-    API_SERVER_CLIENT,
-];
+const ALL: [&str; 4] = ["etcd/server", "etcd/peer", "etcd/healthcheck-client", API_SERVER_CLIENT];
 
 struct Fixture {
     dir: PathBuf,
@@ -43,20 +38,13 @@ impl Fixture {
             host.issue(name);
         }
         host.cert_dir.create(false).expect("directory");
-        assert_eq!(
-            host.renew_after(0).changed.len(),
-            4,
-            "the CA and three pairs"
-        );
+        assert_eq!(host.renew_after(0).changed.len(), 4, "the CA and three pairs");
         host
     }
 
     fn openssl(&self, arguments: &str) {
         let child = ChildCommand::new("openssl").dir(&self.dir);
-        child
-            .args(arguments.split(' '))
-            .run_checked()
-            .expect("openssl");
+        child.args(arguments.split(' ')).run_checked().expect("openssl");
     }
 
     fn make_ca(&self) {

@@ -48,10 +48,7 @@ impl Part {
         match self.end {
             Some(end) if end > self.start && self.every > 0 && end - self.start >= self.every => {
                 let end = end - (end - self.start) % self.every;
-                Part {
-                    end: Some(end),
-                    ..self
-                }
+                Part { end: Some(end), ..self }
             }
             Some(end) if end >= self.start => Part {
                 end: None,
@@ -71,10 +68,7 @@ pub(super) fn is_valid_expression(text: &str) -> bool {
     let text = without_zone(text);
     let is = |word: &&str| word.eq_ignore_ascii_case(text);
     !text.is_empty()
-        && (KEYWORDS.iter().any(is)
-            || weekdays(text)
-                .and_then(date)
-                .is_some_and(|rest| time(rest).is_some()))
+        && (KEYWORDS.iter().any(is) || weekdays(text).and_then(date).is_some_and(|rest| time(rest).is_some()))
 }
 
 fn without_zone(text: &str) -> &str {

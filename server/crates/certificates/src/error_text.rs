@@ -15,26 +15,16 @@ use webpki::InvalidNameContext;
 pub(crate) fn to_rustls_error(error: webpki::Error) -> rustls::Error {
     use webpki::Error as Webpki;
     let certificate = match error {
-        Webpki::BadDer | Webpki::BadDerTime | Webpki::TrailingData(_) => {
-            CertificateError::BadEncoding
-        }
-        Webpki::CertNotValidYet { time, not_before } => {
-            CertificateError::NotValidYetContext { time, not_before }
-        }
-        Webpki::CertExpired { time, not_after } => {
-            CertificateError::ExpiredContext { time, not_after }
-        }
+        Webpki::BadDer | Webpki::BadDerTime | Webpki::TrailingData(_) => CertificateError::BadEncoding,
+        Webpki::CertNotValidYet { time, not_before } => CertificateError::NotValidYetContext { time, not_before },
+        Webpki::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
         Webpki::UnknownIssuer => CertificateError::UnknownIssuer,
         Webpki::CertRevoked => CertificateError::Revoked,
         Webpki::InvalidSignatureForPublicKey => CertificateError::BadSignature,
         Webpki::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
-        Webpki::CertNotValidForName(InvalidNameContext {
-            expected,
-            presented,
-        }) => CertificateError::NotValidForNameContext {
-            expected,
-            presented,
-        },
+        Webpki::CertNotValidForName(InvalidNameContext { expected, presented }) => {
+            CertificateError::NotValidForNameContext { expected, presented }
+        }
         other => CertificateError::Other(OtherError(Arc::new(other))),
     };
     certificate.into()
@@ -53,9 +43,7 @@ pub fn describe_handshake_error(error: &io::Error) -> String {
 
 fn describe_tls_error(error: &rustls::Error) -> String {
     match error {
-        rustls::Error::NoCertificatesPresented => {
-            "tls: client didn't provide a certificate".to_owned()
-        }
+        rustls::Error::NoCertificatesPresented => "tls: client didn't provide a certificate".to_owned(),
         rustls::Error::InvalidCertificate(why) => {
             format!(
                 "tls: failed to verify certificate: x509: {}",
@@ -73,41 +61,28 @@ fn describe_tls_error(error: &rustls::Error) -> String {
 fn describe_certificate_error(error: &CertificateError) -> String {
     let outside = |time: UnixTime, than: &str, limit: UnixTime| {
         let (time, limit) = (format_time(time), format_time(limit));
-        format!(
-            "certificate has expired or is not yet valid: current time {time} is {than} {limit}"
-        )
+        format!("certificate has expired or is not yet valid: current time {time} is {than} {limit}")
     };
     match error {
         CertificateError::ExpiredContext { time, not_after } => outside(*time, "after", *not_after),
-        CertificateError::NotValidYetContext { time, not_before } => {
-            outside(*time, "before", *not_before)
-        }
+        CertificateError::NotValidYetContext { time, not_before } => outside(*time, "before", *not_before),
         CertificateError::UnknownIssuer => "certificate signed by unknown authority".to_owned(),
         CertificateError::BadSignature => {
-            "certificate signed by unknown authority (the CA with this name did not sign it)"
-                .to_owned()
+            "certificate signed by unknown authority (the CA with this name did not sign it)".to_owned()
         }
-        CertificateError::InvalidPurpose => {
-            "certificate specifies an incompatible key usage".to_owned()
-        }
+        CertificateError::InvalidPurpose => "certificate specifies an incompatible key usage".to_owned(),
         CertificateError::Revoked => "certificate revoked".to_owned(),
         // The message omits the certificate's names, because they are logged separately.
         CertificateError::NotValidForName => {
             "client certificate authentication failed: none of its names is allowed".to_owned()
         }
-        CertificateError::NotValidForNameContext {
-            expected,
-            presented,
-        } => {
+        CertificateError::NotValidForNameContext { expected, presented } => {
             let presented = if presented.is_empty() {
                 "no names".to_owned()
             } else {
                 presented.join(", ")
             };
-            format!(
-                "certificate is valid for {presented}, not {}",
-                expected.to_str()
-            )
+            format!("certificate is valid for {presented}, not {}", expected.to_str())
         }
         CertificateError::Other(OtherError(inner)) => describe_webpki_error(&**inner),
         other => format!("{other:?}"),
@@ -117,19 +92,15 @@ fn describe_certificate_error(error: &CertificateError) -> String {
 fn describe_webpki_error(error: &(dyn Error + 'static)) -> String {
     match error.downcast_ref::<webpki::Error>() {
         Some(webpki::Error::EndEntityUsedAsCa) => {
-            "invalid certificate: its issuer is not authorized to sign other certificates"
-                .to_owned()
+            "invalid certificate: its issuer is not authorized to sign other certificates".to_owned()
         }
         Some(webpki::Error::InvalidCertValidity) => {
-            "certificate has expired or is not yet valid: its validity ends before it begins"
-                .to_owned()
+            "certificate has expired or is not yet valid: its validity ends before it begins".to_owned()
         }
         Some(webpki::Error::PathLenConstraintViolated) => {
             "too many intermediates for path length constraint".to_owned()
         }
-        Some(webpki::Error::UnsupportedCriticalExtension) => {
-            "unhandled critical extension".to_owned()
-        }
+        Some(webpki::Error::UnsupportedCriticalExtension) => "unhandled critical extension".to_owned(),
         _ => error.to_string(),
     }
 }

@@ -110,10 +110,7 @@ fn without_basic_constraints(extensions: &[u8]) -> Result<Vec<u8>, NotACertifica
         }
         list = rest;
     }
-    Ok(encode_element(
-        EXTENSIONS,
-        &[&encode_element(SEQUENCE, &[&kept])],
-    ))
+    Ok(encode_element(EXTENSIONS, &[&encode_element(SEQUENCE, &[&kept])]))
 }
 
 /// Splits off the first element.

@@ -33,9 +33,7 @@ pub fn client_config(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(CertVerifier::new(trust_store)));
     Ok(Arc::new(match client_identity {
-        Some((certificate, key)) => {
-            builder.with_client_cert_resolver(load_key_pair(certificate, key)?)
-        }
+        Some((certificate, key)) => builder.with_client_cert_resolver(load_key_pair(certificate, key)?),
         None => builder.with_no_client_auth(),
     }))
 }

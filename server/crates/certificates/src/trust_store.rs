@@ -57,10 +57,7 @@ impl TrustStore {
             let _ = store.add(&certificate);
         }
         if store.anchors.is_empty() {
-            Err(format!(
-                "the system CA store has no certificates {:?}",
-                system.errors
-            ))
+            Err(format!("the system CA store has no certificates {:?}", system.errors))
         } else {
             Ok(store)
         }
@@ -94,8 +91,8 @@ impl TrustStore {
 
 impl AnchorInfo {
     fn parse(certificate: &CertificateDer<'_>) -> Result<AnchorInfo, String> {
-        let (_, parsed) = X509Certificate::from_der(certificate)
-            .map_err(|error| format!("not a certificate: {error}"))?;
+        let (_, parsed) =
+            X509Certificate::from_der(certificate).map_err(|error| format!("not a certificate: {error}"))?;
         let wrong = |error| format!("invalid extension: {error}");
         let constraints = parsed.basic_constraints().map_err(wrong)?;
         let constraints = constraints.map(|constraints| constraints.value);

@@ -9,21 +9,19 @@
 
 use aws_lc_rs::signature::{
     RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY as SHORT_SHA256,
-    RSA_PKCS1_1024_8192_SHA512_FOR_LEGACY_USE_ONLY as SHORT_SHA512, RsaParameters,
-    UnparsedPublicKey,
+    RSA_PKCS1_1024_8192_SHA512_FOR_LEGACY_USE_ONLY as SHORT_SHA512, RsaParameters, UnparsedPublicKey,
 };
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{
-    AlgorithmIdentifier, CertificateDer, CertificateRevocationListDer, InvalidSignature,
-    ServerName, SignatureVerificationAlgorithm, UnixTime, alg_id,
+    AlgorithmIdentifier, CertificateDer, CertificateRevocationListDer, InvalidSignature, ServerName,
+    SignatureVerificationAlgorithm, UnixTime, alg_id,
 };
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use webpki::{
-    CertRevocationList, EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage,
-    OwnedCertRevocationList, RequiredEkuNotFoundContext, RevocationOptionsBuilder,
-    UnknownStatusPolicy, VerifiedPath,
+    CertRevocationList, EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage, OwnedCertRevocationList,
+    RequiredEkuNotFoundContext, RevocationOptionsBuilder, UnknownStatusPolicy, VerifiedPath,
 };
 
 use crate::error_text::to_rustls_error;
@@ -72,10 +70,7 @@ impl CertVerifier {
     ///
     /// # Errors
     /// If one of the lists is invalid.
-    pub fn with_crls(
-        self,
-        lists: &[CertificateRevocationListDer<'_>],
-    ) -> Result<CertVerifier, webpki::Error> {
+    pub fn with_crls(self, lists: &[CertificateRevocationListDer<'_>]) -> Result<CertVerifier, webpki::Error> {
         let lists = lists.iter().map(|list| {
             let list = OwnedCertRevocationList::from_der(list)?;
             Ok(CertRevocationList::from(list))
@@ -261,8 +256,7 @@ impl ExtendedKeyUsageValidator for CertUsage {
         let wanted: Vec<usize> = self.as_webpki().oid_values().collect();
         // Without extended key usages, a certificate is valid for every usage.
         let fits = present.is_empty() || present.iter().any(|it| *it == wanted || *it == ANY_EKU);
-        fits.then_some(())
-            .ok_or_else(|| self.missing_eku_error(present))
+        fits.then_some(()).ok_or_else(|| self.missing_eku_error(present))
     }
 }
 
@@ -284,16 +278,9 @@ impl OriginalBytesVerifier<'_> {
 }
 
 impl SignatureVerificationAlgorithm for OriginalBytesVerifier<'_> {
-    fn verify_signature(
-        &self,
-        public_key: &[u8],
-        message: &[u8],
-        signature: &[u8],
-    ) -> Result<(), InvalidSignature> {
+    fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let message = self.leaf.as_signed(message);
-        let verified = self
-            .algorithm
-            .verify_signature(public_key, message, signature);
+        let verified = self.algorithm.verify_signature(public_key, message, signature);
         verified.or_else(|error| {
             let short = self.with_short_keys().ok_or(error)?;
             let key = UnparsedPublicKey::new(short, public_key);

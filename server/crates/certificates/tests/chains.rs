@@ -5,12 +5,10 @@ use std::io;
 use std::time::Duration;
 
 use certificates::{
-    CertUsage, CertVerifier, KeyPairError, TrustStore, certified_key, describe_handshake_error,
-    read_private_key,
+    CertUsage, CertVerifier, KeyPairError, TrustStore, certified_key, describe_handshake_error, read_private_key,
 };
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Purpose, IsCa, Issuer,
-    KeyPair, SigningKey,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Purpose, IsCa, Issuer, KeyPair, SigningKey,
 };
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -123,11 +121,7 @@ fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     [head, content].concat()
 }
 
-fn verify(
-    trusted: &[&CertificateDer<'static>],
-    chain: &[&CertificateDer<'static>],
-    usage: CertUsage,
-) -> String {
+fn verify(trusted: &[&CertificateDer<'static>], chain: &[&CertificateDer<'static>], usage: CertUsage) -> String {
     let mut authorities = TrustStore::default();
     for certificate in trusted {
         authorities.add(certificate).expect("a certificate");
@@ -137,9 +131,7 @@ fn verify(
     let name = ServerName::try_from("127.0.0.1").expect("a name");
     let verifier = CertVerifier::new(authorities);
     let result = match usage {
-        CertUsage::Client => verifier
-            .verify_client_cert(chain[0], &intermediates, now)
-            .map(|_| ()),
+        CertUsage::Client => verifier.verify_client_cert(chain[0], &intermediates, now).map(|_| ()),
         CertUsage::Server => verifier
             .verify_server_cert(chain[0], &intermediates, &name, &[], now)
             .map(|_| ()),
@@ -152,10 +144,7 @@ fn verify(
 
 fn check(trusted: &[&CertificateDer<'static>], chain: &[&CertificateDer<'static>], expected: &str) {
     let result = verify(trusted, chain, CertUsage::Client);
-    assert!(
-        result.contains(expected),
-        "{result:?} instead of {expected:?}"
-    );
+    assert!(result.contains(expected), "{result:?} instead of {expected:?}");
 }
 
 #[test]
@@ -215,8 +204,7 @@ fn chains_rejected_by_go_fail_with_its_messages() {
     let namesake = TestCa::root(ca_params("root"));
     check(&trusted, &[&namesake.leaf(|_| {})], unknown);
     check(&trusted, &[&namesake.v1_leaf()], unknown);
-    let as_authority =
-        |it: &mut CertificateParams| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let as_authority = |it: &mut CertificateParams| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     check(&trusted, &[&namesake.leaf(as_authority)], unknown);
 
     // A certificate that is not a CA cannot sign others, whether it is trusted or not.
@@ -229,11 +217,7 @@ fn chains_rejected_by_go_fail_with_its_messages() {
     let mut old_ca = ca_params("expired");
     set_validity(&mut old_ca, -9, -1);
     let old_ca = TestCa::root(old_ca);
-    check(
-        &[&old_ca.certificate],
-        &[&old_ca.leaf(|_| {})],
-        "has expired",
-    );
+    check(&[&old_ca.certificate], &[&old_ca.leaf(|_| {})], "has expired");
     let mut constrained = ca_params("constrained");
     constrained.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     let constrained = TestCa::root(constrained);
@@ -249,10 +233,7 @@ fn chains_rejected_by_go_fail_with_its_messages() {
 fn server_certificate_must_match_dialed_name() {
     let root = TestCa::root(ca_params("root"));
     let trusted = [&root.certificate];
-    assert_eq!(
-        verify(&trusted, &[&root.leaf(|_| {})], CertUsage::Server),
-        ACCEPTED
-    );
+    assert_eq!(verify(&trusted, &[&root.leaf(|_| {})], CertUsage::Server), ACCEPTED);
     let elsewhere = CertificateParams::new(["elsewhere.example".to_owned()]).expect("a name");
     let names = elsewhere.subject_alt_names;
     let leaf = root.leaf(|it| it.subject_alt_names = names);
@@ -261,10 +242,7 @@ fn server_certificate_must_match_dialed_name() {
         result.contains("elsewhere.example") && result.ends_with("not 127.0.0.1"),
         "{result}"
     );
-    assert_ne!(
-        verify(&trusted, &[&root.v1_leaf()], CertUsage::Server),
-        ACCEPTED
-    );
+    assert_ne!(verify(&trusted, &[&root.v1_leaf()], CertUsage::Server), ACCEPTED);
 }
 
 /// A certificate with any changed byte is rejected without a panic.
@@ -325,15 +303,10 @@ fn invalid_pem_error_explains_the_fix() {
     ] {
         std::fs::write(&path, content).expect("written");
         let result = read_private_key(&path).map_or_else(|it| it.to_string(), |_| ACCEPTED.into());
-        assert!(
-            result.contains(expected),
-            "{result:?} instead of {expected:?}"
-        );
+        assert!(result.contains(expected), "{result:?} instead of {expected:?}");
     }
     std::fs::write(&path, &pem).expect("written");
-    let result = certificates::read_certificates(&path)
-        .expect_err("a key")
-        .to_string();
+    let result = certificates::read_certificates(&path).expect_err("a key").to_string();
     assert!(
         result.ends_with("no certificate in PEM: it contains PRIVATE KEY"),
         "{result}"

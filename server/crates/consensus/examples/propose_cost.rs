@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use consensus::{
-    ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, HardState, Index, InitialState,
-    Node, NodeId, Options, SnapshotMark, Term,
+    ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, HardState, Index, InitialState, Node, NodeId,
+    Options, SnapshotMark, Term,
 };
 
 const PROPOSALS: u64 = 2_000_000;
@@ -33,8 +33,7 @@ fn cost(batch: u64, bytes: usize) -> f64 {
     let start = std::time::Instant::now();
     for _ in 0..PROPOSALS / batch {
         for _ in 0..batch {
-            node.propose(data.clone())
-                .expect("a leader accepts proposals");
+            node.propose(data.clone()).expect("a leader accepts proposals");
         }
         drain_work(&mut node);
     }
@@ -46,8 +45,7 @@ fn drain_work(node: &mut Node) {
         for entry in work.committed.iter() {
             if entry.kind == EntryKind::ConfigurationChange {
                 let change = ConfigurationChange::decode(&entry.data).expect("encoded here");
-                node.apply_configuration(Some(&change))
-                    .expect("adds a voter");
+                node.apply_configuration(Some(&change)).expect("adds a voter");
             }
         }
         if let Some(last) = work.committed.last() {

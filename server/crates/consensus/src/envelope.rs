@@ -36,8 +36,7 @@ impl Envelope {
     /// Whether both messages acknowledge entries to the same leader, and this one at least as many as `earlier`.
     pub fn supersedes(&self, earlier: &Envelope) -> bool {
         let key = |it: &eraftpb::Message| {
-            (it.msg_type == MessageType::MsgAppendResponse && !it.reject)
-                .then_some((it.to, it.term))
+            (it.msg_type == MessageType::MsgAppendResponse && !it.reject).then_some((it.to, it.term))
         };
         key(&self.0).is_some() && key(&self.0) == key(&earlier.0) && self.0.index >= earlier.0.index
     }
@@ -61,10 +60,7 @@ impl Envelope {
         message.commit_term = 0;
         message.priority = 0;
         message.deprecated_priority = 0;
-        if !matches!(
-            message.msg_type,
-            MessageType::MsgAppend | MessageType::MsgHeartbeat
-        ) {
+        if !matches!(message.msg_type, MessageType::MsgAppend | MessageType::MsgHeartbeat) {
             message.commit = 0;
         }
         message.entries.iter_mut().for_each(reveal_conf_change);
@@ -101,10 +97,7 @@ impl Envelope {
     }
 
     /// Checks and unwraps a received message for the raft crate.
-    pub(crate) fn validate(
-        self,
-        receiver: &ReceiverState,
-    ) -> Result<eraftpb::Message, EnvelopeError> {
+    pub(crate) fn validate(self, receiver: &ReceiverState) -> Result<eraftpb::Message, EnvelopeError> {
         let mut message = self.0;
         check(&message, receiver)?;
         if message.msg_type == MessageType::MsgPropose {
@@ -165,16 +158,10 @@ pub enum EnvelopeError {
 fn check(message: &eraftpb::Message, receiver: &ReceiverState) -> Result<(), EnvelopeError> {
     let (from, to) = (NodeId(message.from), NodeId(message.to));
     if to != receiver.id {
-        return Err(EnvelopeError::WrongRecipient {
-            to,
-            id: receiver.id,
-        });
+        return Err(EnvelopeError::WrongRecipient { to, id: receiver.id });
     }
     // A request that is forwarded during a leader change can return to its sender.
-    let is_request = matches!(
-        message.msg_type,
-        MessageType::MsgPropose | MessageType::MsgReadIndex
-    );
+    let is_request = matches!(message.msg_type, MessageType::MsgPropose | MessageType::MsgReadIndex);
     if !from.is_valid() || (from == receiver.id && !is_request) {
         return Err(EnvelopeError::InvalidSender(from));
     }
@@ -187,9 +174,7 @@ fn check(message: &eraftpb::Message, receiver: &ReceiverState) -> Result<(), Env
         }
         MessageType::MsgAppend => append_error(message),
         // A former leader ignores responses. It may have sent entries that a crash then removed from its own log.
-        MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
-            if receiver.is_leader =>
-        {
+        MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse if receiver.is_leader => {
             let beyond = message.term == receiver.term.0 && message.index > receiver.last_index.0;
             beyond.then(|| {
                 format!(
@@ -204,9 +189,7 @@ fn check(message: &eraftpb::Message, receiver: &ReceiverState) -> Result<(), Env
         return Err(EnvelopeError::Inconsistent { from, reason });
     }
     match message.msg_type {
-        MessageType::MsgHeartbeat
-            if message.term >= receiver.term.0 && message.commit > receiver.last_index.0 =>
-        {
+        MessageType::MsgHeartbeat if message.term >= receiver.term.0 && message.commit > receiver.last_index.0 => {
             Err(EnvelopeError::LogLost {
                 commit: Index(message.commit),
                 last: receiver.last_index,
@@ -243,10 +226,7 @@ fn numbers_error(message: &eraftpb::Message) -> Option<String> {
     }
     // The raft crate treats term 0 as a local message. Only proposals and read requests, which any leader may process,
     // have no term.
-    let without_term = matches!(
-        message.msg_type,
-        MessageType::MsgPropose | MessageType::MsgReadIndex
-    );
+    let without_term = matches!(message.msg_type, MessageType::MsgPropose | MessageType::MsgReadIndex);
     ((message.term == 0) != without_term).then(|| format!("unexpected term {}", message.term))
 }
 
@@ -254,16 +234,13 @@ fn proposal_error(message: &eraftpb::Message) -> Option<String> {
     if message.entries.is_empty() {
         return Some("a proposal without entries".to_owned());
     }
-    message
-        .entries
-        .iter()
-        .find_map(|entry| match entry.entry_type {
-            _ if !entry.context.is_empty() => Some("an entry with a context".to_owned()),
-            _ if entry.data.len() > ENTRY_BYTES_MAX => Some("a proposal is too large".to_owned()),
-            EntryType::EntryNormal => None,
-            EntryType::EntryConfChange => conf_change_error(&entry.data),
-            EntryType::EntryConfChangeV2 => Some("a joint configuration change".to_owned()),
-        })
+    message.entries.iter().find_map(|entry| match entry.entry_type {
+        _ if !entry.context.is_empty() => Some("an entry with a context".to_owned()),
+        _ if entry.data.len() > ENTRY_BYTES_MAX => Some("a proposal is too large".to_owned()),
+        EntryType::EntryNormal => None,
+        EntryType::EntryConfChange => conf_change_error(&entry.data),
+        EntryType::EntryConfChangeV2 => Some("a joint configuration change".to_owned()),
+    })
 }
 
 fn snapshot_error(message: &eraftpb::Message, receiver: &ReceiverState) -> Option<String> {
@@ -285,9 +262,7 @@ fn snapshot_error(message: &eraftpb::Message, receiver: &ReceiverState) -> Optio
         ));
     }
     let members = metadata.get_conf_state();
-    let is_joint = !members.voters_outgoing.is_empty()
-        || !members.learners_next.is_empty()
-        || members.auto_leave;
+    let is_joint = !members.voters_outgoing.is_empty() || !members.learners_next.is_empty() || members.auto_leave;
     if is_joint || members.voters.is_empty() {
         return Some("a snapshot whose configuration is joint or has no voter".to_owned());
     }
@@ -295,17 +270,12 @@ fn snapshot_error(message: &eraftpb::Message, receiver: &ReceiverState) -> Optio
 }
 
 fn conf_change_error(data: &Bytes) -> Option<String> {
-    ConfigurationChange::decode(data)
-        .err()
-        .map(|error| error.to_string())
+    ConfigurationChange::decode(data).err().map(|error| error.to_string())
 }
 
 fn append_error(message: &eraftpb::Message) -> Option<String> {
     if message.log_term > message.term {
-        return Some(format!(
-            "log term {} is above term {}",
-            message.log_term, message.term
-        ));
+        return Some(format!("log term {} is above term {}", message.log_term, message.term));
     }
     // The term must be 0 exactly when the index is 0. The raft crate returns term 0 for an index beyond the end of the
     // log, so a message with term 0 would wrongly match there.
@@ -410,16 +380,8 @@ mod tests {
             (MsgAppend, |m| m.index = u64::MAX, "out of range"),
             (MsgAppend, |m| m.index = 9, "entry 9 of term 0"),
             (MsgAppend, |m| m.log_term = 3, "above term"),
-            (
-                MsgAppend,
-                |m| m.entries = vec![raft_entry(9, 2)].into(),
-                "follows",
-            ),
-            (
-                MsgAppend,
-                |m| m.entries = vec![raft_entry(1, 3)].into(),
-                "of term 3",
-            ),
+            (MsgAppend, |m| m.entries = vec![raft_entry(9, 2)].into(), "follows"),
+            (MsgAppend, |m| m.entries = vec![raft_entry(1, 3)].into(), "of term 3"),
             (MsgSnapshot, |_| {}, "an empty snapshot"),
             (MsgReadIndex, |_| {}, "term 2"),
             (MsgReadIndexResp, |_| {}, "0 contexts"),
@@ -556,11 +518,7 @@ mod tests {
         let mut node = node();
         node.campaign();
         drain_work(&mut node);
-        for kind in [
-            MsgRequestPreVoteResponse,
-            MsgRequestVoteResponse,
-            MsgAppendResponse,
-        ] {
+        for kind in [MsgRequestPreVoteResponse, MsgRequestVoteResponse, MsgAppendResponse] {
             respond(&mut node, kind, 2, 6);
             drain_work(&mut node);
         }
@@ -606,12 +564,7 @@ mod tests {
         };
         let third = APPEND_BYTES_MAX / 3;
         let sent = sent_with_proposals(&[third, third, third, 1, 2 * APPEND_BYTES_MAX, 1]);
-        let expected = [
-            vec![third, third],
-            vec![third, 1],
-            vec![2 * APPEND_BYTES_MAX],
-            vec![1],
-        ];
+        let expected = [vec![third, third], vec![third, 1], vec![2 * APPEND_BYTES_MAX], vec![1]];
         assert_eq!(lengths(&sent), expected);
         let mut next = (6, 3);
         for message in sent {

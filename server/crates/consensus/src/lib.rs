@@ -28,17 +28,12 @@ pub use envelope::{Envelope, EnvelopeError};
 pub use error::{ConsensusError, ProposeError, ReadError};
 pub use limits::Limits;
 pub use log::{Entry, EntryKind, HardState, INDEX_MAX, Index, Term};
-pub use members::{
-    ConfState, ConfigurationChange, ConfigurationChangeKind, MalformedChange, NodeId,
-};
+pub use members::{ConfState, ConfigurationChange, ConfigurationChangeKind, MalformedChange, NodeId};
 pub use node::{
-    ENTRY_BYTES_MAX, InitialState, Node, Options, SnapshotMark, UNAPPLIED_BYTES_MAX,
-    UNAPPLIED_ENTRIES_MAX,
+    ENTRY_BYTES_MAX, InitialState, Node, Options, SnapshotMark, UNAPPLIED_BYTES_MAX, UNAPPLIED_ENTRIES_MAX,
 };
 pub use wire::{
-    AppendReader, AppendWriter, EnvelopeKind, Frame, MESSAGE_BYTES_MAX, MalformedMessage,
-    read_length_prefixed, write_length_prefixed, write_length_prefixed_heartbeat,
+    AppendReader, AppendWriter, EnvelopeKind, Frame, MESSAGE_BYTES_MAX, MalformedMessage, read_length_prefixed,
+    write_length_prefixed, write_length_prefixed_heartbeat,
 };
-pub use work::{
-    Progress, ReadContext, ReadReady, Role, SnapshotReceived, Status, Work, WorkNumber,
-};
+pub use work::{Progress, ReadContext, ReadReady, Role, SnapshotReceived, Status, Work, WorkNumber};

@@ -177,12 +177,7 @@ pub(crate) struct Log {
 
 impl Log {
     /// `entries` must follow `compacted` without a gap.
-    pub(crate) fn new(
-        compacted: (Index, Term),
-        entries: Vec<Entry>,
-        initial: RaftState,
-        applied: Index,
-    ) -> Log {
+    pub(crate) fn new(compacted: (Index, Term), entries: Vec<Entry>, initial: RaftState, applied: Index) -> Log {
         let mut log = Log {
             compacted: compacted.0,
             compacted_term: compacted.1,
@@ -229,11 +224,7 @@ impl Log {
 
     /// Replaces the whole log with a snapshot.
     pub(crate) fn restore(&mut self, mark: &SnapshotMark) {
-        assert!(
-            mark.index > self.applied,
-            "snapshot {} is older",
-            mark.index
-        );
+        assert!(mark.index > self.applied, "snapshot {} is older", mark.index);
         self.entries.clear();
         self.bytes = 0;
         self.unapplied_bytes = 0;
@@ -254,12 +245,8 @@ impl Log {
         if applied <= self.applied {
             return;
         }
-        assert!(
-            applied <= self.last_index(),
-            "only known entries are applied"
-        );
-        let positions =
-            self.position(Index(self.applied.0 + 1))..self.position(Index(applied.0 + 1));
+        assert!(applied <= self.last_index(), "only known entries are applied");
+        let positions = self.position(Index(self.applied.0 + 1))..self.position(Index(applied.0 + 1));
         let done: usize = self.entries.range(positions).map(Entry::bytes).sum();
         self.unapplied_bytes -= done;
         self.applied = applied;

@@ -171,8 +171,8 @@ impl ConfigurationChange {
             match (field, value) {
                 (1, FieldValue::Scalar(id)) => change.id = id,
                 (2, FieldValue::Scalar(number)) => {
-                    change.kind = ConfigurationChangeKind::from_number(number)
-                        .ok_or(MalformedChange::UnknownType(number))?;
+                    change.kind =
+                        ConfigurationChangeKind::from_number(number).ok_or(MalformedChange::UnknownType(number))?;
                 }
                 (3, FieldValue::Scalar(id)) => change.node_id = NodeId(id),
                 (4, FieldValue::Bytes(context)) => change.context = Some(context),
@@ -257,17 +257,14 @@ impl FieldReader<'_> {
 
     fn varint(&mut self) -> Result<u64, MalformedChange> {
         let mut rest = &self.data[self.at..];
-        let value = encoding::decode_varint(&mut rest)
-            .map_err(|_| MalformedChange::Truncated { at: self.at })?;
+        let value = encoding::decode_varint(&mut rest).map_err(|_| MalformedChange::Truncated { at: self.at })?;
         self.at = self.data.len() - rest.len();
         Ok(value)
     }
 
     fn take(&mut self, length: u64) -> Result<Bytes, MalformedChange> {
         let rest = self.data.len() - self.at;
-        let length = usize::try_from(length)
-            .ok()
-            .filter(|length| *length <= rest);
+        let length = usize::try_from(length).ok().filter(|length| *length <= rest);
         let Some(length) = length else {
             return Err(MalformedChange::Truncated { at: self.at });
         };

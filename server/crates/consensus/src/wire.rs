@@ -334,9 +334,7 @@ impl AppendWriter {
     pub fn write(&mut self, envelope: &Envelope, out: &mut BytesMut) {
         assert!(envelope.is_append(), "only append messages use this stream");
         let message = envelope.message();
-        let follows = message.index == self.index
-            && message.log_term == self.term
-            && message.term == self.term;
+        let follows = message.index == self.index && message.log_term == self.term && message.term == self.term;
         if follows {
             out.put_u8(FRAME_ENTRIES);
             out.put_u64(message.entries.len() as u64);
@@ -427,9 +425,7 @@ impl AppendReader {
                 received.advance(1 + size_of::<u64>());
                 let envelope = Envelope::decode(received.split_to(body).freeze())?;
                 if !envelope.is_append() {
-                    return Err(MalformedMessage::NotAppend(
-                        envelope.message().msg_type as i32,
-                    ));
+                    return Err(MalformedMessage::NotAppend(envelope.message().msg_type as i32));
                 }
                 (self.term, self.index) = end_of(&envelope);
                 Ok(Some(Frame::Envelope(envelope)))
@@ -472,10 +468,7 @@ impl AppendReader {
 
     /// Returns the number of entries in the first frame and the offset where they end, or `None` if the frame is
     /// incomplete. The scan continues where the previous call stopped, because a large frame arrives in many pieces.
-    fn end_of_entries(
-        &mut self,
-        received: &[u8],
-    ) -> Result<Option<(u64, usize)>, MalformedMessage> {
+    fn end_of_entries(&mut self, received: &[u8]) -> Result<Option<(u64, usize)>, MalformedMessage> {
         if self.partial.is_none() {
             let Some(count) = peek_u64(received, 1) else {
                 return Ok(None);
@@ -643,10 +636,7 @@ mod tests {
         let sent = "000000000000001e 0808 1000 1800 2000 2800 3000 4000
             4a0a12080a0228001000180050005800";
         let mut received = BytesMut::from(&hex(sent)[..]);
-        assert_eq!(
-            read_length_prefixed(&mut received),
-            Ok(Some(Frame::Heartbeat))
-        );
+        assert_eq!(read_length_prefixed(&mut received), Ok(Some(Frame::Heartbeat)));
         assert!(received.is_empty());
     }
 

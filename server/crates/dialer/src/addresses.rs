@@ -12,19 +12,13 @@ use tokio::net::{TcpSocket, TcpStream};
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The first connection that is established. With a `local` address, only addresses of its family are tried.
-pub(crate) async fn connect_to_any(
-    addresses: &[SocketAddr],
-    local: Option<IpAddr>,
-) -> io::Result<TcpStream> {
+pub(crate) async fn connect_to_any(addresses: &[SocketAddr], local: Option<IpAddr>) -> io::Result<TcpStream> {
     let mut waiting = alternate_families(addresses)
         .into_iter()
         .filter(|address| local.is_none_or(|local| local.is_ipv4() == address.is_ipv4()))
         .peekable();
     let mut running = FuturesUnordered::new();
-    let mut failure = io::Error::new(
-        ErrorKind::AddrNotAvailable,
-        "the local address is of another family",
-    );
+    let mut failure = io::Error::new(ErrorKind::AddrNotAvailable, "the local address is of another family");
     loop {
         running.extend(waiting.next().map(|address| connect(address, local)));
         tokio::select! {
@@ -78,9 +72,7 @@ mod tests {
 
     #[test]
     fn families_alternate() {
-        let parse = |text: &str| {
-            Vec::from_iter(text.split(' ').map(|it| it.parse::<SocketAddr>().unwrap()))
-        };
+        let parse = |text: &str| Vec::from_iter(text.split(' ').map(|it| it.parse::<SocketAddr>().unwrap()));
         assert_eq!(
             alternate_families(&parse("[::1]:1 [::1]:2 [::1]:3 127.0.0.1:4")),
             parse("[::1]:1 127.0.0.1:4 [::1]:2 [::1]:3")
@@ -98,20 +90,14 @@ mod tests {
         let _listener = socket.listen(1).unwrap();
 
         let addresses = [silent, refusing, working];
-        let connected =
-            tokio::time::timeout(Duration::from_secs(30), connect_to_any(&addresses, None));
-        assert_eq!(
-            connected.await.unwrap().unwrap().peer_addr().unwrap(),
-            working
-        );
+        let connected = tokio::time::timeout(Duration::from_secs(30), connect_to_any(&addresses, None));
+        assert_eq!(connected.await.unwrap().unwrap().peer_addr().unwrap(), working);
     }
 
     #[tokio::test]
     async fn local_address_excludes_the_other_family() {
         let (_socket, address) = bound_socket();
-        let error = connect_to_any(&[address], "::1".parse().ok())
-            .await
-            .unwrap_err();
+        let error = connect_to_any(&[address], "::1".parse().ok()).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::AddrNotAvailable);
     }
 }

@@ -41,9 +41,7 @@ impl Connector {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let default_port = if self.tls.is_some() { 443 } else { 80 };
         let attempt = Attempt::after_lookup(host, self.timeout).await?;
-        let socket = attempt
-            .tcp(host, uri.port_u16().unwrap_or(default_port))
-            .await?;
+        let socket = attempt.tcp(host, uri.port_u16().unwrap_or(default_port)).await?;
         Ok(match self.tls {
             Some(config) => Box::new(attempt.tls(config, host, socket).await?),
             None => Box::new(socket),

@@ -47,8 +47,7 @@ impl fmt::Display for Stage {
             Stage::Dns(host) => write!(f, "DNS lookup of {host}"),
             Stage::Tcp(addresses) => {
                 // Sorted, so that a nameserver that rotates its records does not change the text.
-                let mut addresses: Vec<String> =
-                    addresses.iter().map(ToString::to_string).collect();
+                let mut addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
                 addresses.sort();
                 write!(f, "TCP connection to {}", addresses.join(" and "))
             }

@@ -58,10 +58,7 @@ impl Attempt {
     /// Sets the source address of TCP connections.
     #[must_use]
     pub fn with_local_address(self, local_address: Option<IpAddr>) -> Attempt {
-        Attempt {
-            local_address,
-            ..self
-        }
+        Attempt { local_address, ..self }
     }
 
     /// The time until the attempt times out.
@@ -80,8 +77,7 @@ impl Attempt {
 
     /// Connects to a Unix socket.
     pub async fn unix(&self, path: &Path) -> Result<UnixStream, ConnectError> {
-        self.run(Stage::Unix(path.to_owned()), UnixStream::connect(path))
-            .await
+        self.run(Stage::Unix(path.to_owned()), UnixStream::connect(path)).await
     }
 
     /// Runs the TLS handshake with a server whose certificate must be valid for `name`.
@@ -99,22 +95,14 @@ impl Attempt {
     }
 
     async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, ConnectError> {
-        self.run(Stage::Dns(host.to_owned()), lookup(host, port))
-            .await
+        self.run(Stage::Dns(host.to_owned()), lookup(host, port)).await
     }
 
-    async fn run<T>(
-        &self,
-        stage: Stage,
-        work: impl Future<Output = io::Result<T>>,
-    ) -> Result<T, ConnectError> {
+    async fn run<T>(&self, stage: Stage, work: impl Future<Output = io::Result<T>>) -> Result<T, ConnectError> {
         let cause = match tokio::time::timeout(self.remaining(), work).await {
             Ok(Ok(done)) => return Ok(done),
             Ok(Err(error)) => error,
-            Err(_) => io::Error::new(
-                ErrorKind::TimedOut,
-                format!("timed out after {:?}", self.timeout),
-            ),
+            Err(_) => io::Error::new(ErrorKind::TimedOut, format!("timed out after {:?}", self.timeout)),
         };
         Err(ConnectError { stage, cause })
     }
@@ -136,11 +124,7 @@ mod tests {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let port = socket.local_addr().unwrap().port();
-        let error = attempt
-            .tcp("127.0.0.1", port)
-            .await
-            .unwrap_err()
-            .to_string();
+        let error = attempt.tcp("127.0.0.1", port).await.unwrap_err().to_string();
         let expected = format!("TCP connection to 127.0.0.1:{port} failed: Connection refused");
         assert!(error.starts_with(&expected), "{error}");
 
@@ -152,13 +136,7 @@ mod tests {
             .with_root_certificates(rustls::RootCertStore::empty())
             .with_no_client_auth();
         let attempt = Attempt::new(Duration::from_millis(10));
-        let error = attempt
-            .tls(config.into(), "localhost", stream)
-            .await
-            .unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "TLS handshake failed: timed out after 10ms"
-        );
+        let error = attempt.tls(config.into(), "localhost", stream).await.unwrap_err();
+        assert_eq!(error.to_string(), "TLS handshake failed: timed out after 10ms");
     }
 }

@@ -32,11 +32,7 @@ struct Name {
 
 impl Name {
     fn is_idle_for(&self, duration: Duration) -> bool {
-        self.pending_since.is_none()
-            && self
-                .last
-                .as_ref()
-                .is_none_or(|(_, at)| at.elapsed() >= duration)
+        self.pending_since.is_none() && self.last.as_ref().is_none_or(|(_, at)| at.elapsed() >= duration)
     }
 }
 
@@ -45,11 +41,8 @@ pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
-    let mut addresses =
-        shared_lookup(host, |host| Ok((host, 0).to_socket_addrs()?.collect())).await?;
-    addresses
-        .iter_mut()
-        .for_each(|address| address.set_port(port));
+    let mut addresses = shared_lookup(host, |host| Ok((host, 0).to_socket_addrs()?.collect())).await?;
+    addresses.iter_mut().for_each(|address| address.set_port(port));
     Ok(addresses)
 }
 
@@ -91,10 +84,7 @@ fn refresh(
             });
         };
         // The thread is detached, because a runtime would wait for it at its shutdown.
-        if let Err(error) = std::thread::Builder::new()
-            .name("lookup".to_owned())
-            .spawn(run)
-        {
+        if let Err(error) = std::thread::Builder::new().name("lookup".to_owned()).spawn(run) {
             name.send_modify(|name| name.pending_since = None);
             return Err(error);
         }
@@ -127,9 +117,7 @@ mod tests {
 
     #[tokio::test]
     async fn previous_addresses_are_used_only_until_a_slow_lookup_ends() {
-        shared_lookup("moved.test", |_| Ok(addresses(1)))
-            .await
-            .unwrap();
+        shared_lookup("moved.test", |_| Ok(addresses(1))).await.unwrap();
         tokio::time::sleep(FRESH_FOR).await;
         let (respond, response) = mpsc::channel();
         let stale = shared_lookup("moved.test", move |_| response.recv().unwrap());

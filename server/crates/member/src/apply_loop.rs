@@ -5,16 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{
-    ConfState, ConfigurationChange, Entry, EntryKind, Envelope, Index, NodeId, SnapshotMark,
-    SnapshotReceived,
+    ConfState, ConfigurationChange, Entry, EntryKind, Envelope, Index, NodeId, SnapshotMark, SnapshotReceived,
 };
-use mvcc::{
-    CompactionState, CompactionStep, RECENT_BYTES_MAX, Revision, RevisionEvents, ScanResult,
-};
+use mvcc::{CompactionState, CompactionStep, RECENT_BYTES_MAX, Revision, RevisionEvents, ScanResult};
 use state_machine::{
-    AppliedEntry, AuthChange, AuthoredRevisions, CommandError, CommandResult, LeaseChange,
-    LogPosition, MemberChange, MemberId, Members, RequestError, RequestId, StateMachine,
-    StateMachineError, StateMachineSettings, decode_member_change,
+    AppliedEntry, AuthChange, AuthoredRevisions, CommandError, CommandResult, LeaseChange, LogPosition, MemberChange,
+    MemberId, Members, RequestError, RequestId, StateMachine, StateMachineError, StateMachineSettings,
+    decode_member_change,
 };
 use storage::raft_snapshot::RaftSnapshot;
 use storage::{Batch, Committed, wal};
@@ -275,9 +272,7 @@ impl<W> ApplyLoop<W> {
                     .map(ApplyOutcome::Configure)
                     .map_err(entry_error)
             }
-            EntryKind::ConfigurationChangeV2 => Err(entry_error(CommandError::Unsupported(
-                "configuration change V2",
-            ))),
+            EntryKind::ConfigurationChangeV2 => Err(entry_error(CommandError::Unsupported("configuration change V2"))),
         }
     }
 
@@ -378,9 +373,7 @@ impl<W> ApplyLoop<W> {
     /// Removes and returns the waiters whose compactions have finished.
     pub fn take_compacted(&mut self) -> Vec<W> {
         let finished = self.machine.store().last_finished_compaction();
-        let ended = self
-            .compactions
-            .extract_if(.., |(at, _)| Some(*at) <= finished);
+        let ended = self.compactions.extract_if(.., |(at, _)| Some(*at) <= finished);
         ended.map(|(_, waiting)| waiting).collect()
     }
 
@@ -404,8 +397,7 @@ impl<W> ApplyLoop<W> {
     fn is_commit_due(&mut self, now: Duration) -> bool {
         // Commit immediately, so that the raft snapshot records the membership at the same entry at which etcd would
         // create the snapshot.
-        let is_truncation_due =
-            self.is_truncation_due() || self.is_log_long(self.machine.applied());
+        let is_truncation_due = self.is_truncation_due() || self.is_log_long(self.machine.applied());
         let store = self.machine.store();
         is_truncation_due
             || !self.flushes.is_empty()
@@ -421,10 +413,7 @@ impl<W> ApplyLoop<W> {
     pub fn commit(&mut self) -> PendingCommit<W> {
         let position = self.machine.applied();
         let snapshot = self.is_snapshot_due(position).then(|| {
-            assert!(
-                position.index > self.snapshot_index,
-                "raft snapshots advance"
-            );
+            assert!(position.index > self.snapshot_index, "raft snapshots advance");
             self.snapshot_index = position.index;
             RaftSnapshot {
                 index: wal::Index(position.index),
@@ -531,11 +520,7 @@ impl<W> ApplyLoop<W> {
     }
 
     /// Deletes the records that [`CompactionStep::read`] found.
-    pub fn finish_compaction_step(
-        &mut self,
-        scanned: ScanResult,
-        now: Duration,
-    ) -> CompactionProgress {
+    pub fn finish_compaction_step(&mut self, scanned: ScanResult, now: Duration) -> CompactionProgress {
         self.compaction_due = Some(now + self.options.compaction_pause);
         let store = self.machine.store();
         let deleted = CompactionProgress {
@@ -573,10 +558,7 @@ impl<W> ApplyLoop<W> {
             term: mark.term.0,
         });
         rebuild_members(&mut self.machine, &mark.conf_state, data, []);
-        assert!(
-            mark.index > self.last_entry,
-            "a snapshot never undoes an entry"
-        );
+        assert!(mark.index > self.last_entry, "a snapshot never undoes an entry");
         self.configuration = mark.conf_state.clone();
         self.snapshot_index = mark.index.0;
         self.version = self.machine.members().version_numbers();

@@ -67,11 +67,7 @@ impl CheckpointFile {
     ///
     /// # Errors
     /// If the disk fails or is full. The previous checkpoint stays valid.
-    pub fn write(
-        &self,
-        index: &IndexSnapshot,
-        leases: &Leases,
-    ) -> Result<(CheckpointId, u64), StorageError> {
+    pub fn write(&self, index: &IndexSnapshot, leases: &Leases) -> Result<(CheckpointId, u64), StorageError> {
         self.remove(&self.new_path);
         let written = self
             .write_new(index, leases)
@@ -79,11 +75,7 @@ impl CheckpointFile {
         written.inspect_err(|_| self.remove(&self.new_path))
     }
 
-    fn write_new(
-        &self,
-        index: &IndexSnapshot,
-        leases: &Leases,
-    ) -> std::io::Result<(CheckpointId, u64)> {
+    fn write_new(&self, index: &IndexSnapshot, leases: &Leases) -> std::io::Result<(CheckpointId, u64)> {
         let file = self.disk.open(&self.new_path, OpenMode::Create)?;
         let attached = leases
             .iter()
@@ -141,9 +133,7 @@ impl CheckpointFile {
         };
         let bytes = match self.read(&self.new_path, id) {
             Ok(Some(bytes)) => self.activate().map(|()| bytes)?,
-            _ => self
-                .read(&self.path, id)?
-                .ok_or(UnusableCheckpoint::NotFound)?,
+            _ => self.read(&self.path, id)?.ok_or(UnusableCheckpoint::NotFound)?,
         };
         self.remove(&self.new_path);
         if Sha256::digest(&bytes)[..] != id {

@@ -15,13 +15,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use consensus::{
-    ConfState, ConfigurationChange, Entry, HardState, InitialState, NodeId, SnapshotMark,
-};
+use consensus::{ConfState, ConfigurationChange, Entry, HardState, InitialState, NodeId, SnapshotMark};
 use mvcc::{Checkpoint, Revision};
 use state_machine::{
-    Command, CommandError, LogPosition, MemberId, StateMachine, StateMachineSettings, schema,
-    version_numbers,
+    Command, CommandError, LogPosition, MemberId, StateMachine, StateMachineSettings, schema, version_numbers,
 };
 use storage::disk::{Disk, parent_dir};
 use storage::raft_snapshot;
@@ -165,8 +162,7 @@ fn open_machine(
 }
 
 /// The errors from syncing a directory that belongs to another user, or whose file system does not support syncs.
-const IGNORED_SYNC_ERRORS: [io::ErrorKind; 2] =
-    [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
+const IGNORED_SYNC_ERRORS: [io::ErrorKind; 2] = [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
 
 /// Creates a directory and its parents, unless they exist. The directory entry is synced even if the directory already
 /// existed, because the process that created it may have exited before syncing.
@@ -177,13 +173,10 @@ pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), StorageErro
     let Some(parent) = dir.parent() else {
         return Ok(());
     };
-    let existed = disk
-        .exists(dir)
-        .map_err(StorageError::io("look for", dir))?;
+    let existed = disk.exists(dir).map_err(StorageError::io("look for", dir))?;
     if !existed {
         create_dir_durably(disk, parent)?;
-        disk.create_dir(dir)
-            .map_err(StorageError::io("create", dir))?;
+        disk.create_dir(dir).map_err(StorageError::io("create", dir))?;
     }
     let parent = parent_dir(dir);
     match disk.sync_dir(parent) {
@@ -347,16 +340,14 @@ fn check_storage_version(
         .flatten()
         .max_by_key(|text| version_numbers(text));
     match newest {
-        Some(newest) if version_numbers(newest) > supported_version => {
-            Err(DataDirError::Unusable {
-                path: paths.data.clone(),
-                what: format!(
-                    "its version is {newest}, but this program supports versions up to {supported}; start it with \
+        Some(newest) if version_numbers(newest) > supported_version => Err(DataDirError::Unusable {
+            path: paths.data.clone(),
+            what: format!(
+                "its version is {newest}, but this program supports versions up to {supported}; start it with \
                  the program that was used last, or use that one to downgrade the cluster first \
                  (etcdctl downgrade enable)"
-                ),
-            })
-        }
+            ),
+        }),
         _ => Ok(()),
     }
 }
@@ -401,10 +392,7 @@ fn check_db_matches_wal(
             snapshot.index.0
         ));
     }
-    let last = recovered
-        .entries
-        .last()
-        .map_or(snapshot.index.0, |entry| entry.index.0);
+    let last = recovered.entries.last().map_or(snapshot.index.0, |entry| entry.index.0);
     // A database that came with a leader's snapshot may be ahead of the log: see `StateMachine::start_at`. That is
     // accepted only if there is another voter, because a single member would never receive the missing entries.
     let can_catch_up = recovered.entries.is_empty() && voters.iter().any(|it| *it != own_id);
@@ -419,11 +407,7 @@ fn check_db_matches_wal(
 }
 
 /// The index at which the log ends, if the database is ahead of the log.
-fn log_end_if_behind_db(
-    snapshot: &SnapshotMark,
-    entries: &[wal::Entry],
-    applied: u64,
-) -> Option<LogPosition> {
+fn log_end_if_behind_db(snapshot: &SnapshotMark, entries: &[wal::Entry], applied: u64) -> Option<LogPosition> {
     let (index, term) = match entries.last() {
         Some(last) => (last.index.0, last.term.0),
         None => (snapshot.index.0, snapshot.term.0),
@@ -456,11 +440,7 @@ fn recover_applied_term(
 
 /// The index at which the log adds this member to the cluster. A member that has joined may so far have applied only
 /// earlier entries, and its database then does not list it yet.
-fn member_added_index(
-    own_id: NodeId,
-    snapshot: &SnapshotMark,
-    entries: &[wal::Entry],
-) -> Option<u64> {
+fn member_added_index(own_id: NodeId, snapshot: &SnapshotMark, entries: &[wal::Entry]) -> Option<u64> {
     let ConfState { voters, learners } = &snapshot.conf_state;
     if voters.contains(&own_id) || learners.contains(&own_id) {
         return Some(snapshot.index.0);
@@ -489,9 +469,7 @@ fn check_entries_decode(
             wal::EntryKind::ConfChange => ConfigurationChange::decode(&entry.data)
                 .map(drop)
                 .map_err(|error| CommandError::Malformed(error.to_string())),
-            wal::EntryKind::ConfChangeV2 => {
-                Err(CommandError::Unsupported("configuration change V2"))
-            }
+            wal::EntryKind::ConfChangeV2 => Err(CommandError::Unsupported("configuration change V2")),
         };
         decoded.map_err(|error| refused(entry.index, error))?;
     }

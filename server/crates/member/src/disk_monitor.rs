@@ -102,8 +102,7 @@ impl DiskMonitor {
         };
 
         let leader_commit = std::mem::replace(&mut self.leader_commit, status.leader_commit);
-        let is_lagging =
-            status.unsynced_bytes >= status.unsynced_bytes_max || status.commit < leader_commit;
+        let is_lagging = status.unsynced_bytes >= status.unsynced_bytes_max || status.commit < leader_commit;
         // A member with a fast disk also lags while it catches up, and its requests then rightly wait.
         self.lagging_since = match self.lagging_since {
             Some(since) if is_lagging && (is_slow || running.is_some() && !is_fast) => Some(since),
@@ -111,8 +110,7 @@ impl DiskMonitor {
         };
         let has_lagged = |since| now >= since + REFUSE_AFTER;
         self.health.is_database_stalled = self.database.writing_for >= STALLED_COMMIT;
-        self.health.is_refusing =
-            self.is_apply_stalled() || self.lagging_since.is_some_and(has_lagged);
+        self.health.is_refusing = self.is_apply_stalled() || self.lagging_since.is_some_and(has_lagged);
         self.should_hand_over(now, status)
     }
 

@@ -105,10 +105,7 @@ mod tests {
         in_flight.record(RequestId(1), |_| true);
         in_flight.record(RequestId(2), |_| true);
         in_flight.committed(&[entry(5, 1)]);
-        assert!(
-            in_flight.take_lost(Index(5)).is_empty(),
-            "the leader is the same"
-        );
+        assert!(in_flight.take_lost(Index(5)).is_empty(), "the leader is the same");
         in_flight.leader_changed(Term(2));
         in_flight.record(RequestId(3), |_| true);
         in_flight.committed(&[entry(6, 1)]);

@@ -62,11 +62,7 @@ impl Journal {
     ///
     /// # Errors
     /// When the disk fails.
-    pub fn write(
-        &mut self,
-        write: &LogWrite,
-        on_step: impl FnMut(SaveStep),
-    ) -> Result<(), StorageError> {
+    pub fn write(&mut self, write: &LogWrite, on_step: impl FnMut(SaveStep)) -> Result<(), StorageError> {
         if let Some(received) = &write.snapshot {
             self.save_received(received, write.hard_state, on_step)?;
         }
@@ -85,8 +81,7 @@ impl Journal {
             );
         }
         let entries: Vec<wal::Entry> = write.entries.iter().map(to_wal_entry).collect();
-        self.log
-            .append(&entries, write.hard_state.map(to_wal_state).as_ref())
+        self.log.append(&entries, write.hard_state.map(to_wal_state).as_ref())
     }
 
     /// Makes everything written durable.
@@ -155,11 +150,7 @@ impl Journal {
     }
 
     /// Writes the snapshot file, and the matching snapshot record in the WAL.
-    fn save(
-        &mut self,
-        snapshot: &RaftSnapshot,
-        on_step: impl FnMut(SaveStep),
-    ) -> Result<(), StorageError> {
+    fn save(&mut self, snapshot: &RaftSnapshot, on_step: impl FnMut(SaveStep)) -> Result<(), StorageError> {
         snapshot.save_with_progress(&*self.files.disk, &self.files.snapshot_dir, on_step)?;
         self.log.save_snapshot(&snapshot.mark())
     }
@@ -175,16 +166,8 @@ impl Journal {
         }
         // The newest files may be snapshots from a leader that a crash has left without effect.
         let names = raft_snapshot::list(&*files.disk, &files.snapshot_dir)?;
-        let needed = names
-            .iter()
-            .skip_while(|name| name.index < self.saved)
-            .count();
-        raft_snapshot::purge(
-            &*files.disk,
-            &files.snapshot_dir,
-            files.snapshots_max.max(needed),
-        )
-        .map(drop)
+        let needed = names.iter().skip_while(|name| name.index < self.saved).count();
+        raft_snapshot::purge(&*files.disk, &files.snapshot_dir, files.snapshots_max.max(needed)).map(drop)
     }
 }
 

@@ -29,27 +29,23 @@ mod wal_conversion;
 mod write_queue;
 
 pub use apply_loop::{
-    AfterCommit, AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, ApplyStartState,
-    CompactionAction, CompactionProgress, PendingChange, PendingCommit, ReplacedState,
+    AfterCommit, AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, ApplyStartState, CompactionAction,
+    CompactionProgress, PendingChange, PendingCommit, ReplacedState,
 };
 pub use checkpoint_file::{CheckpointFile, UnusableCheckpoint};
 pub use data_dir::{
-    CreatedDataDir, DataDirError, DataDirPaths, RecoveredDataDir, StartupNotice, create,
-    create_dir_durably, reopen,
+    CreatedDataDir, DataDirError, DataDirPaths, RecoveredDataDir, StartupNotice, create, create_dir_durably, reopen,
 };
 pub use disk_monitor::{DatabaseActivity, DiskHealth};
 pub use journal::{Journal, RetentionOptions};
-pub use raft_loop::{
-    Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop,
-};
+pub use raft_loop::{Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop};
 pub use reads::ReadBatcher;
 pub use snapshot_db::{
-    DEFRAGMENTED_PREFIX, IncomingSnapshot, clean_snapshot_dir, remove_stale_snapshot_dbs,
-    snapshot_db_name,
+    DEFRAGMENTED_PREFIX, IncomingSnapshot, clean_snapshot_dir, remove_stale_snapshot_dbs, snapshot_db_name,
 };
 pub use start::start_consensus;
 pub use wal_conversion::{
-    from_wal_entry, from_wal_state, rebuild_members, to_conf_state, to_snapshot_mark,
-    to_wal_conf_state, to_wal_entry, to_wal_state,
+    from_wal_entry, from_wal_state, rebuild_members, to_conf_state, to_snapshot_mark, to_wal_conf_state, to_wal_entry,
+    to_wal_state,
 };
 pub use write_queue::{LogBatch, LogWrite};

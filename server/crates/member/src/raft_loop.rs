@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{
-    ConfState, ConfigurationChange, ConsensusError, Entry, Envelope, EnvelopeError, EnvelopeKind,
-    Index, Node, NodeId, Progress, ProposeError, Role, SnapshotReceived, Status, Term,
+    ConfState, ConfigurationChange, ConsensusError, Entry, Envelope, EnvelopeError, EnvelopeKind, Index, Node, NodeId,
+    Progress, ProposeError, Role, SnapshotReceived, Status, Term,
 };
 use state_machine::RequestId;
 use storage::raft_snapshot::RaftSnapshot;
@@ -152,16 +152,8 @@ impl<R, T> RaftLoop<R, T> {
     }
 
     /// Passes a proposal to consensus, or queues it until there is a leader.
-    pub fn propose(
-        &mut self,
-        proposal: Proposal<T>,
-        is_waiting: IsWaiting<'_>,
-        effects: &mut Effects<R, T>,
-    ) {
-        if proposal
-            .required_leader_term
-            .is_some_and(|term| !self.leads_in(term))
-        {
+    pub fn propose(&mut self, proposal: Proposal<T>, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
+        if proposal.required_leader_term.is_some_and(|term| !self.leads_in(term)) {
             effects.push(Effect::Reject(proposal.id, ProposalFailure::NotLeader));
             return;
         }
@@ -279,10 +271,7 @@ impl<R, T> RaftLoop<R, T> {
     ///
     /// # Errors
     /// When no voter would be left.
-    pub fn apply_configuration(
-        &mut self,
-        change: Option<&ConfigurationChange>,
-    ) -> Result<ConfState, ConsensusError> {
+    pub fn apply_configuration(&mut self, change: Option<&ConfigurationChange>) -> Result<ConfState, ConsensusError> {
         self.node.apply_configuration(change)
     }
 
@@ -343,9 +332,7 @@ impl<R, T> RaftLoop<R, T> {
     fn best_follower(&self, status: &Status) -> Option<NodeId> {
         let is_candidate = |it: &Progress| it.id != status.id && status.voters.contains(&it.id);
         let candidates = self.node.progress().into_iter().filter(is_candidate);
-        candidates
-            .max_by_key(|it| (it.matched, it.id))
-            .map(|it| it.id)
+        candidates.max_by_key(|it| (it.matched, it.id)).map(|it| it.id)
     }
 
     /// Drops the waiting readers for which `keep` is false.
@@ -365,12 +352,7 @@ impl<R, T> RaftLoop<R, T> {
     }
 
     /// Handles the output of consensus: adds its effects, and queues its writes for [`RaftLoop::start_write`].
-    pub fn process(
-        &mut self,
-        now: Duration,
-        is_waiting: IsWaiting<'_>,
-        effects: &mut Effects<R, T>,
-    ) {
+    pub fn process(&mut self, now: Duration, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
         loop {
             let commit = self.node.sole_leader_commit();
             if commit.is_some() != self.has_local_reads {
@@ -421,12 +403,7 @@ impl<R, T> RaftLoop<R, T> {
 
     /// Reports that the batch is written and synced, and adds the effects that had to wait for that. Call
     /// [`RaftLoop::process`] next.
-    pub fn finish_write(
-        &mut self,
-        now: Duration,
-        is_waiting: IsWaiting<'_>,
-        effects: &mut Effects<R, T>,
-    ) {
+    pub fn finish_write(&mut self, now: Duration, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
         self.disk.write_finished(now);
         if let Some(after) = self.writes.finish() {
             self.persisted(after, effects);

@@ -62,9 +62,7 @@ impl<R> ReadBatcher<R> {
     pub fn take_confirmed(&mut self, ready: &[ReadReady]) -> Option<(Vec<R>, Index)> {
         // At most one request is in flight, so any other response belongs to an abandoned request and is ignored.
         ready.iter().find_map(|ready| {
-            let in_flight = self
-                .in_flight
-                .take_if(|in_flight| in_flight.context == ready.context)?;
+            let in_flight = self.in_flight.take_if(|in_flight| in_flight.context == ready.context)?;
             Some((in_flight.waiting, ready.index))
         })
     }

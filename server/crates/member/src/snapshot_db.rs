@@ -49,11 +49,7 @@ impl IncomingSnapshot {
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn create(
-        disk: Arc<dyn Disk>,
-        dir: &Path,
-        number: u64,
-    ) -> Result<IncomingSnapshot, StorageError> {
+    pub fn create(disk: Arc<dyn Disk>, dir: &Path, number: u64) -> Result<IncomingSnapshot, StorageError> {
         let temp_path = dir.join(format!("{TEMP_PREFIX}{number}"));
         let opened = disk.open(&temp_path, OpenMode::Create);
         Ok(IncomingSnapshot {
@@ -85,9 +81,7 @@ impl IncomingSnapshot {
     /// # Errors
     /// If the disk fails.
     pub fn sync(&self) -> Result<(), StorageError> {
-        self.file
-            .sync()
-            .map_err(StorageError::io("sync", &self.temp_path))
+        self.file.sync().map_err(StorageError::io("sync", &self.temp_path))
     }
 
     /// Renames the synced file to the database name for the snapshot at `index`, and returns the file's size. Consensus
@@ -124,16 +118,9 @@ fn index_of(name: &str) -> Option<Index> {
 
 /// Replaces the member's database with the database received with the snapshot at `index`, if the member's database has
 /// not applied the entries up to that snapshot. Returns whether it was replaced.
-pub(crate) fn adopt(
-    disk: &dyn Disk,
-    paths: &DataDirPaths,
-    index: Index,
-) -> Result<bool, DataDirError> {
+pub(crate) fn adopt(disk: &dyn Disk, paths: &DataDirPaths, index: Index) -> Result<bool, DataDirError> {
     let received = paths.snap.join(snapshot_db_name(index));
-    let exists = |path: &Path| {
-        disk.exists(path)
-            .map_err(StorageError::io("look for", path))
-    };
+    let exists = |path: &Path| disk.exists(path).map_err(StorageError::io("look for", path));
     if index.0 == 0 || !exists(&received)? {
         return Ok(false);
     }
@@ -177,15 +164,10 @@ fn lock(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
     let file = disk
         .open(path, OpenMode::Write)
         .map_err(StorageError::io("open", path))?;
-    if file
-        .lock(LockKind::Exclusive)
-        .map_err(StorageError::io("lock", path))?
-    {
+    if file.lock(LockKind::Exclusive).map_err(StorageError::io("lock", path))? {
         Ok(file)
     } else {
-        Err(StorageError::Locked {
-            path: path.to_owned(),
-        })
+        Err(StorageError::Locked { path: path.to_owned() })
     }
 }
 
@@ -194,15 +176,9 @@ fn lock(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
 ///
 /// # Errors
 /// If the disk fails.
-pub fn clean_snapshot_dir(
-    disk: &dyn Disk,
-    dir: &Path,
-    applied: Index,
-) -> Result<Vec<PathBuf>, StorageError> {
+pub fn clean_snapshot_dir(disk: &dyn Disk, dir: &Path, applied: Index) -> Result<Vec<PathBuf>, StorageError> {
     let is_unfinished = |name: &str| TEMP_PREFIXES.iter().any(|it| name.starts_with(it));
-    remove(disk, dir, |name| {
-        is_stale(name, applied) || is_unfinished(name)
-    })
+    remove(disk, dir, |name| is_stale(name, applied) || is_unfinished(name))
 }
 
 /// Removes received databases whose index the member has already applied, and returns the removed paths. Other files
@@ -210,11 +186,7 @@ pub fn clean_snapshot_dir(
 ///
 /// # Errors
 /// If the disk fails.
-pub fn remove_stale_snapshot_dbs(
-    disk: &dyn Disk,
-    dir: &Path,
-    applied: Index,
-) -> Result<Vec<PathBuf>, StorageError> {
+pub fn remove_stale_snapshot_dbs(disk: &dyn Disk, dir: &Path, applied: Index) -> Result<Vec<PathBuf>, StorageError> {
     remove(disk, dir, |name| is_stale(name, applied))
 }
 
@@ -222,17 +194,12 @@ fn is_stale(name: &str, applied: Index) -> bool {
     index_of(name).is_some_and(|index| index <= applied)
 }
 
-fn remove(
-    disk: &dyn Disk,
-    dir: &Path,
-    is_old: impl Fn(&str) -> bool,
-) -> Result<Vec<PathBuf>, StorageError> {
+fn remove(disk: &dyn Disk, dir: &Path, is_old: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, StorageError> {
     let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
     let mut removed = Vec::new();
     for name in names.iter().filter(|name| is_old(name)) {
         let path = dir.join(name);
-        disk.remove(&path)
-            .map_err(StorageError::io("remove", &path))?;
+        disk.remove(&path).map_err(StorageError::io("remove", &path))?;
         removed.push(path);
     }
     if !removed.is_empty() {

@@ -1,8 +1,6 @@
 //! Conversions between the types of consensus, the state machine and the WAL.
 
-use consensus::{
-    ConfState, ConfigurationChange, Entry, EntryKind, HardState, NodeId, SnapshotMark,
-};
+use consensus::{ConfState, ConfigurationChange, Entry, EntryKind, HardState, NodeId, SnapshotMark};
 use state_machine::{LogStart, LoggedEntry, MemberId, Members, StateMachine, decode_member_change};
 use storage::raft_snapshot::RaftSnapshot;
 use storage::wal;
@@ -117,8 +115,7 @@ pub fn rebuild_members<'e>(
         wal::EntryKind::ConfChange => {
             let change = ConfigurationChange::decode(&entry.data).ok()?;
             let context = change.context.unwrap_or_default();
-            let change =
-                decode_member_change(change.kind as i32, change.node_id.0, &context).ok()?;
+            let change = decode_member_change(change.kind as i32, change.node_id.0, &context).ok()?;
             Some(LoggedEntry::MemberChange(change))
         }
         wal::EntryKind::ConfChangeV2 => None,

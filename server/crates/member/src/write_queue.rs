@@ -106,10 +106,7 @@ impl WriteQueue {
         if self.is_writing || !is_due {
             return None;
         }
-        assert!(
-            self.after_current.is_none(),
-            "the previous batch has finished"
-        );
+        assert!(self.after_current.is_none(), "the previous batch has finished");
         assert_eq!(
             self.after_next.is_some(),
             self.next.must_sync,

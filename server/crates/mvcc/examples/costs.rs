@@ -34,9 +34,7 @@ fn main() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("db");
     let file = storage::Store::create(Arc::new(RealDisk), &path).expect("a new file");
-    let store = Store::open(file.committed().clone())
-        .expect("an empty store")
-        .store;
+    let store = Store::open(file.committed().clone()).expect("an empty store").store;
     let mut bench = Bench {
         keys,
         file,
@@ -52,31 +50,18 @@ fn main() {
             0,
         );
     }
-    bench.puts(
-        "put of an existing key, with a view every 64 puts",
-        keys / 3,
-        64,
-        0,
-    );
-    println!(
-        "{:>10} bytes of index per key, as written",
-        bench.index_bytes_per_key()
-    );
+    bench.puts("put of an existing key, with a view every 64 puts", keys / 3, 64, 0);
+    println!("{:>10} bytes of index per key, as written", bench.index_bytes_per_key());
     let revision = bench.store.revision();
     bench.compact(revision);
-    println!(
-        "{:>10} bytes of index per key, compacted",
-        bench.index_bytes_per_key()
-    );
+    println!("{:>10} bytes of index per key, compacted", bench.index_bytes_per_key());
     bench.commit();
     bench.reads();
 
     let committed = bench.file.committed().clone();
     drop(bench);
     let start = cpu_time();
-    let store = Store::open(committed)
-        .expect("the store that was written")
-        .store;
+    let store = Store::open(committed).expect("the store that was written").store;
     report("key restored at start", start, keys);
     let live_keys = usize::try_from(store.view().live_keys()).expect("the count fits in usize");
     println!(
@@ -106,10 +91,7 @@ impl Bench {
             left -= now_written;
             self.commit();
         }
-        println!(
-            "{:>10} ns for each {label}",
-            spent.as_nanos() / u128::from(count)
-        );
+        println!("{:>10} ns for each {label}", spent.as_nanos() / u128::from(count));
     }
 
     fn offset(&self, label: &str) -> u64 {
@@ -123,16 +105,12 @@ impl Bench {
     fn commit(&mut self) {
         let batch = self.store.take_batch();
         let committed = self.file.commit(batch).expect("committed");
-        self.store
-            .batch_committed(committed)
-            .expect("a readable file");
+        self.store.batch_committed(committed).expect("a readable file");
         self.published = self.store.view();
     }
 
     fn compact(&mut self, at: Revision) {
-        self.store
-            .schedule_compaction(at)
-            .expect("the newest revision");
+        self.store.schedule_compaction(at).expect("the newest revision");
         let mut steps = 0;
         // The longest time that a step blocks the writer, and the longest read phase, which can run on another thread.
         let (mut longest_own, mut longest_read) = (Duration::ZERO, Duration::ZERO);

@@ -79,14 +79,8 @@ impl IndexSnapshot {
             put_varint(&mut out, changes.len() as u64);
             put_name(&mut out, &mut name, key);
             let metadata = history.metadata();
-            put_varint(
-                &mut out,
-                metadata.map_or(0, |it| it.created.0.cast_unsigned()),
-            );
-            put_varint(
-                &mut out,
-                metadata.map_or(0, |it| it.version.cast_unsigned()),
-            );
+            put_varint(&mut out, metadata.map_or(0, |it| it.created.0.cast_unsigned()));
+            put_varint(&mut out, metadata.map_or(0, |it| it.version.cast_unsigned()));
             let mut before = 0;
             for change in changes {
                 let ChangePosition { revision, sub } = change.position();
@@ -180,13 +174,8 @@ fn read_history(input: &mut Cursor<'_>, changes: u64) -> Option<KeyHistory> {
     let mut next_change = || {
         revision.0 = revision.0.wrapping_add(input.number().ok()?);
         let sub_and_flag = input.varint().ok()?;
-        let sub = u32::try_from(sub_and_flag / 2)
-            .ok()
-            .filter(|sub| *sub <= SUB_MAX)?;
-        Some(KeyChange::new(
-            ChangePosition { revision, sub },
-            sub_and_flag % 2 == 1,
-        ))
+        let sub = u32::try_from(sub_and_flag / 2).ok().filter(|sub| *sub <= SUB_MAX)?;
+        Some(KeyChange::new(ChangePosition { revision, sub }, sub_and_flag % 2 == 1))
     };
     let mut history = KeyHistory::new(next_change()?, created, version);
     for _ in 1..changes {

@@ -155,9 +155,7 @@ impl Store {
     pub fn compaction_state(&self) -> CompactionState {
         match &self.compaction.running {
             None => CompactionState::Idle,
-            Some(job) if matches!(job.progress, CompactionPhase::Reading) => {
-                CompactionState::Scanning
-            }
+            Some(job) if matches!(job.progress, CompactionPhase::Reading) => CompactionState::Scanning,
             Some(job) if job.batch > self.batches.durable() => CompactionState::AwaitingCommit,
             Some(_) if self.wants_commit() => CompactionState::AwaitingCommit,
             Some(_) => CompactionState::Runnable,
@@ -195,10 +193,7 @@ impl Store {
     ///
     /// # Errors
     /// When a record cannot be read.
-    pub fn begin_compact_step(
-        &mut self,
-        entries_max: usize,
-    ) -> Result<Option<CompactionStep>, MvccError> {
+    pub fn begin_compact_step(&mut self, entries_max: usize) -> Result<Option<CompactionStep>, MvccError> {
         if self.compaction_state() != CompactionState::Runnable {
             return Ok(None);
         }
@@ -272,10 +267,7 @@ impl Store {
             Some(before) => Some(Digest::new(before, any_record_survives(&self.state, at)?)),
             None => None,
         };
-        Ok(CompactionPhase::Records(
-            ChangePosition::first(Revision(0)),
-            digest,
-        ))
+        Ok(CompactionPhase::Records(ChangePosition::first(Revision(0)), digest))
     }
 
     fn finish_compaction(&mut self, at: Revision, digest: Option<Digest>) {
@@ -288,8 +280,7 @@ impl Store {
 
     fn put_mark(&mut self, name: &'static str, at: Revision) {
         let mark = Bytes::copy_from_slice(&encode_mark(at));
-        self.batch
-            .put(META_BUCKET, Bytes::from_static(name.as_bytes()), mark);
+        self.batch.put(META_BUCKET, Bytes::from_static(name.as_bytes()), mark);
     }
 }
 
@@ -379,8 +370,8 @@ impl CompactionStep {
                 break;
             }
             bytes += record.len();
-            let pair = KeyValue::decode(record.clone())
-                .map_err(|source| MvccError::InvalidRecord { position, source })?;
+            let pair =
+                KeyValue::decode(record.clone()).map_err(|source| MvccError::InvalidRecord { position, source })?;
             let last = state.index.last_change(pair.key(), at);
             let survives = record_survives(KeyChange::new(position, key.tombstone), last, at);
             if let Some(digest) = &mut digest {

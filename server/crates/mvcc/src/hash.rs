@@ -24,10 +24,7 @@ pub struct KeyHash {
 
 /// Returns the hash at a revision.
 pub(crate) fn hash(state: &StoreState, requested: Option<Revision>) -> Result<KeyHash, ReadError> {
-    let cached = state
-        .hashes
-        .iter()
-        .find(|hash| Some(hash.revision) == requested);
+    let cached = state.hashes.iter().find(|hash| Some(hash.revision) == requested);
     if let Some(cached) = cached {
         return Ok(*cached);
     }
@@ -40,13 +37,11 @@ pub(crate) fn hash(state: &StoreState, requested: Option<Revision>) -> Result<Ke
         }
         digest.add(key, &record, |any_survives| {
             let change = KeyChange::new(key.position, key.tombstone);
-            let pair =
-                KeyValue::decode(record.clone()).map_err(|source| MvccError::InvalidRecord {
-                    position: key.position,
-                    source,
-                })?;
-            let survives_at =
-                |at| record_survives(change, state.index.last_change(pair.key(), at), at);
+            let pair = KeyValue::decode(record.clone()).map_err(|source| MvccError::InvalidRecord {
+                position: key.position,
+                source,
+            })?;
+            let survives_at = |at| record_survives(change, state.index.last_change(pair.key(), at), at);
             match (any_survives, state.compacted) {
                 // Exclude records that the last compaction deletes, even if it has not deleted them yet.
                 (false, Some(compacted)) => Ok(survives_at(compacted)),

@@ -30,10 +30,7 @@ const TOMBSTONE: u32 = 1 << 31;
 
 impl KeyChange {
     pub(crate) fn new(position: ChangePosition, tombstone: bool) -> KeyChange {
-        assert!(
-            position.sub <= SUB_MAX,
-            "a transaction has fewer than 2^31 changes"
-        );
+        assert!(position.sub <= SUB_MAX, "a transaction has fewer than 2^31 changes");
         let flag = if tombstone { TOMBSTONE } else { 0 };
         KeyChange {
             revision: position.revision,
@@ -145,9 +142,7 @@ impl KeyHistory {
         let mut segment = self.older.as_ref();
         while let Some(at) = segment {
             if at.changes[0].revision <= revision {
-                let end = at
-                    .changes
-                    .partition_point(|change| change.revision <= revision);
+                let end = at.changes.partition_point(|change| change.revision <= revision);
                 return Some(at.changes[end - 1]);
             }
             segment = at.before.as_ref();
@@ -214,9 +209,7 @@ impl KeyHistory {
         let mut survivors = 0;
         let mut segment = self.older.as_ref().filter(|_| self.newest_revision > at);
         while let Some(current) = segment {
-            let above = current
-                .changes
-                .partition_point(|change| change.revision <= at);
+            let above = current.changes.partition_point(|change| change.revision <= at);
             survivors += current.changes.len() - above;
             if let Some(last) = current.changes[..above].last() {
                 survivors += usize::from(!last.tombstone() || last.revision == at);

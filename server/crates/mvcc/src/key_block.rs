@@ -38,10 +38,7 @@ impl KeyBlock {
     }
 
     pub(crate) fn key(&self, position: usize) -> KeyParts<'_> {
-        KeyParts {
-            keys: self,
-            position,
-        }
+        KeyParts { keys: self, position }
     }
 
     /// The position of `key`: `Ok` if found, or `Err` with the position to insert it at.
@@ -147,9 +144,7 @@ impl KeyBlock {
         let (start, prefix) = (self.start(slot), self.prefix as usize);
         right.bytes.extend_from_slice(&self.bytes[start..]);
         let shift = (start - prefix) as u32;
-        right
-            .ends
-            .extend(self.ends[slot..].iter().map(|end| end - shift));
+        right.ends.extend(self.ends[slot..].iter().map(|end| end - shift));
         self.bytes.truncate(start);
         self.ends.truncate(slot);
         right.lengthen_prefix();
@@ -188,9 +183,7 @@ impl KeyBlock {
     }
 
     fn shorten_prefix(&mut self, length: usize) {
-        let mut rebuilt = Vec::with_capacity(
-            self.bytes.len() + (self.prefix as usize - length) * self.ends.len(),
-        );
+        let mut rebuilt = Vec::with_capacity(self.bytes.len() + (self.prefix as usize - length) * self.ends.len());
         rebuilt.extend_from_slice(&self.bytes[..length]);
         let mut ends = Vec::with_capacity(self.ends.len() + 1);
         for slot in 0..self.len() {
@@ -261,10 +254,7 @@ pub(crate) fn separator<'a>(left: &[u8], right: &'a [u8]) -> &'a [u8] {
 
 /// Length of the common prefix.
 pub(crate) fn shared_length(left: &[u8], right: &[u8]) -> usize {
-    left.iter()
-        .zip(right)
-        .take_while(|(left, right)| left == right)
-        .count()
+    left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }
 
 #[cfg(test)]
@@ -277,9 +267,7 @@ mod tests {
     }
 
     fn keys_of(block: &KeyBlock) -> Vec<Vec<u8>> {
-        (0..block.len())
-            .map(|slot| block.key(slot).to_vec())
-            .collect()
+        (0..block.len()).map(|slot| block.key(slot).to_vec()).collect()
     }
 
     proptest! {

@@ -139,15 +139,10 @@ impl KeyIndex {
 
     /// Whether any key existed at `revision`, including the empty key.
     pub(crate) fn has_any_key(&self, revision: Revision) -> bool {
-        let everything = Bounds {
-            from: None,
-            to: None,
-        };
-        let found = self
-            .root
-            .walk(everything, revision, Direction::Ascending, &mut |_, _| {
-                ControlFlow::Break(())
-            });
+        let everything = Bounds { from: None, to: None };
+        let found = self.root.walk(everything, revision, Direction::Ascending, &mut |_, _| {
+            ControlFlow::Break(())
+        });
         found.is_break()
     }
 
@@ -245,10 +240,7 @@ impl KeyIndex {
     }
 
     /// Calls `visit` for all keys in order, including deleted ones, until it fails.
-    pub(crate) fn try_for_each<E>(
-        &self,
-        mut visit: impl FnMut(&[u8], &KeyHistory) -> Result<(), E>,
-    ) -> Result<(), E> {
+    pub(crate) fn try_for_each<E>(&self, mut visit: impl FnMut(&[u8], &KeyHistory) -> Result<(), E>) -> Result<(), E> {
         let (mut nodes, mut key) = (vec![&*self.root], Vec::new());
         while let Some(node) = nodes.pop() {
             match node {
@@ -266,12 +258,7 @@ impl KeyIndex {
 
     /// Compacts at most `keys_max` keys at revision `at`, starting at the key `from`. A subtree with nothing to remove
     /// counts as one key. Returns the key to continue from, or `None` if the end of the index was reached.
-    pub(crate) fn compact(
-        &mut self,
-        from: &[u8],
-        at: Revision,
-        keys_max: usize,
-    ) -> Option<Vec<u8>> {
+    pub(crate) fn compact(&mut self, from: &[u8], at: Revision, keys_max: usize) -> Option<Vec<u8>> {
         let mut step = CompactStep {
             at,
             left: keys_max.max(1),
@@ -393,9 +380,7 @@ impl<'a> Bounds<'a> {
 
     /// The keys of a leaf in the range, as start (inclusive) and end (exclusive).
     fn leaf_range(self, keys: &KeyBlock) -> (usize, usize) {
-        let first = self
-            .from
-            .map_or(0, |key| keys.search(key).unwrap_or_else(|slot| slot));
+        let first = self.from.map_or(0, |key| keys.search(key).unwrap_or_else(|slot| slot));
         let end = match self.to {
             None => keys.len(),
             Some(UpperBound::Included(key)) => keys.count_up_to(key),
@@ -636,8 +621,7 @@ impl DeleteStep {
                         let before = Summary::from_history(history);
                         history.push(KeyChange::new(self.next, true), Revision(0), 0);
                         *summary = summary.replace(before, Summary::from_history(history));
-                        self.deleted
-                            .push((leaf.keys.key(at).to_vec(), metadata.position));
+                        self.deleted.push((leaf.keys.key(at).to_vec(), metadata.position));
                         self.next.sub += 1;
                     }
                 }
@@ -748,12 +732,7 @@ fn first_slot_from(leaf: &Leaf, from: &[u8]) -> usize {
     leaf.keys.search(from).unwrap_or_else(|slot| slot)
 }
 
-fn compact_leaf_if_needed(
-    node: &mut Arc<Node>,
-    first: usize,
-    summary: &mut Summary,
-    step: &mut CompactStep,
-) {
+fn compact_leaf_if_needed(node: &mut Arc<Node>, first: usize, summary: &mut Summary, step: &mut CompactStep) {
     let Node::Leaf(leaf) = &**node else {
         unreachable!("called for leaves")
     };
@@ -763,10 +742,7 @@ fn compact_leaf_if_needed(
         step.resume = Some(leaf.keys.key(end).to_vec());
     }
     let at = step.at;
-    if !leaf.histories[first..end]
-        .iter()
-        .any(|history| history.can_compact(at))
-    {
+    if !leaf.histories[first..end].iter().any(|history| history.can_compact(at)) {
         return;
     }
     let Node::Leaf(leaf) = Arc::make_mut(node) else {
@@ -788,13 +764,7 @@ fn compact_leaf_if_needed(
     };
 }
 
-fn compact_children(
-    node: &mut Arc<Node>,
-    first: usize,
-    from: &[u8],
-    summary: &mut Summary,
-    step: &mut CompactStep,
-) {
+fn compact_children(node: &mut Arc<Node>, first: usize, from: &[u8], summary: &mut Summary, step: &mut CompactStep) {
     let mut changed = false;
     let Node::Inner(inner) = &**node else {
         unreachable!("called for inner nodes")
@@ -804,8 +774,7 @@ fn compact_children(
             unreachable!("called for inner nodes")
         };
         if step.left == 0 {
-            step.resume
-                .get_or_insert_with(|| inner.bounds.key(at - 1).to_vec());
+            step.resume.get_or_insert_with(|| inner.bounds.key(at - 1).to_vec());
             break;
         }
         let child = &inner.children[at];
@@ -941,9 +910,7 @@ impl BulkLoader {
         }
         let slot = self.leaf.keys.len();
         if slot == 0 {
-            self.leaf
-                .histories
-                .reserve_exact(BulkLoader::fill(LEAF_KEYS_MAX));
+            self.leaf.histories.reserve_exact(BulkLoader::fill(LEAF_KEYS_MAX));
         }
         self.leaf.keys.insert(slot, key);
         self.leaf.histories.push(history);
@@ -972,10 +939,7 @@ impl BulkLoader {
             level = BulkLoader::level_above(level);
         }
         match level.pop() {
-            Some((_, Child { node, summary })) => KeyIndex {
-                root: node,
-                summary,
-            },
+            Some((_, Child { node, summary })) => KeyIndex { root: node, summary },
             None => KeyIndex::default(),
         }
     }
@@ -1030,27 +994,15 @@ mod tests {
                 depths.windows(2).all(|pair| pair[0] == pair[1]),
                 "leaves are at different depths"
             );
-            assert!(
-                keys.is_sorted_by(|left, right| left < right),
-                "keys are out of order"
-            );
+            assert!(keys.is_sorted_by(|left, right| left < right), "keys are out of order");
             keys
         }
     }
 
-    fn check_node(
-        node: &Node,
-        summary: Summary,
-        depth: usize,
-        depths: &mut Vec<usize>,
-        keys: &mut Vec<Vec<u8>>,
-    ) {
+    fn check_node(node: &Node, summary: Summary, depth: usize, depths: &mut Vec<usize>, keys: &mut Vec<Vec<u8>>) {
         let own = node.summary();
         // After a compaction, `newest` may be too high because it refers to a removed change. It is never too low.
-        assert_eq!(
-            (own.live, own.compactable),
-            (summary.live, summary.compactable)
-        );
+        assert_eq!((own.live, own.compactable), (summary.live, summary.compactable));
         assert!(own.newest <= summary.newest);
         match node {
             Node::Leaf(leaf) => {
@@ -1263,9 +1215,7 @@ mod tests {
     #[test]
     fn compacting_all_deleted_keys_leaves_an_empty_tree() {
         let mut index = KeyIndex::default();
-        let keys: Vec<_> = (0..5000_u32)
-            .map(|number| format!("{:08x}", number * 77_777))
-            .collect();
+        let keys: Vec<_> = (0..5000_u32).map(|number| format!("{:08x}", number * 77_777)).collect();
         let mut revision = 2;
         for key in &keys {
             index.put(key.as_bytes(), ChangePosition::first(Revision(revision)));

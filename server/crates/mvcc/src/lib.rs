@@ -36,14 +36,9 @@ pub use compaction::{CompactionState, CompactionStep, ScanResult};
 pub use error::{MvccError, ReadError, RevisionError};
 pub use hash::KeyHash;
 pub use key_block::KEY_BYTES_MAX;
-pub use range::{
-    KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters,
-    SortBy,
-};
+pub use range::{KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters, SortBy};
 pub use record::{KeyValue, LeaseId, MalformedRecord};
-pub use revision::{
-    ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, SUB_MAX, TOMBSTONE_KEY_BYTES,
-};
+pub use revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, SUB_MAX, TOMBSTONE_KEY_BYTES};
 pub use store::{BATCH_BYTES, BATCH_OPERATIONS, OpenedStore, RECENT_BYTES_MAX, Store};
 pub use usage::StoredRecord;
 pub use view::View;

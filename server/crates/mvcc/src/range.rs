@@ -116,15 +116,8 @@ impl RevisionFilters {
         let inside = |value, min: Option<Revision>, max: Option<Revision>| {
             min.is_none_or(|min| value >= min) && max.is_none_or(|max| value <= max)
         };
-        inside(
-            pair.mod_revision,
-            self.mod_revision_min,
-            self.mod_revision_max,
-        ) && inside(
-            pair.create_revision,
-            self.create_revision_min,
-            self.create_revision_max,
-        )
+        inside(pair.mod_revision, self.mod_revision_min, self.mod_revision_max)
+            && inside(pair.create_revision, self.create_revision_min, self.create_revision_max)
     }
 }
 

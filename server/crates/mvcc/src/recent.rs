@@ -49,10 +49,7 @@ impl RecentRecords {
     }
 
     /// The records from `position` on, in order.
-    pub(crate) fn iter_from(
-        &self,
-        position: ChangePosition,
-    ) -> impl Iterator<Item = &RecentRecord> {
+    pub(crate) fn iter_from(&self, position: ChangePosition) -> impl Iterator<Item = &RecentRecord> {
         (self.lower_bound(position)..self.length).map_while(|at| self.record(at))
     }
 
@@ -71,10 +68,7 @@ impl RecentRecords {
         self.bytes += held_bytes(&record);
         let segment = &self.segments[self.length / SEGMENT_RECORDS];
         let slot = &segment.slots[self.length % SEGMENT_RECORDS];
-        assert!(
-            slot.set(RecentRecord { key, record }).is_ok(),
-            "a slot is written once"
-        );
+        assert!(slot.set(RecentRecord { key, record }).is_ok(), "a slot is written once");
         self.length += 1;
     }
 
@@ -86,9 +80,7 @@ impl RecentRecords {
         }
         let full = self.length / SEGMENT_RECORDS;
         let old = (0..full)
-            .take_while(|segment| {
-                self.record_is_old(Some((segment + 1) * SEGMENT_RECORDS - 1), revision)
-            })
+            .take_while(|segment| self.record_is_old(Some((segment + 1) * SEGMENT_RECORDS - 1), revision))
             .count();
         if old == 0 {
             return;
@@ -96,9 +88,7 @@ impl RecentRecords {
         let segments = Arc::make_mut(&mut self.segments);
         for segment in segments.drain(..old) {
             let records = segment.slots.iter().filter_map(OnceLock::get);
-            self.bytes -= records
-                .map(|record| held_bytes(&record.record))
-                .sum::<usize>();
+            self.bytes -= records.map(|record| held_bytes(&record.record)).sum::<usize>();
         }
         self.length -= old * SEGMENT_RECORDS;
     }

@@ -229,11 +229,7 @@ impl<'a> RecordFields<'a> {
     }
 
     fn numbers(&self) -> [(u8, i64); 3] {
-        [
-            (2, self.create_revision.0),
-            (3, self.mod_revision.0),
-            (4, self.version),
-        ]
+        [(2, self.create_revision.0), (3, self.mod_revision.0), (4, self.version)]
     }
 
     fn lease(&self) -> i64 {
@@ -453,10 +449,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn live(revision: i64, fields: &RecordFields<'_>) -> NewRecord {
-        NewRecord::live(
-            RecordKey::live(ChangePosition::first(Revision(revision))),
-            fields,
-        )
+        NewRecord::live(RecordKey::live(ChangePosition::first(Revision(revision))), fields)
     }
 
     #[test]
@@ -472,10 +465,7 @@ mod tests {
                 lease: None,
             },
         );
-        assert_eq!(
-            record.stored_key.as_ref(),
-            b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0"
-        );
+        assert_eq!(record.stored_key.as_ref(), b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0");
         assert_eq!(
             record.pair.record().as_ref(),
             b"\x0a\x03foo\x10\x02\x18\x02\x20\x01\x2a\x03bar"
@@ -508,18 +498,8 @@ mod tests {
 
     #[test]
     fn damaged_records_are_refused() {
-        for bytes in [
-            &b"\x0a\x05foo"[..],
-            b"\x0a",
-            b"\x10",
-            b"\x08\x01",
-            b"\x02\x01",
-            b"\x7b",
-        ] {
-            assert!(
-                KeyValue::decode(Bytes::from_static(bytes)).is_err(),
-                "{bytes:?}"
-            );
+        for bytes in [&b"\x0a\x05foo"[..], b"\x0a", b"\x10", b"\x08\x01", b"\x02\x01", b"\x7b"] {
+            assert!(KeyValue::decode(Bytes::from_static(bytes)).is_err(), "{bytes:?}");
         }
         assert!(KeyValue::decode(Bytes::from_static(&[0xff; 12])).is_err());
     }

@@ -120,10 +120,7 @@ pub(crate) fn restore(records: Option<&Bucket>) -> Result<RestoredHistory, MvccE
 
 type LeaseByKey = HashMap<Bytes, LeaseId>;
 
-fn read_chunks(
-    records: &Bucket,
-    sender: &SyncSender<SortedChunk>,
-) -> Result<(Revision, LeaseByKey), MvccError> {
+fn read_chunks(records: &Bucket, sender: &SyncSender<SortedChunk>) -> Result<(Revision, LeaseByKey), MvccError> {
     let mut attached = HashMap::new();
     let mut chunk = Chunk::after(0, 0);
     let mut total_records = 0;
@@ -286,10 +283,7 @@ impl SortedChunk {
 }
 
 /// Reads a compaction mark.
-pub(crate) fn read_mark(
-    meta: Option<&Bucket>,
-    name: &'static str,
-) -> Result<Option<Revision>, MvccError> {
+pub(crate) fn read_mark(meta: Option<&Bucket>, name: &'static str) -> Result<Option<Revision>, MvccError> {
     let Some(meta) = meta else { return Ok(None) };
     let Some(mark) = meta.get(name.as_bytes())? else {
         return Ok(None);

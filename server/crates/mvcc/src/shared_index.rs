@@ -95,12 +95,7 @@ impl SharedIndex {
     }
 
     /// See [`KeyIndex::compact`].
-    pub(crate) fn compact(
-        &mut self,
-        from: &[u8],
-        at: Revision,
-        keys_max: usize,
-    ) -> Option<Vec<u8>> {
+    pub(crate) fn compact(&mut self, from: &[u8], at: Revision, keys_max: usize) -> Option<Vec<u8>> {
         self.write().compact(from, at, keys_max)
     }
 
@@ -166,9 +161,7 @@ impl SharedIndex {
     /// Runs a lookup of one key at a revision.
     fn point_read<T>(&self, revision: Revision, query: impl FnOnce(&KeyIndex) -> T) -> T {
         match &self.view_state {
-            Some(view_state) if view_state.needs_snapshot(revision) => {
-                query(self.snapshot(view_state))
-            }
+            Some(view_state) if view_state.needs_snapshot(revision) => query(self.snapshot(view_state)),
             _ => query(&self.read()),
         }
     }

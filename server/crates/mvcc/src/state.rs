@@ -11,10 +11,7 @@ use crate::error::{MvccError, ReadError, RevisionError};
 use crate::hash::KeyHash;
 use crate::key_index::Direction;
 use crate::located::{LocatedKey, LocatedKeys};
-use crate::range::{
-    KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters,
-    SortBy,
-};
+use crate::range::{KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters, SortBy};
 use crate::recent::RecentRecords;
 use crate::record::{KeyValue, RecordFields};
 use crate::revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, encode_live};
@@ -52,11 +49,7 @@ impl StoreState {
         }
     }
 
-    pub(crate) fn set_committed(
-        &mut self,
-        committed: Committed,
-        revision: Revision,
-    ) -> Result<(), MvccError> {
+    pub(crate) fn set_committed(&mut self, committed: Committed, revision: Revision) -> Result<(), MvccError> {
         assert!(
             (self.committed_revision..=self.revision).contains(&revision),
             "commits follow the applied revisions"
@@ -85,11 +78,7 @@ impl StoreState {
         }
     }
 
-    pub(crate) fn get(
-        &self,
-        key: &[u8],
-        revision: Revision,
-    ) -> Result<Option<KeyValue>, MvccError> {
+    pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Result<Option<KeyValue>, MvccError> {
         self.index
             .get(key, revision)
             .map(|position| self.checked_pair(LocatedKey { key, position }))
@@ -114,11 +103,7 @@ impl StoreState {
         decode_pair(position, record)
     }
 
-    pub(crate) fn range(
-        &self,
-        query: &RangeQuery,
-        current: Revision,
-    ) -> Result<RangeResult, ReadError> {
+    pub(crate) fn range(&self, query: &RangeQuery, current: Revision) -> Result<RangeResult, ReadError> {
         let at = self.resolve_revision(query.revision, current)?;
         if let (KeyRange::Single(key), RangeContent::Pairs, false) =
             (&query.keys, query.content, query.filters.is_set())
@@ -200,12 +185,7 @@ impl StoreState {
         Ok((pairs, count > limit as u64))
     }
 
-    fn sort_all(
-        &self,
-        query: &RangeQuery,
-        at: Revision,
-        count: u64,
-    ) -> Result<(Vec<KeyValue>, bool), MvccError> {
+    fn sort_all(&self, query: &RangeQuery, at: Revision, count: u64) -> Result<(Vec<KeyValue>, bool), MvccError> {
         let limit = query.limit.map_or(usize::MAX, |limit| limit.get());
         let mut positions = self.positions(&query.keys, at, Direction::Ascending, as_usize(count));
         positions.retain(|position| matches_mod_revision(&query.filters, *position));
@@ -218,13 +198,7 @@ impl StoreState {
     }
 
     /// The positions of the values of the first `limit_keys` keys in a range.
-    fn positions(
-        &self,
-        keys: &KeyRange,
-        at: Revision,
-        direction: Direction,
-        limit_keys: usize,
-    ) -> LocatedKeys {
+    fn positions(&self, keys: &KeyRange, at: Revision, direction: Direction, limit_keys: usize) -> LocatedKeys {
         let mut positions = LocatedKeys::default();
         if limit_keys == 0 {
             return positions;
@@ -241,11 +215,7 @@ impl StoreState {
     }
 
     /// Like [`StoreState::range`], for a [list](RangeQuery::is_list). Zero-copy: the records are borrowed.
-    pub(crate) fn records(
-        &self,
-        query: &RangeQuery,
-        current: Revision,
-    ) -> Result<RecordList<'_>, ReadError> {
+    pub(crate) fn records(&self, query: &RangeQuery, current: Revision) -> Result<RecordList<'_>, ReadError> {
         let at = self.resolve_revision(query.revision, current)?;
         let count = self.index.count(&query.keys, at);
         let limit = query.limit.map_or(usize::MAX, |limit| limit.get());
@@ -253,8 +223,7 @@ impl StoreState {
         let positions = self.positions(&query.keys, at, Direction::Ascending, limit_keys);
         let records = self.read_each(&positions, |located, record| {
             let (bytes, position) = (record.bytes(), located.position);
-            let key = RecordFields::check(bytes)
-                .map_err(|source| MvccError::InvalidRecord { position, source })?;
+            let key = RecordFields::check(bytes).map_err(|source| MvccError::InvalidRecord { position, source })?;
             located.check(key)?;
             Ok(bytes)
         })?;
@@ -282,20 +251,15 @@ impl StoreState {
     ) -> Result<Vec<T>, MvccError> {
         // The file stores records in revision order, so read them in that order.
         let numbered = positions.iter().enumerate();
-        let mut order: Vec<(Revision, usize)> = numbered
-            .map(|(at, located)| (located.position.revision, at))
-            .collect();
+        let mut order: Vec<(Revision, usize)> = numbered.map(|(at, located)| (located.position.revision, at)).collect();
         order.sort_unstable_by_key(|(revision, _)| *revision);
-        let is_stored = |(revision, _): &(Revision, usize)| {
-            self.records.is_some() && *revision <= self.committed_revision
-        };
+        let is_stored =
+            |(revision, _): &(Revision, usize)| self.records.is_some() && *revision <= self.committed_revision;
         let (stored, others) = order.split_at(order.partition_point(is_stored));
         let mut all: Vec<Option<T>> = Vec::new();
         all.resize_with(positions.len(), || None);
         if let Some(records) = &self.records {
-            let keys = stored
-                .iter()
-                .map(|(_, at)| encode_live(positions.get(*at).position));
+            let keys = stored.iter().map(|(_, at)| encode_live(positions.get(*at).position));
             let mut slots = stored.iter().map(|(_, at)| *at);
             records.get_each(keys, |record| {
                 let at = slots.next().expect("one for each key");
@@ -396,12 +360,8 @@ impl QueryPlan {
 
 /// Whether a pair passes the `mod_revision` filters. Its position is enough to decide, so its record is not read.
 fn matches_mod_revision(filters: &RevisionFilters, position: ChangePosition) -> bool {
-    filters
-        .mod_revision_min
-        .is_none_or(|min| position.revision >= min)
-        && filters
-            .mod_revision_max
-            .is_none_or(|max| position.revision <= max)
+    filters.mod_revision_min.is_none_or(|min| position.revision >= min)
+        && filters.mod_revision_max.is_none_or(|max| position.revision <= max)
 }
 
 fn sort(pairs: &mut [KeyValue], by: SortBy, order: RangeOrder) {

@@ -84,10 +84,7 @@ impl Store {
     ///
     /// # Errors
     /// When the file cannot be read or contains invalid data.
-    pub fn open_from(
-        committed: Committed,
-        checkpoint: Option<Checkpoint>,
-    ) -> Result<OpenedStore, MvccError> {
+    pub fn open_from(committed: Committed, checkpoint: Option<Checkpoint>) -> Result<OpenedStore, MvccError> {
         let mut batch = Batch::new();
         let records = committed.bucket(KEY_BUCKET)?;
         let meta = committed.bucket(META_BUCKET)?;
@@ -222,10 +219,7 @@ impl Store {
     /// Returns the current batch, which the caller must commit. Only one commit can be in progress, so call
     /// [`Store::batch_committed`] before taking the next batch.
     pub fn take_batch(&mut self) -> Batch {
-        assert!(
-            self.batches.in_flight.is_none(),
-            "another batch is being committed"
-        );
+        assert!(self.batches.in_flight.is_none(), "another batch is being committed");
         self.batches.in_flight = Some(self.state.revision);
         self.batches.current += 1;
         self.taken_bytes = self.written_bytes();
@@ -237,11 +231,7 @@ impl Store {
     /// # Errors
     /// When the file cannot be read.
     pub fn batch_committed(&mut self, committed: Committed) -> Result<(), MvccError> {
-        let revision = self
-            .batches
-            .in_flight
-            .take()
-            .expect("a batch is being committed");
+        let revision = self.batches.in_flight.take().expect("a batch is being committed");
         self.state.set_committed(committed, revision)?;
         self.compaction.committed(self.batches.durable());
         Ok(())

@@ -26,15 +26,8 @@ impl View {
     ///
     /// # Errors
     /// When a record cannot be read.
-    pub fn for_each_record(
-        &self,
-        prefix: &[u8],
-        mut visit: impl FnMut(StoredRecord<'_>),
-    ) -> Result<(), MvccError> {
-        for entry in self
-            .state
-            .records_from(ChangePosition::first(Revision(0)))?
-        {
+    pub fn for_each_record(&self, prefix: &[u8], mut visit: impl FnMut(StoredRecord<'_>)) -> Result<(), MvccError> {
+        for entry in self.state.records_from(ChangePosition::first(Revision(0)))? {
             let (at, record) = entry?;
             let position = at.position;
             let fields = RecordFields::decode(&record);

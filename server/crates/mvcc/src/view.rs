@@ -79,11 +79,7 @@ impl View {
     ///
     /// # Errors
     /// See [`View::range`].
-    pub fn get(
-        &self,
-        key: &[u8],
-        revision: Option<Revision>,
-    ) -> Result<Option<KeyValue>, ReadError> {
+    pub fn get(&self, key: &[u8], revision: Option<Revision>) -> Result<Option<KeyValue>, ReadError> {
         let revision = self.state.resolve_revision(revision, self.state.revision)?;
         Ok(self.state.get(key, revision)?)
     }
@@ -93,10 +89,7 @@ impl View {
     ///
     /// # Errors
     /// If `from` is older than the last compaction. A future revision yields no changes.
-    pub fn history(
-        &self,
-        from: Revision,
-    ) -> Result<impl Iterator<Item = Result<Event, MvccError>> + '_, ReadError> {
+    pub fn history(&self, from: Revision) -> Result<impl Iterator<Item = Result<Event, MvccError>> + '_, ReadError> {
         self.state
             .resolve_revision(Some(from.min(self.state.revision)), self.state.revision)?;
         let records = self.state.records_from(ChangePosition::first(from))?;

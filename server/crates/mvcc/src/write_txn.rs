@@ -206,9 +206,7 @@ impl<'a> WriteTxn<'a> {
 
     fn add(&mut self, at: RecordKey, record: NewRecord) {
         let NewRecord { stored_key, pair } = record;
-        self.store
-            .batch
-            .put(KEY_BUCKET, stored_key, pair.record().clone());
+        self.store.batch.put(KEY_BUCKET, stored_key, pair.record().clone());
         self.store.state.recent.push(at, pair.record().clone());
         if self.events.is_empty() {
             // Most transactions have only one change, so reserve space for exactly one event.
@@ -230,9 +228,7 @@ impl Drop for WriteTxn<'_> {
 impl Event {
     /// Whether the event created its key.
     pub fn is_creation(&self) -> bool {
-        self.kind == EventKind::Put
-            && self.pair.create_revision == self.pair.mod_revision
-            && self.pair.version == 1
+        self.kind == EventKind::Put && self.pair.create_revision == self.pair.mod_revision && self.pair.version == 1
     }
 
     fn new(at: RecordKey, pair: KeyValue) -> Event {
@@ -250,8 +246,7 @@ impl Event {
 
     pub(crate) fn from_record(at: RecordKey, record: Bytes) -> Result<Event, MvccError> {
         let position = at.position;
-        let mut pair = KeyValue::decode(record)
-            .map_err(|source| MvccError::InvalidRecord { position, source })?;
+        let mut pair = KeyValue::decode(record).map_err(|source| MvccError::InvalidRecord { position, source })?;
         if at.tombstone {
             pair.mod_revision = position.revision;
         }

@@ -46,6 +46,4 @@ pub enum Access {
 
 include!(concat!(env!("OUT_DIR"), "/rules.rs"));
 
-pub use generated::{
-    authpb, etcdserverpb, grpc, holdfastpb, leasepb, membershippb, mvccpb, v3electionpb, v3lockpb,
-};
+pub use generated::{authpb, etcdserverpb, grpc, holdfastpb, leasepb, membershippb, mvccpb, v3electionpb, v3lockpb};

@@ -69,9 +69,7 @@ fn raft_put_encodes_request_before_header() {
 #[test]
 fn raft_request_field_numbers_match_etcd() {
     let request = pb::InternalRaftRequest {
-        cluster_version_set: Some(membershippb::ClusterVersionSetRequest {
-            ver: "3.6.0".into(),
-        }),
+        cluster_version_set: Some(membershippb::ClusterVersionSetRequest { ver: "3.6.0".into() }),
         ..Default::default()
     };
     check(&request, "a251 07 0a05332e362e30");

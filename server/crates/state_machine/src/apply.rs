@@ -9,9 +9,7 @@ use storage::{Batch, Committed};
 
 use crate::alarm::{AlarmKind, Alarms};
 use crate::auth::{Auth, AuthChange};
-use crate::command::{
-    AlarmRequest, AuthRequest, Command, Identity, Operation, Request, RequestId, Txn,
-};
+use crate::command::{AlarmRequest, AuthRequest, Command, Identity, Operation, Request, RequestId, Txn};
 use crate::error::{ApplyError, RequestError, StateMachineError};
 use crate::kv::KvWriter;
 use crate::lease::{LeaseChange, Leases};
@@ -56,9 +54,8 @@ impl Downgrade {
         let Some(record) = record else {
             return Ok(Downgrade::default());
         };
-        serde_json::from_slice(&record).map_err(|error| {
-            StateMachineError::invalid_record(schema::CLUSTER, schema::DOWNGRADE, &error)
-        })
+        serde_json::from_slice(&record)
+            .map_err(|error| StateMachineError::invalid_record(schema::CLUSTER, schema::DOWNGRADE, &error))
     }
 }
 
@@ -154,10 +151,7 @@ pub struct StateMachine {
 
 impl StateMachine {
     /// Loads a committed state. Missing buckets of [`schema::ALL_BUCKETS`] are created with the first batch.
-    pub fn open(
-        committed: Committed,
-        settings: StateMachineSettings,
-    ) -> Result<StateMachine, StateMachineError> {
+    pub fn open(committed: Committed, settings: StateMachineSettings) -> Result<StateMachine, StateMachineError> {
         StateMachine::open_from(committed, None, settings)
     }
 
@@ -327,11 +321,7 @@ impl StateMachine {
 
     /// Applies the data of the normal entry at `position`. Entries must come in order. Returns `None` for an entry that
     /// was already applied.
-    pub fn apply(
-        &mut self,
-        position: LogPosition,
-        data: &Bytes,
-    ) -> Result<Option<AppliedEntry>, StateMachineError> {
+    pub fn apply(&mut self, position: LogPosition, data: &Bytes) -> Result<Option<AppliedEntry>, StateMachineError> {
         if position.index <= self.applied.index {
             if position.index > self.members_applied {
                 self.members_applied = position.index;
@@ -384,11 +374,7 @@ impl StateMachine {
 
     /// Applies the configuration change at `position`. If the change is refused, only the applied position advances,
     /// and the caller must cancel the change in consensus.
-    pub fn apply_member_change(
-        &mut self,
-        position: LogPosition,
-        change: MemberChange,
-    ) -> Result<(), RequestError> {
+    pub fn apply_member_change(&mut self, position: LogPosition, change: MemberChange) -> Result<(), RequestError> {
         if position.index <= self.members_applied {
             return Ok(());
         }
@@ -404,11 +390,7 @@ impl StateMachine {
     /// Applies only the member attributes of an entry that the database already contains.
     fn replay_member_attributes(&mut self, data: &Bytes) {
         if let Ok(command) = Command::decode(data)
-            && let Request::SetMemberAttributes {
-                id,
-                name,
-                client_urls,
-            } = command.request
+            && let Request::SetMemberAttributes { id, name, client_urls } = command.request
         {
             let batch = self.store.batch_mut();
             Arc::make_mut(&mut self.members).set_attributes(id, name, client_urls, batch);
@@ -445,33 +427,21 @@ impl StateMachine {
         self.store.take_batch()
     }
 
-    fn execute(
-        &mut self,
-        request: Request,
-        identity: Option<&Identity>,
-    ) -> Result<CommandResult, ApplyError> {
+    fn execute(&mut self, request: Request, identity: Option<&Identity>) -> Result<CommandResult, ApplyError> {
         self.check_alarms(&request)?;
         self.check_permission(&request, identity)?;
         match request {
             Request::Noop => Ok(CommandResult::Done),
-            Request::Put(put) => {
-                self.write_txn(|writer| kv::put(writer, &put).map(CommandResult::Put))
+            Request::Put(put) => self.write_txn(|writer| kv::put(writer, &put).map(CommandResult::Put)),
+            Request::DeleteRange(delete) => {
+                self.write_txn(|writer| kv::delete_range(writer, &delete).map(CommandResult::DeleteRange))
             }
-            Request::DeleteRange(delete) => self.write_txn(|writer| {
-                kv::delete_range(writer, &delete).map(CommandResult::DeleteRange)
-            }),
-            Request::Txn(txn) => {
-                self.write_txn(|writer| txn::apply(writer, &txn).map(CommandResult::Txn))
-            }
+            Request::Txn(txn) => self.write_txn(|writer| txn::apply(writer, &txn).map(CommandResult::Txn)),
             // In etcd, the compacted revision of a store without compactions is -1, so a negative revision counts as
             // already compacted.
-            Request::Compact(revision) if revision < Revision(0) => {
-                Err(RequestError::Compacted.into())
-            }
+            Request::Compact(revision) if revision < Revision(0) => Err(RequestError::Compacted.into()),
             Request::Compact(revision) => {
-                self.store
-                    .schedule_compaction(revision)
-                    .map_err(RequestError::from)?;
+                self.store.schedule_compaction(revision).map_err(RequestError::from)?;
                 Ok(CommandResult::Done)
             }
             Request::Alarm(alarm) => Ok(self.alarm(alarm)),
@@ -509,11 +479,7 @@ impl StateMachine {
                 Arc::make_mut(&mut self.members).set_version(version, &self.downgrade, batch);
                 Ok(CommandResult::Done)
             }
-            Request::SetMemberAttributes {
-                id,
-                name,
-                client_urls,
-            } => {
+            Request::SetMemberAttributes { id, name, client_urls } => {
                 let batch = self.store.batch_mut();
                 Arc::make_mut(&mut self.members).set_attributes(id, name, client_urls, batch);
                 Ok(CommandResult::Done)
@@ -563,29 +529,21 @@ impl StateMachine {
     }
 
     fn checkpoint(&mut self, leases: &[(LeaseId, i64)]) {
-        let durably =
-            self.settings.persist_lease_checkpoints || self.members.is_version_at_least(3, 6);
+        let durably = self.settings.persist_lease_checkpoints || self.members.is_version_at_least(3, 6);
         for &(id, remaining) in leases {
             let batch = durably.then(|| self.store.batch_mut());
             self.leases.checkpoint(id, remaining, batch);
-            self.lease_changes
-                .push(LeaseChange::Checkpointed { id, remaining });
+            self.lease_changes.push(LeaseChange::Checkpointed { id, remaining });
         }
     }
 
     /// Checks the permissions again at apply time. The member that received the request has already checked them, but
     /// users and roles may have changed since then.
-    fn check_permission(
-        &self,
-        request: &Request,
-        identity: Option<&Identity>,
-    ) -> Result<(), RequestError> {
+    fn check_permission(&self, request: &Request, identity: Option<&Identity>) -> Result<(), RequestError> {
         let (auth, leases) = (&self.auth, &self.leases);
         match request {
             Request::Put(put) => auth.check_put(identity, leases, put),
-            Request::DeleteRange(delete) => {
-                auth.check_delete(identity, &delete.keys, delete.prev_kv)
-            }
+            Request::DeleteRange(delete) => auth.check_delete(identity, &delete.keys, delete.prev_kv),
             Request::Txn(txn) => auth.check_txn(identity, leases, txn),
             Request::LeaseRevoke(id) => auth.check_lease(identity, leases, *id),
             Request::Auth(AuthRequest::Authenticate { .. }) => Ok(()),
@@ -595,10 +553,7 @@ impl StateMachine {
     }
 
     fn check_alarms(&self, request: &Request) -> Result<(), RequestError> {
-        let changes_keys = matches!(
-            request,
-            Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_)
-        );
+        let changes_keys = matches!(request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
         let is_compaction_or_lease = matches!(
             request,
             Request::Compact(_) | Request::LeaseGrant { .. } | Request::LeaseRevoke(_)
@@ -622,8 +577,7 @@ impl StateMachine {
         CommandResult::Alarms(match request {
             AlarmRequest::Noop => Vec::new(),
             AlarmRequest::List(kind) => {
-                let is_requested =
-                    |alarm: &crate::Alarm| kind.is_none_or(|kind| alarm.kind == kind);
+                let is_requested = |alarm: &crate::Alarm| kind.is_none_or(|kind| alarm.kind == kind);
                 self.alarms.iter().filter(is_requested).collect()
             }
             AlarmRequest::Activate(alarm) => {
@@ -667,9 +621,8 @@ pub fn read_position(committed: &Committed) -> Result<LogPosition, StateMachineE
     };
     let number = |key: &[u8]| match meta.get(key)? {
         None => Ok(0),
-        Some(value) => schema::decode_u64(&value).ok_or_else(|| {
-            StateMachineError::invalid_record(schema::META, key, &"not an 8-byte integer")
-        }),
+        Some(value) => schema::decode_u64(&value)
+            .ok_or_else(|| StateMachineError::invalid_record(schema::META, key, &"not an 8-byte integer")),
     };
     Ok(LogPosition {
         index: number(schema::CONSISTENT_INDEX)?,

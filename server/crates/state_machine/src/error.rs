@@ -148,11 +148,7 @@ pub enum StateMachineError {
 }
 
 impl StateMachineError {
-    pub(crate) fn invalid_record(
-        bucket: &str,
-        key: &[u8],
-        what: &dyn std::fmt::Display,
-    ) -> StateMachineError {
+    pub(crate) fn invalid_record(bucket: &str, key: &[u8], what: &dyn std::fmt::Display) -> StateMachineError {
         StateMachineError::InvalidRecord {
             bucket: bucket.to_owned(),
             key: key.escape_ascii().to_string(),

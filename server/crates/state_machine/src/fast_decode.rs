@@ -28,8 +28,7 @@ pub fn stamp_of(data: &[u8]) -> Option<&[u8]> {
     while let Some(field) = ProtoField::next(data, &mut at).ok()? {
         last = Some(field);
     }
-    let is_stamp =
-        |field: &ProtoField| field.number == u64::from(STAMP_FIELD) && field.is_length_delimited();
+    let is_stamp = |field: &ProtoField| field.number == u64::from(STAMP_FIELD) && field.is_length_delimited();
     last.filter(is_stamp).map(|field| &data[field.value])
 }
 
@@ -49,9 +48,7 @@ pub(crate) fn try_decode(data: &Bytes) -> Option<Command> {
     let message = data.slice(value_range);
     let request = match field {
         PUT => Request::Put(wire::PutRequest::decode(message).ok()?.into()),
-        DELETE_RANGE => {
-            Request::DeleteRange(wire::DeleteRangeRequest::decode(message).ok()?.into())
-        }
+        DELETE_RANGE => Request::DeleteRange(wire::DeleteRangeRequest::decode(message).ok()?.into()),
         TXN => Request::Txn(txn_decode::decode_txn(&message, 0).ok()?),
         _ => return None,
     };
@@ -68,9 +65,7 @@ pub(crate) fn try_decode(data: &Bytes) -> Option<Command> {
 /// value.
 fn next_message(data: &[u8], at: &mut usize) -> Option<(u64, Range<usize>)> {
     let field = ProtoField::next(data, at).ok()??;
-    field
-        .is_length_delimited()
-        .then_some((field.number, field.value))
+    field.is_length_delimited().then_some((field.number, field.value))
 }
 
 #[cfg(test)]

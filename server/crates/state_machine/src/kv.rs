@@ -58,10 +58,7 @@ pub(crate) fn put(writer: &mut KvWriter<'_>, put: &Put) -> Result<PutResult, App
 }
 
 /// Deletes the keys of a range.
-pub(crate) fn delete_range(
-    writer: &mut KvWriter<'_>,
-    delete: &DeleteRange,
-) -> Result<DeleteRangeResult, ApplyError> {
+pub(crate) fn delete_range(writer: &mut KvWriter<'_>, delete: &DeleteRange) -> Result<DeleteRangeResult, ApplyError> {
     let removed = writer.delete(&delete.keys);
     let deleted = removed.len() as u64;
     let previous = if delete.prev_kv {
@@ -101,10 +98,7 @@ pub(crate) fn range_after(keys: &KeyRange, key: &[u8]) -> KeyRange {
             from: from.clone(),
             to: from,
         },
-        KeyRange::Range { to, .. } => KeyRange::Range {
-            from,
-            to: to.clone(),
-        },
+        KeyRange::Range { to, .. } => KeyRange::Range { from, to: to.clone() },
         KeyRange::From(_) | KeyRange::All => KeyRange::From(from),
     }
 }

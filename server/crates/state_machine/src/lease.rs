@@ -103,11 +103,9 @@ impl Leases {
         };
         for record in bucket.range(&[])? {
             let (key, value) = record?;
-            let malformed = |reason: &dyn std::fmt::Display| {
-                StateMachineError::invalid_record(schema::LEASE, &key, reason)
-            };
-            let id = schema::decode_u64(&key)
-                .ok_or_else(|| malformed(&"the key is not an ID of eight bytes"))?;
+            let malformed =
+                |reason: &dyn std::fmt::Display| StateMachineError::invalid_record(schema::LEASE, &key, reason);
+            let id = schema::decode_u64(&key).ok_or_else(|| malformed(&"the key is not an ID of eight bytes"))?;
             let record = leasepb::Lease::decode(value).map_err(|error| malformed(&error))?;
             let lease = Lease {
                 ttl: record.ttl.max(ttl_min),
@@ -172,10 +170,7 @@ impl Leases {
     /// Removes a lease. The lease must have no attached keys.
     pub(crate) fn remove(&mut self, id: LeaseId, batch: &mut Batch) {
         if let Some(lease) = self.by_id.get(&id) {
-            assert!(
-                lease.keys.is_empty(),
-                "the keys of a lease must be deleted first"
-            );
+            assert!(lease.keys.is_empty(), "the keys of a lease must be deleted first");
             assert_eq!(lease.key_bytes, 0);
             self.by_id.remove_mut(&id);
             batch.delete(schema::LEASE, record_key(id));

@@ -81,12 +81,7 @@ impl LeaseClock {
         }
     }
 
-    fn reschedule_check(
-        &mut self,
-        id: LeaseId,
-        check_at: Duration,
-        checks: &mut BTreeSet<(Duration, LeaseId)>,
-    ) {
+    fn reschedule_check(&mut self, id: LeaseId, check_at: Duration, checks: &mut BTreeSet<(Duration, LeaseId)>) {
         checks.remove(&(self.check_at, id));
         checks.insert((check_at, id));
         self.check_at = check_at;
@@ -234,11 +229,7 @@ impl LeaseClocks {
 
     /// Whether [`LeaseClocks::expired`] has leases to check.
     pub fn is_due(&self, now: Duration) -> bool {
-        self.leadership.is_some()
-            && self
-                .checks
-                .first()
-                .is_some_and(|(check_at, _)| *check_at <= now)
+        self.leadership.is_some() && self.checks.first().is_some_and(|(check_at, _)| *check_at <= now)
     }
 
     /// Returns the next expired leases in order of expiry. A lease that was already returned is returned again only
@@ -364,10 +355,7 @@ mod tests {
     #[test]
     fn renewal_resets_ttl_unless_expired() {
         let mut clocks = leader_with(&[(1, 10)]);
-        assert_eq!(
-            clocks.renew(LeaseId(1), after(9)),
-            LeaseRenewal::Renewed(10)
-        );
+        assert_eq!(clocks.renew(LeaseId(1), after(9)), LeaseRenewal::Renewed(10));
         assert!(clocks.expired(after(18), RETRY).is_empty());
         assert_eq!(clocks.renew(LeaseId(1), after(19)), LeaseRenewal::Expired);
         clocks.remove(LeaseId(1));
@@ -385,10 +373,7 @@ mod tests {
         assert_eq!(clocks.renew(LeaseId(1), START), LeaseRenewal::NotPrimary);
         clocks.start_leading(2, after(500));
         assert_eq!(ids(clocks.expired(after(540), RETRY)), [2]);
-        assert_eq!(
-            ids(clocks.expired(after(600), Duration::from_secs(1000))),
-            [2, 1]
-        );
+        assert_eq!(ids(clocks.expired(after(600), Duration::from_secs(1000))), [2, 1]);
     }
 
     /// [LE-11]
@@ -416,10 +401,7 @@ mod tests {
         assert_eq!(steps.concat(), Vec::from_iter(long));
         assert_eq!(clocks.checkpoints(later), None);
         clocks.checkpoint(LeaseId(2), 3300, later);
-        assert_eq!(
-            clocks.renew(LeaseId(2), later),
-            LeaseRenewal::NeedsCheckpointReset(1)
-        );
+        assert_eq!(clocks.renew(LeaseId(2), later), LeaseRenewal::NeedsCheckpointReset(1));
     }
 
     /// The lease clocks of three members, which receive the same changes from the log.
@@ -470,12 +452,7 @@ mod tests {
         }
 
         /// Changes the leader `changes` times, each after `tenure`. Returns how long the lease existed.
-        fn run_until_expiry(
-            &mut self,
-            tenure: Duration,
-            changes: u32,
-            start: Duration,
-        ) -> Duration {
+        fn run_until_expiry(&mut self, tenure: Duration, changes: u32, start: Duration) -> Duration {
             let (mut now, mut next, mut left) = (start, start + tenure, changes);
             while !self.check_expiry(now) {
                 now += CHECK_INTERVAL;
@@ -500,8 +477,7 @@ mod tests {
         for since_checkpoint in [1, 100, 299] {
             let since_checkpoint = Duration::from_secs(since_checkpoint);
             let tenure = CHECKPOINT_INTERVAL + since_checkpoint;
-            let lifetime =
-                Cluster::with_lease(3600, true, START).run_until_expiry(tenure, CHANGES, START);
+            let lifetime = Cluster::with_lease(3600, true, START).run_until_expiry(tenure, CHANGES, START);
             assert!(lifetime >= ttl, "{lifetime:?}");
             // Checkpoints round seconds up, and the leader checks only at intervals, so the lease may expire slightly
             // late.
@@ -509,8 +485,7 @@ mod tests {
             let late = CHANGES * (since_checkpoint + ELECTION + rounding) + CHECK_INTERVAL;
             assert!(lifetime <= ttl + late, "{since_checkpoint:?}: {lifetime:?}");
 
-            let without =
-                Cluster::with_lease(3600, false, START).run_until_expiry(tenure, CHANGES, START);
+            let without = Cluster::with_lease(3600, false, START).run_until_expiry(tenure, CHANGES, START);
             assert!(without >= ttl + CHANGES * tenure, "{without:?}");
         }
     }
@@ -549,8 +524,7 @@ mod tests {
         const STEPS: [Step; 4] = [Step::Grant, Step::Renew, Step::Revoke, Step::Wait];
         const LENGTH: u32 = 7;
         for number in 0..STEPS.len().pow(LENGTH) {
-            let order =
-                (0..LENGTH).map(|digit| STEPS[number / STEPS.len().pow(digit) % STEPS.len()]);
+            let order = (0..LENGTH).map(|digit| STEPS[number / STEPS.len().pow(digit) % STEPS.len()]);
             let mut clocks = leader_with(&[]);
             let mut now = START;
             // The expected expiry time; `None` while the lease does not exist.

@@ -23,25 +23,21 @@ mod txn_decode;
 
 pub use alarm::{Alarm, AlarmKind, Alarms};
 pub use apply::{
-    AppliedEntry, AppliedOperation, AuthoredRevisions, Downgrade, LogPosition, StateMachine,
-    StateMachineSettings, read_position,
+    AppliedEntry, AppliedOperation, AuthoredRevisions, Downgrade, LogPosition, StateMachine, StateMachineSettings,
+    read_position,
 };
 pub use auth::{Auth, AuthChange, NewPassword, PasswordCheck, ROOT, Role, User};
 pub use command::{
-    AlarmRequest, AuthRequest, Command, CommandError, Compare, CompareOperand, CompareOperator,
-    DeleteRange, Identity, Operation, Permission, PermissionKind, Put, PutLease, Request,
-    RequestId, Txn, TxnRange, decode_member_change, key_range, range_query,
+    AlarmRequest, AuthRequest, Command, CommandError, Compare, CompareOperand, CompareOperator, DeleteRange, Identity,
+    Operation, Permission, PermissionKind, Put, PutLease, Request, RequestId, Txn, TxnRange, decode_member_change,
+    key_range, range_query,
 };
 pub use error::{ApplyError, RequestError, StateMachineError};
 pub use fast_decode::{STAMP_FIELD, stamp_of};
 pub use lease::{LEASE_TTL_MAX, Lease, LeaseChange, Leases};
 pub use lease_clocks::{LeaseClocks, LeaseRenewal};
-pub use members::{
-    LogStart, LoggedEntry, Member, MemberChange, MemberId, Members, go_json, version_numbers,
-};
+pub use members::{LogStart, LoggedEntry, Member, MemberChange, MemberId, Members, go_json, version_numbers};
 pub use new_cluster::NewCluster;
-pub use result::{
-    CommandResult, DeleteRangeResult, OperationResult, PutResult, TXN_PAIRS_MAX, TxnResult,
-};
+pub use result::{CommandResult, DeleteRangeResult, OperationResult, PutResult, TXN_PAIRS_MAX, TxnResult};
 pub use txn::{precheck as precheck_txn, read as read_txn};
 pub use txn_decode::TXN_STACK_BYTES;

@@ -31,11 +31,7 @@ pub struct Member {
     #[serde(rename = "peerURLs", deserialize_with = "null_is_empty", default)]
     pub peer_urls: Vec<String>,
     /// Whether the member is a learner. A learner has no vote and does not count towards the quorum.
-    #[serde(
-        rename = "isLearner",
-        default,
-        skip_serializing_if = "std::ops::Not::not"
-    )]
+    #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
     pub learner: bool,
     /// The name; empty until the member has started and published it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -119,11 +115,7 @@ impl Members {
     fn learners_max(&self) -> usize {
         let LearnersMax(max) = self.learners_max;
         let is_old = self.version_numbers().is_some_and(|it| it < (3, 6));
-        if is_old && max != usize::MAX {
-            max.min(1)
-        } else {
-            max
-        }
+        if is_old && max != usize::MAX { max.min(1) } else { max }
     }
 
     /// A membership with these members and no removed ones.
@@ -142,11 +134,9 @@ impl Members {
             for pair in bucket.range(&[])? {
                 let (key, value) = pair?;
                 let id = parse_id(schema::MEMBERS, &key)?;
-                let invalid = |reason: &dyn fmt::Display| {
-                    StateMachineError::invalid_record(schema::MEMBERS, &key, reason)
-                };
-                let member: Member =
-                    serde_json::from_slice(&value).map_err(|error| invalid(&error))?;
+                let invalid =
+                    |reason: &dyn fmt::Display| StateMachineError::invalid_record(schema::MEMBERS, &key, reason);
+                let member: Member = serde_json::from_slice(&value).map_err(|error| invalid(&error))?;
                 if member.id != id {
                     return Err(invalid(&format!("its JSON has the ID {}", member.id)));
                 }
@@ -163,9 +153,7 @@ impl Members {
             let version = |key| match bucket.get(key)? {
                 Some(text) => std::str::from_utf8(&text)
                     .map(|text| Some(text.to_owned()))
-                    .map_err(|error| {
-                        StateMachineError::invalid_record(schema::CLUSTER, key, &error)
-                    }),
+                    .map_err(|error| StateMachineError::invalid_record(schema::CLUSTER, key, &error)),
                 None => Ok(None),
             };
             loaded.version = version(schema::CLUSTER_VERSION)?;
@@ -207,22 +195,16 @@ impl Members {
             (MemberChange::Add(_), Some(_)) => Err(RequestError::MemberExists),
             (MemberChange::Add(member), None) => {
                 self.check_urls(member)?;
-                if member.learner
-                    && self.iter().filter(|member| member.learner).count() >= self.learners_max()
-                {
+                if member.learner && self.iter().filter(|member| member.learner).count() >= self.learners_max() {
                     Err(RequestError::TooManyLearners)
                 } else {
                     Ok(())
                 }
             }
             (_, None) => Err(RequestError::MemberNotFound),
-            (MemberChange::Promote(_), Some(member)) if !member.learner => {
-                Err(RequestError::MemberNotLearner)
-            }
+            (MemberChange::Promote(_), Some(member)) if !member.learner => Err(RequestError::MemberNotLearner),
             (MemberChange::Update(member), Some(_)) => self.check_urls(member),
-            (MemberChange::Remove(_), Some(member))
-                if !member.learner && self.voter_count() == 1 =>
-            {
+            (MemberChange::Remove(_), Some(member)) if !member.learner && self.voter_count() == 1 => {
                 Err(RequestError::LastVoter)
             }
             (MemberChange::Promote(_) | MemberChange::Remove(_), Some(_)) => Ok(()),
@@ -248,9 +230,7 @@ impl Members {
                     let is_accepted = match &change {
                         // The learner limit may have been different when the entry was first applied, so accept an
                         // additional learner only if the database shows that it was added.
-                        MemberChange::Add(new) if new.learner && members.has_learner() => {
-                            is_known(new.id)
-                        }
+                        MemberChange::Add(new) if new.learner && members.has_learner() => is_known(new.id),
                         _ => true,
                     };
                     if is_accepted && members.check(&change).is_ok() {
@@ -259,11 +239,7 @@ impl Members {
                 }
                 LoggedEntry::Command(data) => {
                     if let Ok(command) = Command::decode(data)
-                        && let Request::SetMemberAttributes {
-                            id,
-                            name,
-                            client_urls,
-                        } = command.request
+                        && let Request::SetMemberAttributes { id, name, client_urls } = command.request
                     {
                         members.set_attributes(id, name, client_urls, unused);
                     }
@@ -365,13 +341,7 @@ impl Members {
     }
 
     /// Sets the attributes that a member publishes after it has started. Does nothing if the member has been removed.
-    pub(crate) fn set_attributes(
-        &mut self,
-        id: MemberId,
-        name: String,
-        client_urls: Vec<String>,
-        batch: &mut Batch,
-    ) {
+    pub(crate) fn set_attributes(&mut self, id: MemberId, name: String, client_urls: Vec<String>, batch: &mut Batch) {
         self.update_member(id, batch, |member| {
             member.name = name;
             member.client_urls = client_urls;
@@ -396,12 +366,7 @@ impl Members {
 
     /// Sets the cluster version. Also sets the storage version, because the database file may only have fields that all
     /// members can read. A version that is set during a downgrade does not change the settled version.
-    pub(crate) fn set_version(
-        &mut self,
-        version: String,
-        downgrade: &Downgrade,
-        batch: &mut Batch,
-    ) {
+    pub(crate) fn set_version(&mut self, version: String, downgrade: &Downgrade, batch: &mut Batch) {
         let mut put = |key, version: &String| {
             let key = Bytes::from_static(key);
             batch.put(schema::CLUSTER, key, version.clone().into());
@@ -478,10 +443,7 @@ impl Members {
         });
         let mut cluster = vec![
             ("members".to_owned(), dir(index, "/0/members", members)),
-            (
-                "removed_members".to_owned(),
-                dir(index, "/0/removed_members", removed),
-            ),
+            ("removed_members".to_owned(), dir(index, "/0/removed_members", removed)),
         ];
         if let Some(version) = self.version() {
             cluster.push(("version".to_owned(), leaf(index, "/0/version", version)));
@@ -519,11 +481,7 @@ fn leaf(index: u64, path: &str, value: &str) -> serde_json::Value {
     node(index, path, value, None)
 }
 
-fn dir(
-    index: u64,
-    path: &str,
-    children: impl IntoIterator<Item = (String, serde_json::Value)>,
-) -> serde_json::Value {
+fn dir(index: u64, path: &str, children: impl IntoIterator<Item = (String, serde_json::Value)>) -> serde_json::Value {
     node(index, path, "", Some(&children.into_iter().collect()))
 }
 
@@ -592,8 +550,7 @@ mod tests {
         assert_eq!(parsed.id, MemberId(15_947_373_293_893_513_531));
         assert!(parsed.learner);
         assert_eq!(serde_json::to_string(&parsed).expect("valid"), text);
-        let promotion: Member =
-            serde_json::from_str(r#"{"id":7,"peerURLs":null,"isPromote":true}"#).expect("valid");
+        let promotion: Member = serde_json::from_str(r#"{"id":7,"peerURLs":null,"isPromote":true}"#).expect("valid");
         assert_eq!(promotion.peer_urls, Vec::<String>::new());
     }
 
@@ -606,10 +563,7 @@ mod tests {
         members.apply(Add(first.clone()), batch);
         let refused = [
             (Add(first), RequestError::MemberExists),
-            (
-                Add(member(2, "b", "http://a:2380")),
-                RequestError::PeerUrlExists,
-            ),
+            (Add(member(2, "b", "http://a:2380")), RequestError::PeerUrlExists),
             (Remove(MemberId(3)), RequestError::MemberNotFound),
             (Promote(MemberId(1)), RequestError::MemberNotLearner),
         ];
@@ -650,10 +604,7 @@ mod tests {
         );
         let published = attributes["attributes"]["Value"].as_str().expect("text");
         assert!(published.contains(r"n\u003c1\u003e"));
-        assert_eq!(
-            cluster["removed_members"]["Children"]["def"]["Value"],
-            "removed"
-        );
+        assert_eq!(cluster["removed_members"]["Children"]["def"]["Value"], "removed");
         assert_eq!(cluster["version"]["Value"], "3.5.0");
         assert!(tree["Root"]["Children"]["1"]["Children"].is_object());
     }

@@ -29,8 +29,7 @@ const ESCAPE_BASE: u32 = 0x10_FF00;
 pub(crate) fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     let push_bytes = |text: &mut String, bytes: &[u8]| {
-        let to_char =
-            |byte: &u8| char::from_u32(ESCAPE_BASE + u32::from(*byte)).expect("a character");
+        let to_char = |byte: &u8| char::from_u32(ESCAPE_BASE + u32::from(*byte)).expect("a character");
         text.extend(bytes.iter().map(to_char));
     };
     for chunk in bytes.utf8_chunks() {
@@ -137,10 +136,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
                 }
                 let (wire_type, content) = match field.r#type() {
                     Type::String => (LENGTH_DELIMITED, FieldKind::Text),
-                    Type::Message => (
-                        LENGTH_DELIMITED,
-                        FieldKind::Message(field.type_name().into()),
-                    ),
+                    Type::Message => (LENGTH_DELIMITED, FieldKind::Message(field.type_name().into())),
                     Type::Bytes => (LENGTH_DELIMITED, FieldKind::Other),
                     Type::Double | Type::Fixed64 | Type::Sfixed64 => (FIXED_64, FieldKind::Other),
                     Type::Float | Type::Fixed32 | Type::Sfixed32 => (FIXED_32, FieldKind::Other),
@@ -153,11 +149,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     schema
 });
 
-fn rewrite_message(
-    name: &str,
-    data: &[u8],
-    transform: &dyn Fn(&[u8]) -> Vec<u8>,
-) -> Option<Vec<u8>> {
+fn rewrite_message(name: &str, data: &[u8], transform: &dyn Fn(&[u8]) -> Vec<u8>) -> Option<Vec<u8>> {
     let fields = SCHEMA.get(name)?;
     let mut message = Vec::with_capacity(data.len());
     let mut at = 0;

@@ -33,9 +33,8 @@ impl ProtoField {
         if *at == data.len() {
             return Ok(None);
         }
-        let field = ProtoField::read(data, *at).ok_or_else(|| {
-            CommandError::Malformed(format!("the field at byte {at} is truncated or invalid"))
-        })?;
+        let field = ProtoField::read(data, *at)
+            .ok_or_else(|| CommandError::Malformed(format!("the field at byte {at} is truncated or invalid")))?;
         *at = field.span.end;
         Ok(Some(field))
     }

@@ -110,21 +110,16 @@ impl TxnReader for PrecheckState<'_> {
 /// would execute it differently. Those versions check reads of old revisions only on the member that received the
 /// request, so that member rejects the transaction while all other members apply its writes. Their older patch releases
 /// also allow nested puts while the database quota is exceeded.
-pub fn precheck(
-    view: &View,
-    leases: &Leases,
-    alarms: &Alarms,
-    txn: &Txn,
-) -> Result<(), ApplyError> {
+pub fn precheck(view: &View, leases: &Leases, alarms: &Alarms, txn: &Txn) -> Result<(), ApplyError> {
     if alarms.any(AlarmKind::NoSpace) && has_put(txn) {
         return Err(RequestError::NoSpace.into());
     }
     let state = PrecheckState { view, leases };
     let path = choose_path(&state, txn)?;
     match check(&state, &path, &mut Vec::new()) {
-        Err(ApplyError::Rejected(
-            request_error @ (RequestError::Compacted | RequestError::FutureRevision),
-        )) => Err(request_error.into()),
+        Err(ApplyError::Rejected(request_error @ (RequestError::Compacted | RequestError::FutureRevision))) => {
+            Err(request_error.into())
+        }
         Err(error @ ApplyError::Fatal(_)) => Err(error),
         // The state may change before the transaction is applied, so all other rejections are left until then.
         _ => Ok(()),
@@ -163,11 +158,7 @@ pub fn read(view: &View, txn: &Txn) -> Result<TxnResult, ApplyError> {
 }
 
 /// Executes a range. `pairs` counts the pairs that earlier ranges have returned.
-fn read_range(
-    state: &impl TxnReader,
-    range: &TxnRange,
-    pairs: &mut usize,
-) -> Result<OperationResult, ApplyError> {
+fn read_range(state: &impl TxnReader, range: &TxnRange, pairs: &mut usize) -> Result<OperationResult, ApplyError> {
     if *pairs >= TXN_PAIRS_MAX {
         return Ok(OperationResult::SkippedRange);
     }
@@ -191,11 +182,7 @@ fn choose_path<'t>(state: &impl TxnReader, txn: &'t Txn) -> Result<TxnPath<'t>, 
             break;
         }
     }
-    let operations = if succeeded {
-        &txn.success
-    } else {
-        &txn.failure
-    };
+    let operations = if succeeded { &txn.success } else { &txn.failure };
     let steps = operations
         .iter()
         .map(|operation| match operation {
@@ -212,11 +199,7 @@ enum KeyEffect<'t> {
     Delete(&'t KeyRange),
 }
 
-fn check<'t>(
-    state: &impl TxnReader,
-    path: &TxnPath<'t>,
-    before: &mut Vec<KeyEffect<'t>>,
-) -> Result<(), ApplyError> {
+fn check<'t>(state: &impl TxnReader, path: &TxnPath<'t>, before: &mut Vec<KeyEffect<'t>>) -> Result<(), ApplyError> {
     for step in &path.steps {
         match step {
             TxnStep::Txn(path) => check(state, path, before)?,
@@ -249,11 +232,7 @@ fn check_range(state: &impl TxnReader, range: &TxnRange) -> Result<(), ApplyErro
 /// Checks a put. If the put keeps the key's value or lease, the key must exist before the transaction and must not be
 /// deleted by an earlier operation. etcd checks only that the key existed, and panics if an earlier operation deleted
 /// the key.
-fn check_put(
-    state: &impl TxnReader,
-    put: &Put,
-    before: &[KeyEffect<'_>],
-) -> Result<(), ApplyError> {
+fn check_put(state: &impl TxnReader, put: &Put, before: &[KeyEffect<'_>]) -> Result<(), ApplyError> {
     kv::check_lease(put, |id| state.has_lease(id))?;
     if !kv::needs_previous(put) {
         return Ok(());
@@ -270,11 +249,7 @@ fn check_put(
     }
 }
 
-fn execute(
-    writer: &mut KvWriter<'_>,
-    path: TxnPath<'_>,
-    pairs: &mut usize,
-) -> Result<TxnResult, ApplyError> {
+fn execute(writer: &mut KvWriter<'_>, path: TxnPath<'_>, pairs: &mut usize) -> Result<TxnResult, ApplyError> {
     let succeeded = path.succeeded;
     let mut operations = Vec::with_capacity(path.steps.len());
     for step in path.steps {
@@ -292,10 +267,7 @@ fn execute(
             TxnStep::Plain(Operation::Txn(_)) => unreachable!("a nested transaction is a path"),
         });
     }
-    Ok(TxnResult {
-        succeeded,
-        operations,
-    })
+    Ok(TxnResult { succeeded, operations })
 }
 
 /// Whether all keys of a range meet a condition. Reads one page of keys at a time.
@@ -330,9 +302,7 @@ fn ordering(pair: Option<&KeyValue>, operand: &CompareOperand) -> Ordering {
         CompareOperand::Version(expected) => number(|pair| pair.version, expected),
         CompareOperand::CreateRevision(expected) => number(|pair| pair.create_revision.0, expected),
         CompareOperand::ModRevision(expected) => number(|pair| pair.mod_revision.0, expected),
-        CompareOperand::Lease(expected) => {
-            number(|pair| pair.lease.map_or(0, |lease| lease.0), expected)
-        }
+        CompareOperand::Lease(expected) => number(|pair| pair.lease.map_or(0, |lease| lease.0), expected),
         CompareOperand::Value(expected) => pair.map_or(&[][..], KeyValue::value).cmp(expected),
         CompareOperand::Unknown => Ordering::Equal,
     }

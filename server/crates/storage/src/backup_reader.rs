@@ -55,11 +55,7 @@ impl BackupReader {
                 Some((first, count)) => (first.0 * page_size, (first.0 + count) * page_size),
                 None => (u64::MAX, u64::MAX),
             };
-            let to = |end: u64| {
-                usize::try_from(end - offset)
-                    .unwrap_or(usize::MAX)
-                    .min(limit)
-            };
+            let to = |end: u64| usize::try_from(end - offset).unwrap_or(usize::MAX).min(limit);
             if offset >= gap_start {
                 Bytes::from(vec![0; to(gap_end)])
             } else {

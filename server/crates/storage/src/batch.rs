@@ -90,12 +90,7 @@ mod tests {
     #[test]
     fn last_change_of_a_key_wins() {
         let mut batch = Batch::new();
-        for (key, value) in [
-            ("b", Some("1")),
-            ("a", Some("2")),
-            ("b", None),
-            ("c", Some("3")),
-        ] {
+        for (key, value) in [("b", Some("1")), ("a", Some("2")), ("b", None), ("c", Some("3"))] {
             match value {
                 Some(value) => batch.put("x", key.into(), value.into()),
                 None => batch.delete("x", key.into()),

@@ -7,8 +7,7 @@ use bytes::Bytes;
 
 use crate::StorageError;
 use crate::page::{
-    BUCKET_FLAG, Node, NodeKind, PageHeader, PageKind, PageNumber, SearchKey, key_prefix,
-    prefetch_element, value_at,
+    BUCKET_FLAG, Node, NodeKind, PageHeader, PageKind, PageNumber, SearchKey, key_prefix, prefetch_element, value_at,
 };
 use crate::reader::{Bucket, DEPTH_MAX, FileState, Item};
 
@@ -156,8 +155,7 @@ impl<'b> SearchPath<'b> {
         if self.branches.is_empty() && self.depth > 0 {
             let node = self.bucket.committed.state.node(self.bucket.root).ok()?;
             let first = node.prefix_at(0)?;
-            self.branches
-                .push(Branch::new(node, PrefixRange { first, end: None })?);
+            self.branches.push(Branch::new(node, PrefixRange { first, end: None })?);
         }
         loop {
             let is_lowest = self.branches.len() == self.depth;
@@ -213,8 +211,7 @@ impl<'b> Branch<'b> {
     fn page_for(&mut self, number: u64, state: &'b FileState) -> Option<PathPage<'b>> {
         let count = self.node.count();
         // Interpolation search: the prefixes are usually evenly spaced.
-        let steps =
-            |distance: u64| (distance.saturating_mul(count as u64) / self.distance) as usize;
+        let steps = |distance: u64| (distance.saturating_mul(count as u64) / self.distance) as usize;
         let guess = match number.checked_sub(self.number) {
             Some(prefix_offset) => self.child.saturating_add(steps(prefix_offset)),
             None => self.child.saturating_sub(steps(self.number - number)),
@@ -280,9 +277,7 @@ impl<'b> LeafCandidate<'b> {
         if let Some(value) = value_at(leaf, self.element, key) {
             return Some(value);
         }
-        let found = Node::new(leaf)
-            .ok()?
-            .find(&SearchKey::new(key), Some(self.element));
+        let found = Node::new(leaf).ok()?.find(&SearchKey::new(key), Some(self.element));
         let (flags, _, value) = found.ok()??;
         (flags & BUCKET_FLAG == 0).then_some(value)
     }

@@ -5,8 +5,7 @@
 
 use crate::StorageError;
 use crate::page::{
-    BUCKET_FLAG, HEADER_SIZE, META_SIZE, Meta, NOT_PERSISTED, NodeKind, PageHeader, PageKind,
-    PageNumber, u64_at,
+    BUCKET_FLAG, HEADER_SIZE, META_SIZE, Meta, NOT_PERSISTED, NodeKind, PageHeader, PageKind, PageNumber, u64_at,
 };
 use crate::page_map::Trailer;
 use crate::reader::{Committed, DEPTH_MAX, Extent, FileState};
@@ -64,9 +63,7 @@ fn check_meta_pages(committed: &Committed) -> Result<(), StorageError> {
         })?;
         let header = PageHeader::decode(bytes).expect("META_SIZE includes the header");
         let kind = PageKind::from_flags(header.flags);
-        if Meta::decode(bytes).is_none()
-            || (header.number, kind) != (PageNumber(number), Some(PageKind::Meta))
-        {
+        if Meta::decode(bytes).is_none() || (header.number, kind) != (PageNumber(number), Some(PageKind::Meta)) {
             let reason = "the meta page is invalid; the file can be opened with the other one";
             return Err(state.damaged(format!("page {number}: {reason}")));
         }
@@ -94,13 +91,9 @@ fn check_free_list(state: &FileState, gaps: &[(PageNumber, u64)]) -> Result<(), 
         u16::MAX => (u64_at(bytes, HEADER_SIZE), HEADER_SIZE + 8),
         count => (u64::from(count), HEADER_SIZE),
     };
-    let fits = count
-        .checked_mul(8)
-        .and_then(|size| size.checked_add(start as u64));
+    let fits = count.checked_mul(8).and_then(|size| size.checked_add(start as u64));
     if fits.is_none_or(|end| end > bytes.len() as u64) {
-        return Err(damaged(format!(
-            "{count} free pages do not fit in the free list"
-        )));
+        return Err(damaged(format!("{count} free pages do not fit in the free list")));
     }
     let list_pages = extent.length as u64 / u64::from(state.meta.page_size);
     let list_pages = list.0..list.0 + list_pages;
@@ -152,10 +145,7 @@ fn check_node(
             return Err(damaged(format!("key {index} is empty")));
         }
         if previous.is_some_and(|previous| previous >= key) {
-            return Err(damaged(format!(
-                "key {index} is not greater than key {}",
-                index - 1
-            )));
+            return Err(damaged(format!("key {index} is not greater than key {}", index - 1)));
         }
         if bounds.at_least.is_some_and(|least| key < least) {
             return Err(damaged(format!(
@@ -184,11 +174,7 @@ fn check_node(
             bounds.below
         };
         // The leftmost child may hold keys below its parent's first key.
-        let at_least = if index == 0 {
-            bounds.at_least
-        } else {
-            Some(key)
-        };
+        let at_least = if index == 0 { bounds.at_least } else { Some(key) };
         let child = state.page_extent(node.child(index))?;
         let child_bounds = KeyBounds { at_least, below };
         check_node(state, child, child_bounds, depth + 1, summary)?;
@@ -217,11 +203,7 @@ pub fn describe_page(committed: &Committed, number: PageNumber) -> Result<String
         NodeKind::Leaf => "leaf",
         NodeKind::Branch => "branch",
     };
-    let mut text = format!(
-        "{number}: {kind}, {} elements, {} bytes\n",
-        node.count(),
-        extent.length
-    );
+    let mut text = format!("{number}: {kind}, {} elements, {} bytes\n", node.count(), extent.length);
     for index in 0..node.count() {
         let line = match node.kind() {
             NodeKind::Branch => {
@@ -230,11 +212,7 @@ pub fn describe_page(committed: &Committed, number: PageNumber) -> Result<String
             }
             NodeKind::Leaf => {
                 let (flags, key, value) = node.leaf(index).map_err(damaged)?;
-                let bucket = if flags & BUCKET_FLAG != 0 {
-                    " bucket"
-                } else {
-                    ""
-                };
+                let bucket = if flags & BUCKET_FLAG != 0 { " bucket" } else { "" };
                 let (key, size) = (key.escape_ascii(), value.len());
                 format!("{index:>5} {key} = {size} bytes{bucket}\n")
             }
@@ -270,10 +248,7 @@ mod tests {
         let file = open(&disk);
         file.set_size(6 * PAGE).unwrap();
         for transaction in 0..2 {
-            let meta = Meta {
-                transaction,
-                ..meta
-            };
+            let meta = Meta { transaction, ..meta };
             file.write_at(&meta.encode(), transaction * PAGE).unwrap();
         }
         let mut page = vec![0; PAGE_SIZE as usize];
@@ -321,9 +296,7 @@ mod tests {
         let disk = file_with_list(&[4, 5]);
         let check = |expected: Option<&str>| {
             let (committed, _lock) = open_read_only(&disk, Path::new(PATH)).unwrap();
-            let found = check_meta_and_free_list(&committed)
-                .err()
-                .map(|f| f.to_string());
+            let found = check_meta_and_free_list(&committed).err().map(|f| f.to_string());
             let found = found.as_deref().and_then(|text| text.split(": ").nth(1));
             assert_eq!(found, expected);
         };

@@ -37,11 +37,7 @@ impl StorageError {
     /// Adds the operation and the file to an operating system error, for `map_err`.
     pub fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
         let path = path.to_owned();
-        move |source| StorageError::Io {
-            action,
-            path,
-            source,
-        }
+        move |source| StorageError::Io { action, path, source }
     }
 
     /// Creates the error for damage in the file at `path`.

@@ -86,14 +86,10 @@ impl FreeList {
     /// by readers, in ascending order.
     pub(crate) fn release_pending(&mut self, transaction: u64, readers: &[u64]) {
         assert!(readers.is_sorted());
-        let is_closed =
-            |reader: &u64, _: &mut Vec<FreedPages>| readers.binary_search(reader).is_err();
+        let is_closed = |reader: &u64, _: &mut Vec<FreedPages>| readers.binary_search(reader).is_err();
         let closed = self.held_by_readers.extract_if(.., is_closed);
         let mut candidates: Vec<FreedPages> = closed.flat_map(|(_, pages)| pages).collect();
-        while let Some(pages) = self
-            .pending
-            .pop_front_if(|pages| pages.freed_by + 2 <= transaction)
-        {
+        while let Some(pages) = self.pending.pop_front_if(|pages| pages.freed_by + 2 <= transaction) {
             candidates.push(pages);
         }
         for pages in candidates {
@@ -112,8 +108,7 @@ impl FreeList {
         let oldest = readers.first().copied().unwrap_or(u64::MAX);
         if oldest != self.oldest_reader {
             self.oldest_reader = oldest;
-            self.allocations
-                .retain(|_, allocated_by| *allocated_by > oldest);
+            self.allocations.retain(|_, allocated_by| *allocated_by > oldest);
         }
     }
 
@@ -157,10 +152,7 @@ impl FreeList {
     fn insert(&mut self, first: u64, count: u64) {
         let (mut start, mut length) = (first, count);
         if let Some((&before, &before_length)) = self.runs.range(..first).next_back() {
-            assert!(
-                before + before_length <= first,
-                "page {first} is freed twice"
-            );
+            assert!(before + before_length <= first, "page {first} is freed twice");
             if before + before_length == first {
                 self.remove(before, before_length);
                 (start, length) = (before, length + before_length);
@@ -185,10 +177,7 @@ impl FreeList {
     fn remove(&mut self, first: u64, length: u64) {
         let removed = self.runs.remove(&first);
         let was_listed = self.by_length.remove(&(length, first));
-        assert!(
-            removed == Some(length) && was_listed,
-            "both maps have the same runs"
-        );
+        assert!(removed == Some(length) && was_listed, "both maps have the same runs");
     }
 }
 
@@ -205,17 +194,9 @@ mod tests {
         let mut list = FreeList::default();
         list.defer_free(5, PageNumber(10), 2);
         list.release_pending(6, &[]);
-        assert_eq!(
-            allocate(&mut list, 1),
-            None,
-            "the older meta page still refers to them"
-        );
+        assert_eq!(allocate(&mut list, 1), None, "the older meta page still refers to them");
         list.release_pending(7, &[4]);
-        assert_eq!(
-            allocate(&mut list, 1),
-            None,
-            "a reader of state 4 still sees them"
-        );
+        assert_eq!(allocate(&mut list, 1), None, "a reader of state 4 still sees them");
         list.release_pending(7, &[5]);
         assert_eq!(allocate(&mut list, 1), Some(PageNumber(10)));
         assert_eq!(list.pages(), 1);

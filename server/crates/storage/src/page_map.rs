@@ -67,12 +67,7 @@ impl PageMap {
     }
 
     /// Extends the chain. `write` stores a page and returns its number.
-    pub(crate) fn append(
-        &mut self,
-        flips: Vec<u64>,
-        page_size: usize,
-        mut write: impl FnMut(Vec<u8>) -> PageNumber,
-    ) {
+    pub(crate) fn append(&mut self, flips: Vec<u64>, page_size: usize, mut write: impl FnMut(Vec<u8>) -> PageNumber) {
         let is_base = self.is_empty();
         for chunk in cancel_pairs(flips).chunks((page_size - HEADER_BYTES) / 8) {
             let mut page = Vec::with_capacity(page_size);
@@ -139,8 +134,7 @@ impl Trailer {
             if link.page == 0 {
                 let flips = cancel_pairs(flips);
                 let (runs, rest) = flips.as_chunks();
-                let is_valid =
-                    rest.is_empty() && *flips.first()? >= 2 && *flips.last()? <= high_water.0;
+                let is_valid = rest.is_empty() && *flips.first()? >= 2 && *flips.last()? <= high_water.0;
                 return is_valid.then(|| ReachablePages::from_runs(high_water, runs, self.slack));
             }
             let page = state.page_at(PageNumber(link.page))?;

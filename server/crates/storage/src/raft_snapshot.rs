@@ -12,12 +12,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use crate::StorageError;
-use crate::disk::{
-    Disk, OpenMode, file_size, open_file, parent_dir, path_exists, recreate_file, rename, sync_dir,
-};
-use crate::wal::{
-    ConfState, Fields, Index, Malformed, SnapshotMark, Term, parse_hex, put_bytes, put_number,
-};
+use crate::disk::{Disk, OpenMode, file_size, open_file, parent_dir, path_exists, recreate_file, rename, sync_dir};
+use crate::wal::{ConfState, Fields, Index, Malformed, SnapshotMark, Term, parse_hex, put_bytes, put_number};
 
 /// Maximum size of a raft snapshot file. etcd accepts no larger message from a peer, and the member store takes only a
 /// few kilobytes. Without a limit, an oversized file would cause an equally large allocation.
@@ -124,9 +120,7 @@ impl RaftSnapshot {
             .write_at(&encoded, 0)
             .map_err(StorageError::io("write", &temp_path));
         on_step(SaveStep::Written);
-        if let Err(error) =
-            written.and_then(|()| file.sync().map_err(StorageError::io("sync", &temp_path)))
-        {
+        if let Err(error) = written.and_then(|()| file.sync().map_err(StorageError::io("sync", &temp_path))) {
             // Report the write or sync error and ignore a failed removal. A leftover file is removed at the next start.
             let _ = disk.remove(&temp_path);
             return Err(error);
@@ -162,9 +156,7 @@ impl RaftSnapshot {
         }
         let found = u64::from(crc32c::crc32c(snapshot));
         if found != crc {
-            return Err(format!(
-                "checksum mismatch: computed {found:08x}, stored {crc:08x}"
-            ));
+            return Err(format!("checksum mismatch: computed {found:08x}, stored {crc:08x}"));
         }
         decode_snapshot(snapshot).map_err(|malformed| malformed.to_string())
     }
@@ -224,10 +216,7 @@ pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<RaftSnapshotName>, Storag
         return Ok(Vec::new());
     }
     let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
-    let mut snapshots: Vec<_> = names
-        .iter()
-        .filter_map(|name| RaftSnapshotName::parse(name))
-        .collect();
+    let mut snapshots: Vec<_> = names.iter().filter_map(|name| RaftSnapshotName::parse(name)).collect();
     snapshots.sort_unstable();
     Ok(snapshots)
 }
@@ -236,11 +225,7 @@ pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<RaftSnapshotName>, Storag
 ///
 /// # Errors
 /// [`StorageError::Damaged`] if the content is invalid or does not match the name.
-pub fn load(
-    disk: &dyn Disk,
-    dir: &Path,
-    name: RaftSnapshotName,
-) -> Result<RaftSnapshot, StorageError> {
+pub fn load(disk: &dyn Disk, dir: &Path, name: RaftSnapshotName) -> Result<RaftSnapshot, StorageError> {
     let path = dir.join(name.file_name());
     let file = open_file(disk, &path, OpenMode::Read)?;
     let size = file_size(&*file, &path)?;
@@ -249,10 +234,8 @@ pub fn load(
         return Err(StorageError::damaged(&path, what));
     }
     let mut bytes = vec![0; size as usize];
-    file.read_at(&mut bytes, 0)
-        .map_err(StorageError::io("read", &path))?;
-    let snapshot =
-        RaftSnapshot::decode(&bytes).map_err(|what| StorageError::damaged(&path, what))?;
+    file.read_at(&mut bytes, 0).map_err(StorageError::io("read", &path))?;
+    let snapshot = RaftSnapshot::decode(&bytes).map_err(|what| StorageError::damaged(&path, what))?;
     if snapshot.name() != name {
         let what = format!("it contains the snapshot {}", snapshot.name().file_name());
         return Err(StorageError::damaged(&path, what));
@@ -266,11 +249,7 @@ pub fn load(
 /// # Errors
 /// If the disk fails. A damaged file is not an error: the result lists it as unreadable, and the next older file is
 /// tried.
-pub fn load_newest(
-    disk: &dyn Disk,
-    dir: &Path,
-    marks: &[SnapshotMark],
-) -> Result<LoadedSnapshot, StorageError> {
+pub fn load_newest(disk: &dyn Disk, dir: &Path, marks: &[SnapshotMark]) -> Result<LoadedSnapshot, StorageError> {
     let mut loaded = LoadedSnapshot::default();
     let marked = |name: &RaftSnapshotName| {
         marks
@@ -315,8 +294,7 @@ pub fn purge(disk: &dyn Disk, dir: &Path, keep: usize) -> Result<Vec<PathBuf>, S
     let too_many = names.len().saturating_sub(keep);
     for name in &names[..too_many] {
         let path = dir.join(name.file_name());
-        disk.remove(&path)
-            .map_err(StorageError::io("remove", &path))?;
+        disk.remove(&path).map_err(StorageError::io("remove", &path))?;
         removed.push(path);
     }
     if !removed.is_empty() {
@@ -383,10 +361,7 @@ mod tests {
         assert_eq!(&file[file.len() - inner.len()..], inner);
         assert_eq!(file[0], 8);
         assert_eq!(file[file.len() - inner.len() - 2..][..2], [0x12, 16]);
-        assert_eq!(
-            snapshot.name().file_name(),
-            "0000000000000002-000000000000001a.snap"
-        );
+        assert_eq!(snapshot.name().file_name(), "0000000000000002-000000000000001a.snap");
     }
 
     #[test]
@@ -405,10 +380,7 @@ mod tests {
         );
 
         let path = dir().join(snapshots[2].name().file_name());
-        disk.open(&path, OpenMode::Write)
-            .unwrap()
-            .write_at(b"x", 100)
-            .unwrap();
+        disk.open(&path, OpenMode::Write).unwrap().write_at(b"x", 100).unwrap();
         let calls = disk.calls();
         let loaded = newest(&disk);
         assert_eq!(loaded.snapshot.as_ref(), Some(&snapshots[1]));
@@ -416,10 +388,7 @@ mod tests {
         assert_eq!(disk.calls(), calls, "loading changes nothing");
         mark_broken(&disk, &path).unwrap();
         assert_eq!(newest(&disk).unreadable, []);
-        assert_eq!(
-            load_newest(&disk, dir(), &[]).unwrap(),
-            LoadedSnapshot::default()
-        );
+        assert_eq!(load_newest(&disk, dir(), &[]).unwrap(), LoadedSnapshot::default());
     }
 
     #[test]
@@ -461,11 +430,7 @@ mod tests {
         }
         assert_eq!(purge(&disk, dir(), 0).unwrap().len(), 0);
         assert_eq!(purge(&disk, dir(), 5).unwrap().len(), 2);
-        let left: Vec<_> = list(&disk, dir())
-            .unwrap()
-            .iter()
-            .map(|name| name.index.0)
-            .collect();
+        let left: Vec<_> = list(&disk, dir()).unwrap().iter().map(|name| name.index.0).collect();
         assert_eq!(left, [3, 4, 5, 6, 7]);
     }
 
@@ -486,10 +451,7 @@ mod tests {
                 let loaded = load_newest(&found, dir(), &marks).unwrap();
                 assert_eq!(loaded.unreadable, []);
                 let newest = loaded.snapshot.unwrap();
-                assert!(
-                    newest == new || newest == old && !saved,
-                    "call {call}, {loss:?}"
-                );
+                assert!(newest == new || newest == old && !saved, "call {call}, {loss:?}");
                 new.save(&found, dir()).unwrap();
             }
             if saved {

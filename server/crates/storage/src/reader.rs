@@ -8,8 +8,7 @@ use bytes::Bytes;
 use crate::StorageError;
 use crate::disk::map::Map;
 use crate::page::{
-    BUCKET_FLAG, BUCKET_HEADER_SIZE, LeafElement, Meta, Node, NodeKind, PageHeader, PageNumber,
-    SearchKey, u64_at,
+    BUCKET_FLAG, BUCKET_HEADER_SIZE, LeafElement, Meta, Node, NodeKind, PageHeader, PageNumber, SearchKey, u64_at,
 };
 
 /// Maximum depth of a tree. A branch has at least two children, and no file system holds 2^48 pages of 4 KiB, so a
@@ -156,20 +155,14 @@ impl FileState {
     pub(crate) fn page_at(&self, number: PageNumber) -> Option<&[u8]> {
         let page_size = self.meta.page_size;
         let is_in_range = (2..self.meta.high_water.0).contains(&number.0);
-        is_in_range.then(|| {
-            self.map
-                .bytes(number.0 * u64::from(page_size), page_size as usize)
-        })?
+        is_in_range.then(|| self.map.bytes(number.0 * u64::from(page_size), page_size as usize))?
     }
 
     /// The extent of page `number` with its overflow pages. Checks the page's header.
     pub(crate) fn page_extent(&self, number: PageNumber) -> Result<Extent, StorageError> {
         let header = PageHeader::decode(self.page(number)?).expect("a whole page");
         if header.number != number {
-            return Err(self.damaged(format!(
-                "{number} is marked as {} in its header",
-                header.number
-            )));
+            return Err(self.damaged(format!("{number} is marked as {} in its header", header.number)));
         }
         let (page_size, high_water) = (u64::from(self.meta.page_size), self.meta.high_water.0);
         let pages = u64::from(header.overflow) + 1;
@@ -241,9 +234,7 @@ struct SharedExtent {
 
 impl AsRef<[u8]> for SharedExtent {
     fn as_ref(&self) -> &[u8] {
-        self.state
-            .slice(self.extent)
-            .expect("checked in FileState::share")
+        self.state.slice(self.extent).expect("checked in FileState::share")
     }
 }
 
@@ -284,18 +275,12 @@ impl Bucket {
     /// Iterates over all pairs with a key `>= from`, in ascending order. The iterator ends after the first error.
     pub fn range(&self, from: &[u8]) -> Result<BucketRange, StorageError> {
         let cursor = Cursor::new(&self.committed.state, self.root, from)?;
-        Ok(BucketRange {
-            cursor,
-            failed: false,
-        })
+        Ok(BucketRange { cursor, failed: false })
     }
 
     /// Calls `visit` for each pair in ascending order. Stops at the first error from `visit` or from reading the file.
     /// Nothing is copied or reference-counted, which suits full scans that keep few of the pairs.
-    pub fn visit<F: From<StorageError>>(
-        &self,
-        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), F>,
-    ) -> Result<(), F> {
+    pub fn visit<F: From<StorageError>>(&self, mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), F>) -> Result<(), F> {
         visit_node(&self.committed.state, self.root, 0, &mut visit)
     }
 
@@ -320,9 +305,7 @@ impl Bucket {
     /// The position of the nested bucket `name`.
     pub(crate) fn find_bucket(&self, name: &[u8]) -> Result<Option<BucketRoot>, StorageError> {
         match self.find(name)? {
-            Some(item) if item.flags & BUCKET_FLAG != 0 => {
-                self.committed.state.bucket_root(item.value).map(Some)
-            }
+            Some(item) if item.flags & BUCKET_FLAG != 0 => self.committed.state.bucket_root(item.value).map(Some),
             _ => Ok(None),
         }
     }
@@ -365,9 +348,7 @@ fn visit_node<F: From<StorageError>>(
             visit_node(state, child, depth + 1, visit)?;
             continue;
         }
-        let (flags, key, value) = node
-            .leaf(index)
-            .map_err(|reason| state.damaged_at(extent, &reason))?;
+        let (flags, key, value) = node.leaf(index).map_err(|reason| state.damaged_at(extent, &reason))?;
         if flags & BUCKET_FLAG == 0 {
             visit(key, value)?;
         }
@@ -384,12 +365,7 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    fn new(
-        state: &FileState,
-        at: Extent,
-        node: &Node<'_>,
-        index: usize,
-    ) -> Result<Item, StorageError> {
+    fn new(state: &FileState, at: Extent, node: &Node<'_>, index: usize) -> Result<Item, StorageError> {
         let element = node.leaf(index);
         let element = element.map_err(|reason| state.damaged_at(at, &reason))?;
         Ok(Item::from_element(state, element))
@@ -423,11 +399,7 @@ pub(crate) struct Cursor {
 
 impl Cursor {
     /// A cursor positioned before the first element whose key is `>= from`.
-    pub(crate) fn new(
-        state: &Arc<FileState>,
-        root: Extent,
-        from: &[u8],
-    ) -> Result<Cursor, StorageError> {
+    pub(crate) fn new(state: &Arc<FileState>, root: Extent, from: &[u8]) -> Result<Cursor, StorageError> {
         let mut cursor = Cursor {
             state: state.clone(),
             stack: Vec::new(),

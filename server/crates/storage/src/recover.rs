@@ -16,8 +16,7 @@ pub(crate) struct ReachablePages {
 impl ReachablePages {
     /// Creates a set for a file with `high_water` pages. Initially the set contains only the two meta pages.
     fn new(high_water: PageNumber) -> ReachablePages {
-        let words =
-            usize::try_from(high_water.0.div_ceil(64)).expect("a map of the file fits memory");
+        let words = usize::try_from(high_water.0.div_ceil(64)).expect("a map of the file fits memory");
         let mut reachable = ReachablePages {
             words: vec![0; words],
             high_water: high_water.0,
@@ -29,11 +28,7 @@ impl ReachablePages {
     }
 
     /// The set of these runs, each a first page and the page after its last. They must end at or below `high_water`.
-    pub(crate) fn from_runs(
-        high_water: PageNumber,
-        runs: &[[u64; 2]],
-        slack: u64,
-    ) -> ReachablePages {
+    pub(crate) fn from_runs(high_water: PageNumber, runs: &[[u64; 2]], slack: u64) -> ReachablePages {
         let mut reachable = ReachablePages::new(high_water);
         for page in runs.iter().flat_map(|[first, end]| *first..*end) {
             reachable.insert(page);
@@ -92,17 +87,13 @@ fn walk_page(
             let twice = PageNumber(number.0 + page);
             return Err(state.damaged(match page {
                 0 => format!("{twice} is used twice"),
-                _ => format!(
-                    "{twice} is used twice, the second time as an overflow page of {number}"
-                ),
+                _ => format!("{twice} is used twice, the second time as an overflow page of {number}"),
             }));
         }
     }
     if extent.length == state.meta.page_size as usize {
         let node = state.node(extent)?;
-        let used = node
-            .leaf_end()
-            .map_err(|reason| state.damaged_at(extent, &reason))?;
+        let used = node.leaf_end().map_err(|reason| state.damaged_at(extent, &reason))?;
         reachable.slack += (extent.length - used) as u64;
     }
     walk_node(state, extent, reachable, depth)

@@ -7,8 +7,8 @@
 
 use crate::StorageError;
 use crate::page::{
-    BUCKET_FLAG, BranchItem, ELEMENT_COUNT_MAX, HEADER_SIZE, LeafItem, NodeKind, PageNumber,
-    branch_size, encode_branch, encode_leaf, leaf_size,
+    BUCKET_FLAG, BranchItem, ELEMENT_COUNT_MAX, HEADER_SIZE, LeafItem, NodeKind, PageNumber, branch_size,
+    encode_branch, encode_leaf, leaf_size,
 };
 use crate::reader::{Bucket, DEPTH_MAX, Extent, FileState};
 
@@ -106,9 +106,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         Ok(match &dirty {
             // A root with a single child is a superfluous level, so the child becomes the root.
             DirtyNode::Branch(items) if items.len() == 1 => MergedRoot::Packed(items[0].child),
-            DirtyNode::Branch(items) if items.is_empty() => {
-                MergedRoot::Dirty(DirtyNode::Leaf(Vec::new()))
-            }
+            DirtyNode::Branch(items) if items.is_empty() => MergedRoot::Dirty(DirtyNode::Leaf(Vec::new())),
             _ => MergedRoot::Dirty(dirty),
         })
     }
@@ -188,10 +186,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
     }
 
     /// Merges each dirty node that is smaller than a quarter of a page with a neighbour, if the two fit into one page.
-    fn merge_small_nodes(
-        &mut self,
-        slots: Vec<ChildSlot<'a>>,
-    ) -> Result<Vec<ChildSlot<'a>>, StorageError> {
+    fn merge_small_nodes(&mut self, slots: Vec<ChildSlot<'a>>) -> Result<Vec<ChildSlot<'a>>, StorageError> {
         let page_size = self.state.meta.page_size as usize;
         let mut joined: Vec<ChildSlot<'a>> = Vec::with_capacity(slots.len());
         for mut slot in slots {
@@ -236,8 +231,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         let dirty = self.read(extent)?;
         let page_size = u64::from(self.state.meta.page_size);
         let number = PageNumber(extent.offset / page_size);
-        self.pages
-            .free_pages(number, extent.length as u64 / page_size);
+        self.pages.free_pages(number, extent.length as u64 / page_size);
         if let DirtyNode::Leaf(items) = &dirty
             && extent.length as u64 == page_size
         {
@@ -322,22 +316,13 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         let page_size = self.state.meta.page_size as usize;
         let count = size.div_ceil(page_size);
         let overflow = u32::try_from(count - 1).expect("a node is smaller than 2^32 pages");
-        (
-            self.pages.allocate(count as u64),
-            overflow,
-            count * page_size,
-        )
+        (self.pages.allocate(count as u64), overflow, count * page_size)
     }
 
     /// Splits the items of a node into groups that each form a new node, and returns the end index of each group. Each
     /// group has at least `at_least` items if there are enough. A group in a leaf has at least two items, unless one of
     /// the items is large.
-    pub(crate) fn split_points<T>(
-        &self,
-        items: &[T],
-        size: impl Fn(&T) -> usize,
-        at_least: usize,
-    ) -> Vec<usize> {
+    pub(crate) fn split_points<T>(&self, items: &[T], size: impl Fn(&T) -> usize, at_least: usize) -> Vec<usize> {
         let page_size = self.state.meta.page_size as usize;
         let total: usize = HEADER_SIZE + items.iter().map(&size).sum::<usize>();
         if total <= page_size && items.len() <= ELEMENT_COUNT_MAX {

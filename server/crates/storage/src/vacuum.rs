@@ -8,13 +8,10 @@
 
 use crate::StorageError;
 use crate::page::{
-    BUCKET_HEADER_SIZE, BranchItem, LeafItem, NodeKind, PageHeader, PageNumber, branch_size,
-    encode_branch,
+    BUCKET_HEADER_SIZE, BranchItem, LeafItem, NodeKind, PageHeader, PageNumber, branch_size, encode_branch,
 };
 use crate::reader::{Committed, DEPTH_MAX, Extent};
-use crate::rewrite::{
-    DirtyNode, FILL_APPENDED, FILL_RANDOM, PageAllocator, Rewriter, rewrite_root,
-};
+use crate::rewrite::{DirtyNode, FILL_APPENDED, FILL_RANDOM, PageAllocator, Rewriter, rewrite_root};
 
 /// Maximum number of branch pages that a step reads, whether or not the step moves any node. Each branch page refers to
 /// about 100 leaves.
@@ -241,11 +238,7 @@ impl VacuumStep {
 
 impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
     /// Moves the nodes of a tree that are at or above the target page. Returns the new root page if the root changed.
-    fn relocate(
-        &mut self,
-        root: PageNumber,
-        step_state: &mut VacuumStep,
-    ) -> Result<Option<PageNumber>, StorageError> {
+    fn relocate(&mut self, root: PageNumber, step_state: &mut VacuumStep) -> Result<Option<PageNumber>, StorageError> {
         step_state.leaf_depth = self.leaf_depth(root)?;
         let from = std::mem::take(&mut step_state.from);
         self.relocate_node(root, &from, 0, step_state)
@@ -278,9 +271,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         let extent = self.state.page_extent(page)?;
         match self.read(extent)? {
             DirtyNode::Leaf(_) => self.move_leaf(page, extent, step_state),
-            DirtyNode::Branch(items) => {
-                self.relocate_branch(page, extent, items, from, depth, step_state)
-            }
+            DirtyNode::Branch(items) => self.relocate_branch(page, extent, items, from, depth, step_state),
         }
     }
 
@@ -303,9 +294,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
             items = self.pack_leaves(items, step_state)?;
             changed = items.len() < before;
         }
-        let first = items
-            .partition_point(|item| item.key <= from)
-            .saturating_sub(1);
+        let first = items.partition_point(|item| item.key <= from).saturating_sub(1);
         for (index, item) in items.iter_mut().enumerate().skip(first) {
             if step_state.is_exhausted() && (index > first || depth + 1 == step_state.leaf_depth) {
                 step_state.next = Some(item.key.to_vec());
@@ -339,8 +328,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         };
         self.pages.free_pages(page, pages);
         let overflow = u32::try_from(count - 1).expect("a node is smaller than 2^32 pages");
-        let size =
-            usize::try_from(count).expect("fits memory") * self.state.meta.page_size as usize;
+        let size = usize::try_from(count).expect("fits memory") * self.state.meta.page_size as usize;
         let mut bytes = Vec::with_capacity(size);
         encode_branch(&mut bytes, destination, overflow, size, &items);
         self.pages.write(destination, bytes);
@@ -414,10 +402,7 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         packed: &mut Vec<BranchItem<'a>>,
         step_state: &mut VacuumStep,
     ) {
-        let all: Vec<LeafItem<'a>> = run
-            .iter()
-            .flat_map(|(_, leaf)| leaf.iter().copied())
-            .collect();
+        let all: Vec<LeafItem<'a>> = run.iter().flat_map(|(_, leaf)| leaf.iter().copied()).collect();
         let needed = self.split_points(&all, LeafItem::size, 1).len();
         let slack: i64 = run.iter().map(|(_, leaf)| self.slack(leaf)).sum();
         if run.len() < 2 || needed + run.len().div_ceil(DENSE_GAIN) > run.len() {

@@ -10,20 +10,19 @@ use crate::StorageError;
 use crate::batch::Batch;
 use crate::disk::map::Map;
 use crate::disk::{
-    Disk, File, LockKind, OpenMode, file_size, lock_file, open_file, parent_dir, path_exists,
-    recreate_file, remove_if_exists, rename, sync_dir,
+    Disk, File, LockKind, OpenMode, file_size, lock_file, open_file, parent_dir, path_exists, recreate_file,
+    remove_if_exists, rename, sync_dir,
 };
 use crate::free_list::FreeList;
 use crate::page::{
-    BUCKET_HEADER_SIZE, LeafItem, META_SIZE, Meta, NOT_PERSISTED, PageHeader, PageKind, PageNumber,
-    encode_leaf, find_meta, leaf_size,
+    BUCKET_HEADER_SIZE, LeafItem, META_SIZE, Meta, NOT_PERSISTED, PageHeader, PageKind, PageNumber, encode_leaf,
+    find_meta, leaf_size,
 };
 use crate::page_map::{CheckpointId, PageMap, Trailer};
 use crate::reader::{Bucket, Committed, FileState};
 use crate::recover::{ReachablePages, find_reachable};
 use crate::rewrite::{
-    DirtyNode, FILL_APPENDED, FILL_RANDOM, FillPercent, LeafChange, MergedRoot, PageAllocator,
-    Rewriter, rewrite_root,
+    DirtyNode, FILL_APPENDED, FILL_RANDOM, FillPercent, LeafChange, MergedRoot, PageAllocator, Rewriter, rewrite_root,
 };
 use crate::vacuum::{Vacuum, compact_end_page};
 
@@ -91,8 +90,7 @@ impl Store {
             return Ok(true);
         }
         let mut bytes = vec![0; size as usize];
-        file.read_at(&mut bytes, 0)
-            .map_err(StorageError::io("read", path))?;
+        file.read_at(&mut bytes, 0).map_err(StorageError::io("read", path))?;
         Ok(bytes.iter().any(|byte| *byte != 0))
     }
 
@@ -134,10 +132,8 @@ impl Store {
             }
             .encode(&mut pages[start..]);
         }
-        file.set_size(size)
-            .map_err(StorageError::io("grow", path))?;
-        file.write_at(&pages, 0)
-            .map_err(StorageError::io("write", path))?;
+        file.set_size(size).map_err(StorageError::io("grow", path))?;
+        file.write_at(&pages, 0).map_err(StorageError::io("write", path))?;
         file.sync().map_err(StorageError::io("sync", path))?;
         rename(&*disk, &temp_path, path)?;
         sync_dir(&*disk, parent_dir(path))?;
@@ -155,11 +151,7 @@ impl Store {
         Store::open_existing(disk, path, true)
     }
 
-    fn open_existing(
-        disk: Arc<dyn Disk>,
-        path: &Path,
-        is_resumed: bool,
-    ) -> Result<Store, StorageError> {
+    fn open_existing(disk: Arc<dyn Disk>, path: &Path, is_resumed: bool) -> Result<Store, StorageError> {
         let file = open_file(&*disk, path, OpenMode::Write)?;
         lock_file(&*file, LockKind::Exclusive, path)?;
         let store = Store::from_file(disk, path, file, is_resumed)?;
@@ -196,8 +188,7 @@ impl Store {
         match self.write_meta(&meta, &meta.encode()[..META_SIZE]) {
             // The disk is full, but the data can still be read, so ignore the error. The next commit either writes a
             // meta page or fails.
-            Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {
-            }
+            Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {}
             written => written?,
         }
         self.sync()?;
@@ -205,9 +196,7 @@ impl Store {
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        self.file
-            .sync()
-            .map_err(StorageError::io("sync", &self.path))
+        self.file.sync().map_err(StorageError::io("sync", &self.path))
     }
 
     /// Writes `bytes` to the start of the page that `meta` belongs on.
@@ -277,11 +266,7 @@ impl Store {
 
     /// Like [`Store::commit`], but calls `prepared` when the changed pages are ready to be written, so that the caller
     /// can time preparing and writing separately.
-    pub fn commit_with_progress(
-        &mut self,
-        batch: Batch,
-        prepared: impl FnOnce(),
-    ) -> Result<Committed, StorageError> {
+    pub fn commit_with_progress(&mut self, batch: Batch, prepared: impl FnOnce()) -> Result<Committed, StorageError> {
         self.transact(|previous, pages| {
             let root = rewrite_buckets(previous, batch, pages);
             prepared();
@@ -290,11 +275,7 @@ impl Store {
     }
 
     /// Runs the next step of a vacuum pass: a commit that writes about `pages_max` pages and changes no content.
-    pub fn vacuum(
-        &mut self,
-        vacuum: &mut Vacuum,
-        pages_max: u64,
-    ) -> Result<Committed, StorageError> {
+    pub fn vacuum(&mut self, vacuum: &mut Vacuum, pages_max: u64) -> Result<Committed, StorageError> {
         let committed = self.transact(|previous, pages| {
             pages.is_vacuum = true;
             vacuum.step(previous, pages, pages_max)
@@ -312,11 +293,7 @@ impl Store {
         &mut self,
         prepare: impl FnOnce(&Committed, &mut NewPages<'_>) -> Result<PageNumber, StorageError>,
     ) -> Result<Committed, StorageError> {
-        assert!(
-            !self.failed,
-            "commit after a fault of {}",
-            self.path.display()
-        );
+        assert!(!self.failed, "commit after a fault of {}", self.path.display());
         self.failed = true;
         let transaction = self.committed.transaction() + 1;
         self.readers.retain(|(_, state)| state.strong_count() > 0);
@@ -431,9 +408,7 @@ impl Store {
         let needed = (meta.high_water.0 + 1) * u64::from(meta.page_size);
         if needed > self.file_size {
             let size = needed + self.size_steps.growth;
-            self.file
-                .set_size(size)
-                .map_err(StorageError::io("grow", &self.path))?;
+            self.file.set_size(size).map_err(StorageError::io("grow", &self.path))?;
             self.file_size = size;
         }
         Ok(())
@@ -460,11 +435,7 @@ impl Store {
         needed + 2 * self.size_steps.growth < self.file_size
     }
 
-    fn write_pages(
-        &self,
-        written: BTreeMap<PageNumber, Vec<u8>>,
-        page_size: u64,
-    ) -> Result<(), StorageError> {
+    fn write_pages(&self, written: BTreeMap<PageNumber, Vec<u8>>, page_size: u64) -> Result<(), StorageError> {
         let write = |bytes: &[u8], first: u64| {
             self.file
                 .write_at(bytes, first * page_size)
@@ -520,10 +491,7 @@ impl Store {
 
 /// Opens a file read-only, for inspection and checks, and returns its newest state. The shared lock keeps writers out
 /// while the file is open.
-pub fn open_read_only(
-    disk: &dyn Disk,
-    path: &Path,
-) -> Result<(Committed, Arc<dyn File>), StorageError> {
+pub fn open_read_only(disk: &dyn Disk, path: &Path) -> Result<(Committed, Arc<dyn File>), StorageError> {
     let file = open_file(disk, path, OpenMode::Read)?;
     lock_file(&*file, LockKind::Shared, path)?;
     Ok((read_newest(&*file, path)?, file))
@@ -635,9 +603,7 @@ impl NewPages<'_> {
         }
         if map.is_empty() {
             let gaps = self.free.gaps().into_iter();
-            flips = gaps
-                .flat_map(|(first, count)| [first.0, first.0 + count])
-                .collect();
+            flips = gaps.flat_map(|(first, count)| [first.0, first.0 + count]).collect();
             flips.extend([2, self.high_water]);
         }
         map.append(flips, self.page_size as usize, |bytes| {
@@ -689,11 +655,7 @@ impl PageAllocator for NewPages<'_> {
 }
 
 /// Merges a batch into its buckets. Returns the new root page of the file.
-fn rewrite_buckets(
-    previous: &Committed,
-    batch: Batch,
-    pages: &mut NewPages<'_>,
-) -> Result<PageNumber, StorageError> {
+fn rewrite_buckets(previous: &Committed, batch: Batch, pages: &mut NewPages<'_>) -> Result<PageNumber, StorageError> {
     let root = previous.root_bucket()?;
     let sorted: Vec<_> = batch.into_sorted().collect();
     let mut headers: Vec<(&[u8], Vec<u8>)> = Vec::with_capacity(sorted.len());
@@ -728,10 +690,7 @@ fn rewrite_bucket<'a>(
     let old = root.find_bucket(name.as_bytes())?;
     let mut rewriter = Rewriter { state, pages, fill };
     let (merged, sequence) = match old {
-        Some(old) => (
-            rewriter.merge(old.extent, !old.inline, changes)?,
-            old.sequence,
-        ),
+        Some(old) => (rewriter.merge(old.extent, !old.inline, changes)?, old.sequence),
         None => (rewriter.new_tree(changes), 0),
     };
     let mut value = vec![0; BUCKET_HEADER_SIZE];

@@ -7,8 +7,7 @@ use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 
 use crate::is_number;
 
-const MONTHS: &str =
-    "january february march april may june july august september october november december";
+const MONTHS: &str = "january february march april may june july august september october november december";
 const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday";
 
 /// The date and time fields parsed from a string.
@@ -43,9 +42,7 @@ impl CalendarTime {
         }
         let is_complete = match (parsed.month, parsed.day) {
             (Some(_), Some(_)) => parsed.is_yesterday.is_none(),
-            (None, None) => {
-                parsed.time.is_some() && parsed.year.is_none() && parsed.weekday.is_none()
-            }
+            (None, None) => parsed.time.is_some() && parsed.year.is_none() && parsed.weekday.is_none(),
             _ => false,
         };
         is_complete.then_some(parsed)
@@ -70,18 +67,11 @@ impl CalendarTime {
             "today" | "yesterday" => set_once(&mut self.is_yesterday, word == "yesterday"),
             "am" | "pm" => set_once(&mut self.is_pm, word == "pm"),
             // Go writes "+0000 UTC", so accept these words after a zero offset.
-            "z" | "utc" | "gmt" => {
-                (*self.offset.get_or_insert(Offset::UTC) == Offset::UTC).then_some(())
-            }
+            "z" | "utc" | "gmt" => (*self.offset.get_or_insert(Offset::UTC) == Offset::UTC).then_some(()),
             _ if word.starts_with(['+', '-']) => set_once(&mut self.offset, parse_offset(word)?),
             _ if word.starts_with(|first: char| first.is_ascii_digit()) => self.add_digits(word),
-            _ if word.contains(['/', '[']) => {
-                set_once(&mut self.zone, word.trim_matches(['[', ']']).to_owned())
-            }
-            _ if (3..=5).contains(&word.len())
-                && word != "ago"
-                && word.chars().all(char::is_alphabetic) =>
-            {
+            _ if word.contains(['/', '[']) => set_once(&mut self.zone, word.trim_matches(['[', ']']).to_owned()),
+            _ if (3..=5).contains(&word.len()) && word != "ago" && word.chars().all(char::is_alphabetic) => {
                 set_once(&mut self.abbreviation, word.to_ascii_uppercase())
             }
             _ => None,
@@ -98,11 +88,7 @@ impl CalendarTime {
         if is_date && digits.len() == 8 && is_number(&digits) {
             set_once(&mut self.year, digits[..4].parse().ok()?)?;
             self.set_day(&digits[4..6], &digits[6..])?;
-            return if time.is_empty() {
-                Some(())
-            } else {
-                self.add_time(time)
-            };
+            return if time.is_empty() { Some(()) } else { self.add_time(time) };
         }
         match word.len() {
             1 | 2 if is_number(word) => set_once(&mut self.day, word.parse().ok()?),
@@ -130,14 +116,11 @@ impl CalendarTime {
     }
 
     /// Resolves the fields to an unambiguous timestamp. `local` returns the zone of this host.
-    pub(crate) fn resolve(
-        &self,
-        now: Timestamp,
-        local: impl Fn() -> Option<TimeZone>,
-    ) -> Result<Timestamp, String> {
-        let named = self.zone.as_ref().map(|name| {
-            named_zone(name).ok_or_else(|| format!("unknown time zone {name}; write its offset"))
-        });
+    pub(crate) fn resolve(&self, now: Timestamp, local: impl Fn() -> Option<TimeZone>) -> Result<Timestamp, String> {
+        let named = self
+            .zone
+            .as_ref()
+            .map(|name| named_zone(name).ok_or_else(|| format!("unknown time zone {name}; write its offset")));
         let local = || local().ok_or("TZ names an unknown time zone; add a zone such as UTC");
         let (time, offset) = match (self.offset, named.transpose()?, &self.abbreviation) {
             (Some(offset), zone, _) => {
@@ -228,11 +211,7 @@ fn unambiguous_offset(time: DateTime, zone: &TimeZone) -> Result<Offset, String>
 
 /// The UTC offset of `zone` at `time`, provided that the zone uses `abbreviation` at that time. The zone is needed
 /// because abbreviations are not unique: CST is used in Chicago, Havana and Shanghai.
-fn abbreviated_offset(
-    time: DateTime,
-    zone: &TimeZone,
-    abbreviation: &str,
-) -> Result<Offset, String> {
+fn abbreviated_offset(time: DateTime, zone: &TimeZone, abbreviation: &str) -> Result<Offset, String> {
     let candidates = match zone.to_ambiguous_timestamp(time).offset() {
         AmbiguousOffset::Unambiguous { offset } => vec![offset],
         AmbiguousOffset::Gap { .. } => Vec::new(),

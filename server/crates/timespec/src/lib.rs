@@ -42,11 +42,7 @@ fn parse_in(text: &str, now: u64, local: impl Fn() -> Option<TimeZone>) -> Resul
     }
 }
 
-fn resolve(
-    text: &str,
-    now: Timestamp,
-    local: impl Fn() -> Option<TimeZone>,
-) -> Result<Timestamp, String> {
+fn resolve(text: &str, now: Timestamp, local: impl Fn() -> Option<TimeZone>) -> Result<Timestamp, String> {
     // `Timestamp` would ignore a zone in brackets, so its result is not used for such input.
     if let Ok(time) = text.parse()
         && !text.contains('[')

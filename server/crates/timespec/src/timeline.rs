@@ -119,9 +119,7 @@ impl Timeline {
                 period.readings.end += 1;
                 return;
             }
-            Some(period) if reading.clock.term() == period.last.clock.term() => {
-                Some(LocateError::ClockStep)
-            }
+            Some(period) if reading.clock.term() == period.last.clock.term() => Some(LocateError::ClockStep),
             Some(_) => None,
         };
         self.periods.push(ClockPeriod {
@@ -167,9 +165,7 @@ impl Timeline {
     #[must_use]
     pub fn spans(&self, complete_until: u64) -> Vec<RangeInclusive<u64>> {
         let intervals = self.intervals(complete_until);
-        let bounds = intervals
-            .iter()
-            .flat_map(|interval| [interval.after, interval.until]);
+        let bounds = intervals.iter().flat_map(|interval| [interval.after, interval.until]);
         let mut bounds: Vec<u64> = bounds.collect();
         bounds.sort_unstable();
         bounds.dedup();
@@ -178,11 +174,7 @@ impl Timeline {
         merge(known.map(|pair| pair[0] + 1..=pair[1]))
     }
 
-    fn resolve(
-        &self,
-        intervals: &[TimeInterval],
-        second: u64,
-    ) -> Result<Range<usize>, LocateError> {
+    fn resolve(&self, intervals: &[TimeInterval], second: u64) -> Result<Range<usize>, LocateError> {
         let matching = || intervals.iter().filter(|it| it.contains(second));
         let mut exclusive = matching().filter(|interval| interval.is_exclusive);
         match (exclusive.next(), exclusive.next()) {
@@ -239,14 +231,8 @@ impl Timeline {
 
     /// Checks that the gap `(after, until]` after a period maps to a single log position: no entries are missing, the
     /// clock did not step, and no other period overlaps the gap.
-    fn check_gap(
-        &self,
-        after: u64,
-        until: u64,
-        separation: Option<LocateError>,
-    ) -> Result<(), LocateError> {
-        let overlaps =
-            |period: &ClockPeriod| period.last.second > after + SKEW && period.first + SKEW < until;
+    fn check_gap(&self, after: u64, until: u64, separation: Option<LocateError>) -> Result<(), LocateError> {
+        let overlaps = |period: &ClockPeriod| period.last.second > after + SKEW && period.first + SKEW < until;
         match separation {
             Some(why) => Err(why),
             None if self.periods.iter().any(overlaps) => Err(LocateError::ClockStep),
@@ -342,18 +328,10 @@ mod tests {
         let before = [(2, 0, 500), (2, 0, 600)];
         let with = |more: &[(u64, u32, u64)]| [&before, more].concat();
         let ahead_and_back = with(&[(2, 1, 1_100), (2, 1, 1_110), (2, 2, 610), (2, 2, 620)]);
-        check(
-            &ahead_and_back,
-            630,
-            &[(501, 600), (611, 630), (1_101, 1_110)],
-        );
+        check(&ahead_and_back, 630, &[(501, 600), (611, 630), (1_101, 1_110)]);
         let behind_and_back = with(&[(2, 1, 100), (2, 1, 110), (2, 2, 610)]);
         check(&behind_and_back, 630, &[(101, 110), (501, 600), (611, 630)]);
-        check(
-            &with(&[(2, 1, 595), (2, 1, 620)]),
-            630,
-            &[(501, 595), (601, 630)],
-        );
+        check(&with(&[(2, 1, 595), (2, 1, 620)]), 630, &[(501, 595), (601, 630)]);
         check(&with(&[(2, 1, 595)]), 598, &[(501, 595), (599, 600)]);
     }
 

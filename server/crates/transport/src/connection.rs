@@ -8,9 +8,9 @@ use foldhash::fast::RandomState;
 
 use crate::closed_streams::{CloseReason, ClosedStreams};
 use crate::frame::{
-    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ErrorCode, FRAME_HEADER_BYTES, FrameHeader,
-    GOAWAY, HAS_PRIORITY, HEADERS, MAX_31_BITS, PADDED, PAYLOAD_BYTES_MAX, PING, PRIORITY,
-    PUSH_PROMISE, RST_STREAM, SETTINGS, StreamId, WINDOW_UPDATE, put_frame_header, put_u32_frame,
+    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ErrorCode, FRAME_HEADER_BYTES, FrameHeader, GOAWAY, HAS_PRIORITY,
+    HEADERS, MAX_31_BITS, PADDED, PAYLOAD_BYTES_MAX, PING, PRIORITY, PUSH_PROMISE, RST_STREAM, SETTINGS, StreamId,
+    WINDOW_UPDATE, put_frame_header, put_u32_frame,
 };
 use crate::head::{HeadBuilder, HeadError, RequestHead};
 use crate::hpack::{Decoder, Encoder, HeaderField};
@@ -111,8 +111,7 @@ struct CachedHead {
 }
 
 /// The headers of a gRPC response, and the trailers of a successful call.
-const GRPC_RESPONSE_HEADERS: [(&[u8], &[u8]); 2] =
-    [(b":status", b"200"), (b"content-type", b"application/grpc")];
+const GRPC_RESPONSE_HEADERS: [(&[u8], &[u8]); 2] = [(b":status", b"200"), (b"content-type", b"application/grpc")];
 const GRPC_OK_TRAILERS: [(&[u8], &[u8]); 1] = [(b"grpc-status", b"0")];
 
 /// An encoded block of indexed fields. It is reused for every response until the dynamic table changes.
@@ -206,9 +205,7 @@ impl Connection {
             connection.out.tail().put_u16(name);
             connection.out.tail().put_u32(value);
         }
-        let increment = limits
-            .connection_window
-            .saturating_sub(DEFAULT_WINDOW_BYTES);
+        let increment = limits.connection_window.saturating_sub(DEFAULT_WINDOW_BYTES);
         if increment > 0 {
             put_u32_frame(connection.out.tail(), WINDOW_UPDATE, 0, increment);
         }
@@ -219,11 +216,7 @@ impl Connection {
     ///
     /// # Errors
     /// On a connection error. The caller must write the output and close the connection.
-    pub fn receive(
-        &mut self,
-        input: &mut BytesMut,
-        events: &mut Vec<Event>,
-    ) -> Result<(), ConnectionError> {
+    pub fn receive(&mut self, input: &mut BytesMut, events: &mut Vec<Event>) -> Result<(), ConnectionError> {
         let received = self.process_frames(input, events);
         if let Err(failure) = received {
             self.go_away(failure.code);
@@ -231,11 +224,7 @@ impl Connection {
         received
     }
 
-    fn process_frames(
-        &mut self,
-        input: &mut BytesMut,
-        events: &mut Vec<Event>,
-    ) -> Result<(), ConnectionError> {
+    fn process_frames(&mut self, input: &mut BytesMut, events: &mut Vec<Event>) -> Result<(), ConnectionError> {
         while let Some(head) = FrameHeader::read(input) {
             if head.length > PAYLOAD_BYTES_MAX {
                 return fail(ErrorCode::FrameSize, "a frame is larger than allowed");
@@ -246,13 +235,9 @@ impl Connection {
             if !self.has_settings && head.kind != SETTINGS {
                 return fail(ErrorCode::Protocol, "the first frame is not SETTINGS");
             }
-            let continues =
-                |block: &HeaderBlock| head.kind == CONTINUATION && head.stream == block.stream;
+            let continues = |block: &HeaderBlock| head.kind == CONTINUATION && head.stream == block.stream;
             if !self.block.as_ref().is_none_or(continues) {
-                return fail(
-                    ErrorCode::Protocol,
-                    "expected CONTINUATION for the open header block",
-                );
+                return fail(ErrorCode::Protocol, "expected CONTINUATION for the open header block");
             }
             input.advance(FRAME_HEADER_BYTES);
             if head.kind == DATA {
@@ -266,12 +251,7 @@ impl Connection {
         Ok(())
     }
 
-    fn on_frame(
-        &mut self,
-        head: FrameHeader,
-        payload: &[u8],
-        events: &mut Vec<Event>,
-    ) -> Result<(), ConnectionError> {
+    fn on_frame(&mut self, head: FrameHeader, payload: &[u8], events: &mut Vec<Event>) -> Result<(), ConnectionError> {
         let is_connection_frame = matches!(head.kind, SETTINGS | PING | GOAWAY);
         let is_stream_frame = matches!(head.kind, HEADERS | PRIORITY | RST_STREAM | CONTINUATION);
         if is_connection_frame && head.stream != 0 || is_stream_frame && head.stream == 0 {
@@ -358,11 +338,7 @@ impl Connection {
         payload: &[u8],
         events: &mut Vec<Event>,
     ) -> Result<(), ConnectionError> {
-        let mut content = if head.has(PADDED) {
-            unpadded(payload)?
-        } else {
-            payload
-        };
+        let mut content = if head.has(PADDED) { unpadded(payload)? } else { payload };
         let mut depends_on_itself = false;
         if head.has(HAS_PRIORITY) {
             let Some((priority, rest)) = content.split_first_chunk::<5>() else {
@@ -396,10 +372,7 @@ impl Connection {
         events: &mut Vec<Event>,
     ) -> Result<(), ConnectionError> {
         let Some(mut block) = self.block.take() else {
-            return fail(
-                ErrorCode::Protocol,
-                "CONTINUATION without an open header block",
-            );
+            return fail(ErrorCode::Protocol, "CONTINUATION without an open header block");
         };
         block.bytes.extend_from_slice(payload);
         block.frames += 1;
@@ -422,8 +395,7 @@ impl Connection {
         events: &mut Vec<Event>,
     ) -> Result<(), ConnectionError> {
         let id = block.stream;
-        let is_next =
-            !id.is_multiple_of(2) && id > self.highest_stream && self.last_served.is_none();
+        let is_next = !id.is_multiple_of(2) && id > self.highest_stream && self.last_served.is_none();
         if let Some(last) = &self.cached_head
             && is_next
             && last.bytes == bytes
@@ -464,13 +436,8 @@ impl Connection {
                     }
                     Ok(())
                 }
-                Some(CloseReason::Finished) => {
-                    fail(ErrorCode::StreamClosed, "HEADERS frame on a closed stream")
-                }
-                None => fail(
-                    ErrorCode::Protocol,
-                    "new stream ID is lower than an earlier one",
-                ),
+                Some(CloseReason::Finished) => fail(ErrorCode::StreamClosed, "HEADERS frame on a closed stream"),
+                None => fail(ErrorCode::Protocol, "new stream ID is lower than an earlier one"),
             };
         }
         self.highest_stream = id;
@@ -478,9 +445,7 @@ impl Connection {
             self.closed.add(id, CloseReason::LocalReset);
             return Ok(());
         }
-        let head = builder
-            .finish()
-            .map(|(head, length)| (Arc::new(head), length));
+        let head = builder.finish().map(|(head, length)| (Arc::new(head), length));
         if let Ok((head, length)) = &head
             && Decoder::is_fully_indexed(bytes)
         {
@@ -542,26 +507,16 @@ impl Connection {
         put_u32_frame(self.out.tail(), RST_STREAM, id, code as u32);
     }
 
-    fn on_settings(
-        &mut self,
-        head: FrameHeader,
-        mut payload: &[u8],
-    ) -> Result<(), ConnectionError> {
+    fn on_settings(&mut self, head: FrameHeader, mut payload: &[u8]) -> Result<(), ConnectionError> {
         if head.has(ACK) {
             return if payload.is_empty() && self.has_settings {
                 Ok(())
             } else {
-                fail(
-                    ErrorCode::FrameSize,
-                    "SETTINGS acknowledgement has a payload",
-                )
+                fail(ErrorCode::FrameSize, "SETTINGS acknowledgement has a payload")
             };
         }
         if !payload.len().is_multiple_of(6) {
-            return fail(
-                ErrorCode::FrameSize,
-                "SETTINGS length is not a multiple of 6",
-            );
+            return fail(ErrorCode::FrameSize, "SETTINGS length is not a multiple of 6");
         }
         self.has_settings = true;
         while !payload.is_empty() {
@@ -575,10 +530,7 @@ impl Connection {
                 // The value is validated but not stored, because this server never sends frames larger than the
                 // minimum.
                 MAX_FRAME_SIZE if !(16_384..1 << 24).contains(&value) => {
-                    return fail(
-                        ErrorCode::Protocol,
-                        "SETTINGS_MAX_FRAME_SIZE is out of range",
-                    );
+                    return fail(ErrorCode::Protocol, "SETTINGS_MAX_FRAME_SIZE is out of range");
                 }
                 _ => {}
             }
@@ -649,19 +601,11 @@ impl Connection {
         if id <= self.highest_stream {
             Ok(())
         } else {
-            fail(
-                ErrorCode::Protocol,
-                "a frame for a stream that does not exist",
-            )
+            fail(ErrorCode::Protocol, "a frame for a stream that does not exist")
         }
     }
 
-    fn on_rst_stream(
-        &mut self,
-        id: StreamId,
-        payload: &[u8],
-        events: &mut Vec<Event>,
-    ) -> Result<(), ConnectionError> {
+    fn on_rst_stream(&mut self, id: StreamId, payload: &[u8], events: &mut Vec<Event>) -> Result<(), ConnectionError> {
         if payload.len() != 4 {
             return fail(ErrorCode::FrameSize, "RST_STREAM length is not 4");
         }
@@ -676,12 +620,7 @@ impl Connection {
         Ok(())
     }
 
-    fn on_priority(
-        &mut self,
-        id: StreamId,
-        payload: &[u8],
-        events: &mut Vec<Event>,
-    ) -> Result<(), ConnectionError> {
+    fn on_priority(&mut self, id: StreamId, payload: &[u8], events: &mut Vec<Event>) -> Result<(), ConnectionError> {
         let Ok(priority) = <[u8; 5]>::try_from(payload) else {
             return fail(ErrorCode::FrameSize, "PRIORITY length is not 5");
         };
@@ -695,12 +634,7 @@ impl Connection {
         Ok(())
     }
 
-    fn on_ping(
-        &mut self,
-        head: FrameHeader,
-        payload: &[u8],
-        events: &mut Vec<Event>,
-    ) -> Result<(), ConnectionError> {
+    fn on_ping(&mut self, head: FrameHeader, payload: &[u8], events: &mut Vec<Event>) -> Result<(), ConnectionError> {
         if payload.len() != SHUTDOWN_PING.len() {
             return fail(ErrorCode::FrameSize, "PING length is not 8");
         }
@@ -790,19 +724,15 @@ impl Connection {
             self.send_trailers(id, GRPC_OK_TRAILERS);
             return;
         }
-        self.response_headers
-            .update(&GRPC_RESPONSE_HEADERS, &mut self.encoder);
+        self.response_headers.update(&GRPC_RESPONSE_HEADERS, &mut self.encoder);
         let head = &self.response_headers.bytes;
-        let out = self
-            .out
-            .tail_for(2 * FRAME_HEADER_BYTES + head.len() + size);
+        let out = self.out.tail_for(2 * FRAME_HEADER_BYTES + head.len() + size);
         put_frame_header(out, head.len(), HEADERS, END_HEADERS, id);
         out.put_slice(head);
         put_frame_header(out, size, DATA, 0, id);
         out.put_slice(&first);
         rest.iter().for_each(|part| out.put_slice(part));
-        self.ok_trailers
-            .update(&GRPC_OK_TRAILERS, &mut self.encoder);
+        self.ok_trailers.update(&GRPC_OK_TRAILERS, &mut self.encoder);
         let success = &self.ok_trailers.bytes;
         let out = self.out.tail_for(FRAME_HEADER_BYTES + success.len());
         put_frame_header(out, success.len(), HEADERS, END_HEADERS | END_STREAM, id);
@@ -876,18 +806,12 @@ impl Connection {
     /// Bytes of a response that are queued, waiting for the stream's round-robin turn or for send window.
     #[must_use]
     pub fn queued_bytes(&self, id: StreamId) -> usize {
-        self.streams
-            .get(&id)
-            .map_or(0, |stream| stream.queued_bytes)
+        self.streams.get(&id).map_or(0, |stream| stream.queued_bytes)
     }
 
     /// Ends a gRPC call at once by sending the given header fields, which carry its status. If part of the response is
     /// still queued, the status is not sent and the stream is reset.
-    pub fn abort<'f>(
-        &mut self,
-        id: StreamId,
-        status: impl IntoIterator<Item = (&'f [u8], &'f [u8])>,
-    ) {
+    pub fn abort<'f>(&mut self, id: StreamId, status: impl IntoIterator<Item = (&'f [u8], &'f [u8])>) {
         match self.streams.get(&id) {
             None => {}
             Some(stream) if !stream.has_head => self.send_headers(id, 200, status, true),
@@ -897,11 +821,7 @@ impl Connection {
     }
 
     /// Ends a response by sending the given fields as trailers.
-    pub fn send_trailers<'f>(
-        &mut self,
-        id: StreamId,
-        fields: impl IntoIterator<Item = (&'f [u8], &'f [u8])>,
-    ) {
+    pub fn send_trailers<'f>(&mut self, id: StreamId, fields: impl IntoIterator<Item = (&'f [u8], &'f [u8])>) {
         let Some(stream) = self.streams.get(&id) else {
             return;
         };
@@ -961,11 +881,7 @@ impl Connection {
         let mut kind = (HEADERS, flags);
         let mut chunks = block.chunks(PAYLOAD_BYTES_MAX).peekable();
         while let Some(chunk) = chunks.next() {
-            let last = if chunks.peek().is_none() {
-                END_HEADERS
-            } else {
-                0
-            };
+            let last = if chunks.peek().is_none() { END_HEADERS } else { 0 };
             put_frame_header(out, chunk.len(), kind.0, kind.1 | last, id);
             out.put_slice(chunk);
             kind = (CONTINUATION, 0);
@@ -1002,9 +918,7 @@ impl Connection {
                 None => continue,
                 Some(QueuedItem::Trailers(fields)) => {
                     let fields = std::mem::take(fields);
-                    let pairs = fields
-                        .iter()
-                        .map(|field| (&field.name[..], &field.value[..]));
+                    let pairs = fields.iter().map(|field| (&field.name[..], &field.value[..]));
                     self.put_fields(id, pairs, true);
                     self.finish(id);
                     continue;

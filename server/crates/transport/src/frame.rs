@@ -83,16 +83,8 @@ impl FrameHeader {
 }
 
 /// Appends the header of a frame with a payload of `length` bytes.
-pub(crate) fn put_frame_header(
-    out: &mut BytesMut,
-    length: usize,
-    kind: u8,
-    flags: u8,
-    stream: StreamId,
-) {
-    let [_, length @ ..] = u32::try_from(length)
-        .expect("payloads are short")
-        .to_be_bytes();
+pub(crate) fn put_frame_header(out: &mut BytesMut, length: usize, kind: u8, flags: u8, stream: StreamId) {
+    let [_, length @ ..] = u32::try_from(length).expect("payloads are short").to_be_bytes();
     let [a, b, c, d] = stream.to_be_bytes();
     let [x, y, z] = length;
     out.put_slice(&[x, y, z, kind, flags, a, b, c, d]);

@@ -84,8 +84,7 @@ impl HeadBuilder {
 
     fn is_allowed(&mut self, field: &HeaderField) -> bool {
         match &field.name[..] {
-            b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding"
-            | b"upgrade" => return false,
+            b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding" | b"upgrade" => return false,
             b"te" if field.value != "trailers" => return false,
             b"content-length" => {
                 let text = std::str::from_utf8(&field.value).ok();
@@ -117,8 +116,7 @@ impl HeadBuilder {
     /// Whether the fields are valid as trailers.
     pub(crate) fn are_trailers(&self) -> bool {
         let required = [&self.head.method, &self.head.scheme, &self.head.path];
-        let has_pseudo_header =
-            self.head.authority.is_some() || required.iter().any(|part| !part.is_empty());
+        let has_pseudo_header = self.head.authority.is_some() || required.iter().any(|part| !part.is_empty());
         !has_pseudo_header && !self.is_malformed
     }
 }
@@ -133,9 +131,7 @@ fn is_valid_name(name: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn build(
-        fields: &[(&'static str, &'static str)],
-    ) -> Result<(RequestHead, Option<u64>), HeadError> {
+    fn build(fields: &[(&'static str, &'static str)]) -> Result<(RequestHead, Option<u64>), HeadError> {
         let mut builder = HeadBuilder::new(1000);
         for (name, value) in fields {
             builder.add(HeaderField {
@@ -149,8 +145,7 @@ mod tests {
     #[test]
     fn malformed_or_oversized_request_headers_are_rejected() {
         const GOOD: [(&str, &str); 3] = [(":method", "GET"), (":scheme", "http"), (":path", "/")];
-        let (head, length) =
-            build(&[&GOOD[..], &[("content-length", "7")]].concat()).expect("good");
+        let (head, length) = build(&[&GOOD[..], &[("content-length", "7")]].concat()).expect("good");
         assert_eq!(
             (&head.method[..], &head.path[..], length),
             (&b"GET"[..], &b"/"[..], Some(7))
@@ -177,14 +172,8 @@ mod tests {
                 "{wrong:?}"
             );
         }
-        assert_eq!(
-            build(&[&[("a", "b")], &GOOD[..]].concat()),
-            Err(HeadError::Malformed)
-        );
+        assert_eq!(build(&[&[("a", "b")], &GOOD[..]].concat()), Err(HeadError::Malformed));
         let large = ("x".repeat(900).leak() as &str, "");
-        assert_eq!(
-            build(&[&GOOD[..], &[large]].concat()),
-            Err(HeadError::TooLarge)
-        );
+        assert_eq!(build(&[&GOOD[..], &[large]].concat()), Err(HeadError::TooLarge));
     }
 }

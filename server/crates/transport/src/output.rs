@@ -6,9 +6,7 @@ use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::frame::{
-    DATA, END_STREAM, FRAME_HEADER_BYTES, PAYLOAD_BYTES_MAX, StreamId, put_frame_header,
-};
+use crate::frame::{DATA, END_STREAM, FRAME_HEADER_BYTES, PAYLOAD_BYTES_MAX, StreamId, put_frame_header};
 
 /// A payload of at least this size is not copied, because an additional iovec costs less than the copy.
 pub(crate) const ZERO_COPY_BYTES_MIN: usize = 4 << 10;
@@ -57,13 +55,7 @@ impl OutputBuffer {
     }
 
     /// Appends a part of a response by copying `first` and `rest`, which have `size` bytes in total.
-    pub(crate) fn put_data_parts(
-        &mut self,
-        stream: StreamId,
-        size: usize,
-        first: &[u8],
-        rest: &[Bytes],
-    ) {
+    pub(crate) fn put_data_parts(&mut self, stream: StreamId, size: usize, first: &[u8], rest: &[Bytes]) {
         self.start_data_frame(stream, (size, size), false);
         self.tail.extend_from_slice(first);
         for part in rest {
@@ -73,12 +65,7 @@ impl OutputBuffer {
 
     /// Starts or extends a DATA frame for `size` bytes, which the caller must append next. `copied` is how many of
     /// those bytes will be copied into `tail` and need space there.
-    fn start_data_frame(
-        &mut self,
-        stream: StreamId,
-        (size, copied): (usize, usize),
-        end_stream: bool,
-    ) {
+    fn start_data_frame(&mut self, stream: StreamId, (size, copied): (usize, usize), end_stream: bool) {
         let flags = if end_stream { END_STREAM } else { 0 };
         self.reserve(FRAME_HEADER_BYTES + copied);
         if let Some(last) = &mut self.open_frame
@@ -233,11 +220,7 @@ mod tests {
                 let mut slices = [IoSlice::new(&[]); 3];
                 let count = output.chunks_vectored(&mut slices);
                 assert_eq!(output.chunk(), &*slices[0]);
-                let offered: Vec<u8> = slices[..count]
-                    .iter()
-                    .flat_map(|part| &part[..])
-                    .copied()
-                    .collect();
+                let offered: Vec<u8> = slices[..count].iter().flat_map(|part| &part[..]).copied().collect();
                 let size = taken.min(offered.len());
                 sent.extend_from_slice(&offered[..size]);
                 output.advance(size);
@@ -280,10 +263,7 @@ mod tests {
         let mut output = OutputBuffer::default();
         let mut sent = Vec::new();
         let mut expected = Vec::new();
-        for (round, size) in [100, 10_000, 10_000, 5_000, 4_000, 0, 300, 300]
-            .into_iter()
-            .enumerate()
-        {
+        for (round, size) in [100, 10_000, 10_000, 5_000, 4_000, 0, 300, 300].into_iter().enumerate() {
             let payload = vec![round as u8; size];
             expected.extend_from_slice(&payload);
             let (first, rest) = payload.split_at(size / 2);
@@ -303,10 +283,6 @@ mod tests {
         let frames = frames(&sent);
         let payloads: Vec<u8> = frames.iter().flat_map(|frame| frame.2.clone()).collect();
         assert_eq!(payloads, expected);
-        assert!(
-            frames
-                .iter()
-                .all(|frame| frame.2.len() <= PAYLOAD_BYTES_MAX)
-        );
+        assert!(frames.iter().all(|frame| frame.2.len() <= PAYLOAD_BYTES_MAX));
     }
 }

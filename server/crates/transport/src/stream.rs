@@ -36,11 +36,7 @@ pub(crate) enum QueuedItem {
 }
 
 impl Stream {
-    pub(crate) fn new(
-        receive_window: u32,
-        send_window: i64,
-        content_remaining: Option<u64>,
-    ) -> Stream {
+    pub(crate) fn new(receive_window: u32, send_window: i64, content_remaining: Option<u64>) -> Stream {
         Stream {
             receive_window: i64::from(receive_window),
             pending_window_update: 0,

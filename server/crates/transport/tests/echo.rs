@@ -24,10 +24,7 @@ async fn serve(mut socket: DuplexStream, output_max: usize) -> Connection {
     let mut connection = Connection::new(LIMITS);
     let (mut input, mut events) = (BytesMut::new(), Vec::new());
     let mut preface = [0; PREFACE.len()];
-    socket
-        .read_exact(&mut preface)
-        .await
-        .expect("the client preface");
+    socket.read_exact(&mut preface).await.expect("the client preface");
     assert_eq!(preface, PREFACE);
     loop {
         connection.fill(output_max);
@@ -41,9 +38,7 @@ async fn serve(mut socket: DuplexStream, output_max: usize) -> Connection {
         if connection.is_done() || socket.read_buf(&mut input).await.unwrap_or(0) == 0 {
             return connection;
         }
-        connection
-            .receive(&mut input, &mut events)
-            .expect("valid frames");
+        connection.receive(&mut input, &mut events).expect("valid frames");
         for event in events.drain(..) {
             echo(&mut connection, event);
         }
@@ -82,15 +77,9 @@ fn echo(connection: &mut Connection, event: Event) {
 }
 
 /// Sends a body, and returns the response body.
-async fn round_trip(
-    mut client: h2::client::SendRequest<Bytes>,
-    number: usize,
-    body: Vec<u8>,
-) -> Vec<u8> {
+async fn round_trip(mut client: h2::client::SendRequest<Bytes>, number: usize, body: Vec<u8>) -> Vec<u8> {
     let path = format!("/{number}/{}", "x".repeat(number * 100));
-    let request = Request::post(format!("http://test{path}"))
-        .body(())
-        .expect("a request");
+    let request = Request::post(format!("http://test{path}")).body(()).expect("a request");
     client = client.ready().await.expect("ready");
     let (response, mut sending) = client.send_request(request, false).expect("sent");
     let expected = body.len();
@@ -113,9 +102,7 @@ async fn round_trip(
         let mut received = Vec::with_capacity(expected);
         while let Some(chunk) = body.data().await {
             let chunk = chunk.expect("data");
-            body.flow_control()
-                .release_capacity(chunk.len())
-                .expect("released");
+            body.flow_control().release_capacity(chunk.len()).expect("released");
             received.extend_from_slice(&chunk);
         }
         let trailers = body.trailers().await.expect("an end").expect("trailers");

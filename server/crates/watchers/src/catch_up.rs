@@ -88,8 +88,7 @@ impl CatchUp {
             bytes: 0,
         };
         if let Some(from) = from {
-            plan.step.up_to =
-                Revision(from.0.saturating_add(self.limits.catch_up_revisions - 1)).min(revision);
+            plan.step.up_to = Revision(from.0.saturating_add(self.limits.catch_up_revisions - 1)).min(revision);
             plan.measure(from, bytes_max.min(self.limits.catch_up_bytes))?;
         }
         Ok(plan)

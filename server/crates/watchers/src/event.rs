@@ -93,16 +93,8 @@ pub(crate) struct EventField<'a> {
 impl<'a> EventField<'a> {
     /// Prepares an event for encoding. Reads the previous key-value pair from `view` if that pair is requested and
     /// exists.
-    pub(crate) fn read(
-        event: &'a Event,
-        previous: bool,
-        view: &View,
-    ) -> Result<EventField<'a>, MvccError> {
-        let previous = if previous {
-            view.previous(event)?
-        } else {
-            None
-        };
+    pub(crate) fn read(event: &'a Event, previous: bool, view: &View) -> Result<EventField<'a>, MvccError> {
+        let previous = if previous { view.previous(event)? } else { None };
         Ok(EventField { event, previous })
     }
 
@@ -185,12 +177,7 @@ struct RecipientEvents {
 
 impl Encoder {
     /// Adds an event to the responses of these recipients.
-    pub(crate) fn add(
-        &mut self,
-        view: &View,
-        event: &Event,
-        recipients: &[Recipient],
-    ) -> Result<(), MvccError> {
+    pub(crate) fn add(&mut self, view: &View, event: &Event, recipients: &[Recipient]) -> Result<(), MvccError> {
         let mut forms: [Option<BlockSpan>; 2] = [None, None];
         for &Recipient { group_id, prev_kv } in recipients {
             let run = match &mut forms[usize::from(prev_kv)] {
@@ -233,10 +220,7 @@ impl Encoder {
 
     /// Returns the group ID and the events of each recipient that has events. Every buffer is passed through `keep`, so
     /// that the caller can track its memory.
-    pub(crate) fn finish(
-        self,
-        keep: impl Fn(Bytes) -> Bytes,
-    ) -> impl Iterator<Item = (usize, EncodedEvents)> {
+    pub(crate) fn finish(self, keep: impl Fn(Bytes) -> Bytes) -> impl Iterator<Item = (usize, EncodedEvents)> {
         let freeze = move |buffer: Vec<u8>| keep(buffer.into_boxed_slice().into());
         let blocks: Vec<Bytes> = self.blocks.into_iter().map(&freeze).collect();
         let selections = self.selections.into_iter();

@@ -140,13 +140,11 @@ impl Groups {
         joining.joined.insert(id, (group, from));
         let queue = joining.queue.clone();
         let members = &mut self.groups[group].as_mut().expect("just found").members;
-        let of_stream = members
-            .entry((stream, from))
-            .or_insert_with(|| StreamWatchers {
-                ids: BTreeSet::new(),
-                shared: None,
-                queue,
-            });
+        let of_stream = members.entry((stream, from)).or_insert_with(|| StreamWatchers {
+            ids: BTreeSet::new(),
+            shared: None,
+            queue,
+        });
         of_stream.ids.insert(id);
         of_stream.shared = None;
     }
@@ -184,12 +182,7 @@ impl Groups {
     }
 
     /// Puts the changes of a revision into the queues of the streams that want them, without waking their readers.
-    pub(crate) fn deliver(
-        &mut self,
-        view: &View,
-        changed: &RevisionEvents,
-        stats: &mut DeliveryStats,
-    ) {
+    pub(crate) fn deliver(&mut self, view: &View, changed: &RevisionEvents, stats: &mut DeliveryStats) {
         debug_assert!(changed.revision > self.revision);
         match self.encode(view, changed) {
             Ok(Some(encoder)) => stats.events += self.push(changed.revision, encoder),
@@ -275,8 +268,7 @@ impl Groups {
     pub(crate) fn mark_lost(&mut self, from: Revision, to: Revision) {
         self.revision = to;
         let queues = self.streams.values().map(|stream| &stream.queue);
-        self.readers
-            .extend(queues.filter_map(|queue| queue.mark_lost(from)));
+        self.readers.extend(queues.filter_map(|queue| queue.mark_lost(from)));
         self.deliver_marks();
         self.wake_readers();
     }
@@ -295,8 +287,7 @@ impl Groups {
         for stream in self.streams.values_mut() {
             for (_, mark) in stream.marks.extract_if(.., |(at, _)| *at <= self.revision) {
                 let delivery = Delivery::Mark(self.revision, mark);
-                self.readers
-                    .extend(stream.queue.push(self.revision.next(), delivery));
+                self.readers.extend(stream.queue.push(self.revision.next(), delivery));
             }
             self.has_marks |= !stream.marks.is_empty();
         }

@@ -105,9 +105,7 @@ fn prefix(keys: &KeyRange) -> Option<&Bytes> {
 fn to_interval(keys: &KeyRange) -> Interval<RangeBound> {
     match keys {
         KeyRange::Single(key) => Interval::new(RangeBound::before(key), RangeBound::after(key)),
-        KeyRange::Range { from, to } => {
-            Interval::new(RangeBound::before(from), RangeBound::before(to))
-        }
+        KeyRange::Range { from, to } => Interval::new(RangeBound::before(from), RangeBound::before(to)),
         KeyRange::From(from) => Interval::new(RangeBound::before(from), RangeBound::Infinity),
         // Clients cannot put the empty key, so the interval can start just after it.
         KeyRange::All => Interval::new(RangeBound::At(Bytes::new(), true), RangeBound::Infinity),
@@ -133,10 +131,7 @@ mod tests {
                 let end = from.iter().rposition(|byte| *byte < 255)?;
                 let mut to = from[..=end].to_vec();
                 to[end] += 1;
-                Some(KeyRange::Range {
-                    from,
-                    to: to.into(),
-                })
+                Some(KeyRange::Range { from, to: to.into() })
             }),
             (key(), key())
                 .prop_map(|(from, to)| KeyRange::Range { from, to })

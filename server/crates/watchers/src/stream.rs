@@ -155,9 +155,7 @@ impl WatcherStream {
     /// Returns the member's maximum number of watchers if that maximum has been reached, and `None` otherwise.
     #[must_use]
     pub fn limit_reached(&self) -> Option<usize> {
-        self.registry
-            .is_at_limit()
-            .then_some(self.registry.limits().watchers)
+        self.registry.is_at_limit().then_some(self.registry.limits().watchers)
     }
 
     /// Chooses the ID for a new watcher: `requested`, or any unused ID if `requested` is 0. Returns `None` if the
@@ -233,11 +231,7 @@ impl WatcherStream {
     ///
     /// # Panics
     /// If there are unsent responses, which the delivery would overtake.
-    pub fn deliver(
-        &mut self,
-        delivery: Delivery,
-        sink: &mut impl WatchSink,
-    ) -> Result<(), Stopped> {
+    pub fn deliver(&mut self, delivery: Delivery, sink: &mut impl WatchSink) -> Result<(), Stopped> {
         assert!(!self.has_unsent());
         match delivery {
             Delivery::Events {
@@ -295,10 +289,7 @@ impl WatcherStream {
                 if *revision > self.left_at && self.progress_notify_count == 0 {
                     sink.send_events(events, &mut rest);
                 } else {
-                    sink.send_events(
-                        events,
-                        (&mut rest).filter(|id| self.accept_delivery(*id, *revision)),
-                    );
+                    sink.send_events(events, (&mut rest).filter(|id| self.accept_delivery(*id, *revision)));
                 }
                 *sent = ids.len() - rest.len();
                 *sent == ids.len()
@@ -325,10 +316,7 @@ impl WatcherStream {
     /// Responds to a progress request as etcd does: sends one response for all watchers if all of them have reached
     /// `revision`, and no response otherwise.
     fn respond_to_progress_request(&self, revision: Revision, sink: &mut impl WatchSink) {
-        let all_synced = self
-            .watchers
-            .values()
-            .all(|watcher| watcher.has_reached(revision));
+        let all_synced = self.watchers.values().all(|watcher| watcher.has_reached(revision));
         if all_synced && !self.watchers.is_empty() {
             sink.send_progress(None, revision);
         }
@@ -428,10 +416,7 @@ impl WatcherStream {
     /// Subscribes the watcher to deliveries from revision `next` on, unless delivery of that revision has already
     /// started.
     fn join(&mut self, id: i64, next: Revision) {
-        let watcher = self
-            .watchers
-            .get_mut(&id)
-            .expect("the watcher belongs to this stream");
+        let watcher = self.watchers.get_mut(&id).expect("the watcher belongs to this stream");
         if self.registry.join(self.id, id, &watcher.interest, next) {
             watcher.phase = SyncState::Synced(next);
             self.unsynced_count -= 1;

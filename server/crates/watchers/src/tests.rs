@@ -10,8 +10,8 @@ use proptest::prelude::*;
 
 use crate::event::EventField;
 use crate::{
-    EncodedEvents, Limits, NewWatcher, OutgoingEvents, PendingDeliveries, ProgressMark,
-    WatchFilter, WatchSink, WatcherStream, Watchers,
+    EncodedEvents, Limits, NewWatcher, OutgoingEvents, PendingDeliveries, ProgressMark, WatchFilter, WatchSink,
+    WatcherStream, Watchers,
 };
 
 /// A sink that records responses and reports that it is full after `capacity` of them.
@@ -152,8 +152,7 @@ impl Fixture {
     fn received(&self, id: i64, responses: std::ops::Range<usize>) -> Vec<u8> {
         let responses = self.client.responses[responses].iter();
         let own = responses.filter(|(to, _)| *to == id);
-        own.flat_map(|(_, encoded)| encoded.chunks.concat())
-            .collect()
+        own.flat_map(|(_, encoded)| encoded.chunks.concat()).collect()
     }
 }
 
@@ -257,8 +256,7 @@ fn watcher_limit_applies_across_all_streams() {
         ..Limits::default()
     });
     let other = WatcherStream::open(fixture.watchers.clone());
-    let add =
-        |fixture: &mut Fixture, id| fixture.add(id, interest(KeyRange::All, false), Revision(0));
+    let add = |fixture: &mut Fixture, id| fixture.add(id, interest(KeyRange::All, false), Revision(0));
     add(&mut fixture, 0);
     add(&mut fixture, 1);
     assert_eq!(other.limit_reached(), Some(2));

@@ -103,9 +103,7 @@ impl Watchers {
             return;
         }
         let events = changes.iter().flat_map(|changed| &changed.events);
-        let bytes: usize = events
-            .map(|event| event.pair.record().len() + EVENT_BYTES)
-            .sum();
+        let bytes: usize = events.map(|event| event.pair.record().len() + EVENT_BYTES).sum();
         let mut inbox = self.lock_inbox();
         let is_full = inbox.bytes > 0 && inbox.bytes + bytes > self.limits.pending_bytes;
         if inbox.lost.is_some() || is_full {
@@ -226,13 +224,7 @@ impl Watchers {
 
     /// Subscribes watcher `id` of a stream to events from revision `from` on. Returns false if delivery of revision
     /// `from` has already started: the watcher must first catch up from history.
-    pub(crate) fn join(
-        &self,
-        stream: StreamId,
-        id: i64,
-        interest: &Arc<WatchFilter>,
-        from: Revision,
-    ) -> bool {
+    pub(crate) fn join(&self, stream: StreamId, id: i64, interest: &Arc<WatchFilter>, from: Revision) -> bool {
         let inbox = self.lock_inbox();
         let is_in_time = from > inbox.revision;
         if is_in_time {

@@ -73,9 +73,7 @@ impl WatchHeader<'_> {
     }
 
     fn encoded_len(&self) -> usize {
-        let lengths = self
-            .varying_fields()
-            .map(|(_, value)| 1 + encoded_len_varint(value));
+        let lengths = self.varying_fields().map(|(_, value)| 1 + encoded_len_varint(value));
         self.ids.len() + lengths.sum::<usize>()
     }
 
@@ -127,14 +125,7 @@ impl EventBatch<'_> {
         }
     }
 
-    fn send_response(
-        &self,
-        id: i64,
-        events: &[Bytes],
-        bytes: usize,
-        is_fragment: bool,
-        sink: &mut dyn ResponseSink,
-    ) {
+    fn send_response(&self, id: i64, events: &[Bytes], bytes: usize, is_fragment: bool, sink: &mut dyn ResponseSink) {
         let id = id.cast_unsigned();
         let id_bytes = match id {
             0 => 0,
@@ -178,8 +169,7 @@ impl ResponseSink for FrameBuffer {
         if self.is_gzip && COMPRESSED_BYTES.contains(&bytes) {
             let message = gzip(&first[PREFIX_BYTES..], rest).expect("writes to memory");
             self.buffer.put_u8(1);
-            self.buffer
-                .put_u32(u32::try_from(message.len()).expect("a few MiB"));
+            self.buffer.put_u32(u32::try_from(message.len()).expect("a few MiB"));
             self.buffer.put_slice(&message);
             return;
         }
@@ -310,17 +300,10 @@ mod tests {
 
     /// Applies one revision for each operation. An operation with a value size and a lease is a put, and one without is
     /// a deletion. Returns the events both as the server encodes them and as generated protobuf messages.
-    fn history(
-        operations: &[(u8, Option<(usize, u64)>)],
-        previous: bool,
-    ) -> (EncodedEvents, Vec<Event>) {
+    fn history(operations: &[(u8, Option<(usize, u64)>)], previous: bool) -> (EncodedEvents, Vec<Event>) {
         struct Captured(EncodedEvents);
         impl watchers::WatchSink for Captured {
-            fn send_events(
-                &mut self,
-                events: watchers::OutgoingEvents<'_>,
-                _: impl Iterator<Item = i64>,
-            ) {
+            fn send_events(&mut self, events: watchers::OutgoingEvents<'_>, _: impl Iterator<Item = i64>) {
                 self.0 = events.encoded.clone();
             }
             fn is_full(&self) -> bool {
@@ -347,13 +330,8 @@ mod tests {
                 kv.value = vec![7; bytes].into();
                 kv.lease = lease.cast_signed();
                 kv.version = before.as_ref().map_or(1, |old| old.version + 1);
-                kv.create_revision =
-                    (before.as_ref()).map_or(kv.mod_revision, |old| old.create_revision);
-                change.put(
-                    &kv.key,
-                    &kv.value,
-                    (lease != 0).then_some(LeaseId(kv.lease)),
-                );
+                kv.create_revision = (before.as_ref()).map_or(kv.mod_revision, |old| old.create_revision);
+                change.put(&kv.key, &kv.value, (lease != 0).then_some(LeaseId(kv.lease)));
                 pairs.insert(name, kv.clone());
             } else {
                 change.delete_range(&KeyRange::Single(kv.key.clone()));

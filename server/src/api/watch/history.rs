@@ -57,10 +57,7 @@ fn try_read(
     let (state, memory) = (member.state(), &member.response_memory);
     let mut bytes_max = memory.spare_bytes();
     loop {
-        let plan = missed.plan(
-            &state.view,
-            usize::try_from(bytes_max).unwrap_or(usize::MAX),
-        );
+        let plan = missed.plan(&state.view, usize::try_from(bytes_max).unwrap_or(usize::MAX));
         let plan = plan.map_err(|fault| member.handle_read_error(fault))?;
         let bytes = plan.bytes() as u64;
         let permit = if held.covers(bytes, memory) {

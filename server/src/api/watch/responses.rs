@@ -22,11 +22,7 @@ pub(super) struct ResponseWriter<'a> {
 }
 
 impl<'a> ResponseWriter<'a> {
-    pub(super) fn new(
-        member: &'a LocalMember,
-        ids: &'a [u8],
-        sink: &'a mut dyn ResponseSink,
-    ) -> ResponseWriter<'a> {
+    pub(super) fn new(member: &'a LocalMember, ids: &'a [u8], sink: &'a mut dyn ResponseSink) -> ResponseWriter<'a> {
         ResponseWriter {
             member,
             ids,
@@ -37,11 +33,7 @@ impl<'a> ResponseWriter<'a> {
 }
 
 impl WatchSink for ResponseWriter<'_> {
-    fn send_events(
-        &mut self,
-        events: watchers::OutgoingEvents<'_>,
-        ids: impl Iterator<Item = i64>,
-    ) {
+    fn send_events(&mut self, events: watchers::OutgoingEvents<'_>, ids: impl Iterator<Item = i64>) {
         let part_bytes_max = self.member.limits().request_bytes + MESSAGE_OVERHEAD;
         let response = frames::EventBatch {
             header: WatchHeader {

@@ -16,9 +16,7 @@ use state_machine::key_range;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Status};
-use watchers::{
-    Delivery, NewWatcher, ProgressMark, WatchFilter, WatchSink, WatcherStream, is_empty_range,
-};
+use watchers::{Delivery, NewWatcher, ProgressMark, WatchFilter, WatchSink, WatcherStream, is_empty_range};
 
 use super::responses::{NO_WATCHER, ResponseWriter};
 use super::{frames, history};
@@ -69,22 +67,14 @@ impl WatchSession {
 
     /// Sends pending responses until there are none left or `sink` is full. Returns `Ready` only when an error ends the
     /// stream.
-    pub(super) fn poll(
-        &mut self,
-        context: &mut Context<'_>,
-        sink: &mut dyn ResponseSink,
-    ) -> Poll<Status> {
+    pub(super) fn poll(&mut self, context: &mut Context<'_>, sink: &mut dyn ResponseSink) -> Poll<Status> {
         if let Err(status) = self.drive(context, sink) {
             return Poll::Ready(status);
         }
         Poll::Pending
     }
 
-    fn drive(
-        &mut self,
-        context: &mut Context<'_>,
-        sink: &mut dyn ResponseSink,
-    ) -> Result<(), Status> {
+    fn drive(&mut self, context: &mut Context<'_>, sink: &mut dyn ResponseSink) -> Result<(), Status> {
         while !sink.is_full() {
             if self.stream.has_unsent() {
                 // The client has read the earlier responses, so restart its read deadline.
@@ -95,9 +85,7 @@ impl WatchSession {
                 continue;
             }
             self.permit = MemoryPermit::default();
-            let has_more = self.catch_up(context, sink)?
-                || self.tick(context)
-                || self.deliver_queued(context, sink)?;
+            let has_more = self.catch_up(context, sink)? || self.tick(context) || self.deliver_queued(context, sink)?;
             if !has_more {
                 break;
             }
@@ -106,11 +94,7 @@ impl WatchSession {
     }
 
     /// Delivers queued events; returns whether there were any.
-    fn deliver_queued(
-        &mut self,
-        context: &mut Context<'_>,
-        sink: &mut dyn ResponseSink,
-    ) -> Result<bool, Status> {
+    fn deliver_queued(&mut self, context: &mut Context<'_>, sink: &mut dyn ResponseSink) -> Result<bool, Status> {
         let Poll::Ready(mut delivery) = self.stream.poll_next(context) else {
             return Ok(false);
         };
@@ -144,11 +128,7 @@ impl WatchSession {
     }
 
     /// Sends the events of a finished history read. Returns false if no read has finished.
-    fn catch_up(
-        &mut self,
-        context: &mut Context<'_>,
-        sink: &mut dyn ResponseSink,
-    ) -> Result<bool, Status> {
+    fn catch_up(&mut self, context: &mut Context<'_>, sink: &mut dyn ResponseSink) -> Result<bool, Status> {
         if self.step.is_none() && self.stream.unsynced_count() > 0 {
             let missed = self.stream.catch_up();
             let read = history::read_step(self.member.clone(), missed, sink.disconnect().clone());
@@ -173,8 +153,7 @@ impl WatchSession {
 
     /// Requests progress notifications if the interval has elapsed. Returns whether the interval had elapsed.
     fn tick(&mut self, context: &mut Context<'_>) -> bool {
-        let is_due =
-            self.stream.wants_progress_notify() && self.ticks.poll_tick(context).is_ready();
+        let is_due = self.stream.wants_progress_notify() && self.ticks.poll_tick(context).is_ready();
         if is_due {
             self.mark(ProgressMark::Periodic);
         }
@@ -316,9 +295,7 @@ impl Drop for WatchSession {
     fn drop(&mut self) {
         let metrics = &self.member.metrics().watch;
         metrics.streams.dec();
-        metrics
-            .watchers
-            .dec_by(to_gauge(self.stream.watcher_count()));
+        metrics.watchers.dec_by(to_gauge(self.stream.watcher_count()));
         metrics.slow.dec_by(to_gauge(self.slow));
     }
 }

@@ -74,19 +74,12 @@ impl fmt::Display for DatabaseSummary {
             "keys       {} exist, in {} records; revision {}, {compacted}",
             self.live_keys, self.records, self.revision
         )?;
-        writeln!(
-            formatter,
-            "leases     {}, with {} keys",
-            self.leases, self.leased_keys
-        )
+        writeln!(formatter, "leases     {}, with {} keys", self.leases, self.leased_keys)
     }
 }
 
 /// Checks all pages and records of the database in the file `path`. Reports the first damage with file, page and key.
-pub(super) fn check_contents(
-    committed: &Committed,
-    path: &Path,
-) -> Result<DatabaseSummary, CommandError> {
+pub(super) fn check_contents(committed: &Committed, path: &Path) -> Result<DatabaseSummary, CommandError> {
     // 1. Pages: each is either reachable or free, and keys are in ascending order.
     let pages = storage::check(committed)?;
 
@@ -301,11 +294,7 @@ impl HistoryChecker {
         parts == 1 || hash() % parts == number
     }
 
-    fn check_leases(
-        &mut self,
-        location: &BucketLocation<'_>,
-        leases: &HashSet<LeaseId>,
-    ) -> Result<(), CommandError> {
+    fn check_leases(&mut self, location: &BucketLocation<'_>, leases: &HashSet<LeaseId>) -> Result<(), CommandError> {
         // Report the orphan that comes first in the file, so that the result is deterministic.
         let is_missing = |lease| !leases.contains(&lease);
         let orphan = self
@@ -318,11 +307,7 @@ impl HistoryChecker {
         };
         self.reached = metadata.at.position;
         let (stored, length) = metadata.at.encode();
-        let shown = format!(
-            "revision {} of key {}",
-            metadata.at.position,
-            display_key(key)
-        );
+        let shown = format!("revision {} of key {}", metadata.at.position, display_key(key));
         let lease = metadata.lease.map_or(0, |lease| lease.0);
         let what = format!("it is attached to lease {lease:x}, which does not exist");
         Err(location.damaged(&stored[..length], &shown, &what))
@@ -351,11 +336,7 @@ struct RecordError {
 
 /// Checks a record against its revision and against the previous record of the key. If the previous record was
 /// compacted, any plausible version and create revision are accepted.
-fn check_record(
-    at: RecordKey,
-    pair: &KeyValue,
-    before: Option<&KeyMetadata>,
-) -> Result<(), String> {
+fn check_record(at: RecordKey, pair: &KeyValue, before: Option<&KeyMetadata>) -> Result<(), String> {
     let ChangePosition { revision, .. } = at.position;
     if pair.key().is_empty() {
         return Err("it has no key".to_owned());
@@ -426,8 +407,7 @@ mod tests {
     }
 
     fn check(records: &[(RecordKey, Bytes)]) -> Result<(), String> {
-        let halves =
-            [0, 1].map(|number| check_part(records, HistoryChecker::for_partition(number, 2)));
+        let halves = [0, 1].map(|number| check_part(records, HistoryChecker::for_partition(number, 2)));
         let whole = check_part(records, HistoryChecker::for_partition(0, 1));
         // Each key is checked in exactly one pass.
         let [first, second] = halves;
@@ -435,10 +415,7 @@ mod tests {
         whole
     }
 
-    fn check_part(
-        records: &[(RecordKey, Bytes)],
-        mut history: HistoryChecker,
-    ) -> Result<(), String> {
+    fn check_part(records: &[(RecordKey, Bytes)], mut history: HistoryChecker) -> Result<(), String> {
         for (at, record) in records {
             history
                 .check_next(*at, record.clone())
@@ -477,10 +454,7 @@ mod tests {
     fn invalid_histories_report_specific_errors() {
         let gone = || Bytes::from_static(&[0x0a, 1, b'k']);
         let cases: [(&[(RecordKey, Bytes)], &str); 6] = [
-            (
-                &[(live(2), record(2, 3, 1))],
-                "2_0 of key \"k\": its mod revision is 3",
-            ),
+            (&[(live(2), record(2, 3, 1))], "2_0 of key \"k\": its mod revision is 3"),
             (
                 &[(live(2), record(2, 2, 1)), (live(3), record(2, 3, 3))],
                 "3_0 of key \"k\": it has version 3 and create revision 2, expected version 2 and \

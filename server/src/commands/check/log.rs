@@ -94,11 +94,7 @@ pub(super) fn check_log(
 }
 
 /// Verifies the running checksum through all segments.
-fn check_records(
-    disk: &dyn Disk,
-    paths: &DataDirPaths,
-    summary: &mut LogSummary,
-) -> Result<(), CommandError> {
+fn check_records(disk: &dyn Disk, paths: &DataDirPaths, summary: &mut LogSummary) -> Result<(), CommandError> {
     let mut files = BTreeSet::new();
     for located in Records::open(disk, &paths.wal).map_err(advise_if_damaged)? {
         let located = located.map_err(advise_if_damaged)?;
@@ -153,16 +149,10 @@ fn check_snapshots(
 }
 
 /// Checks that every entry that startup would apply can be decoded.
-fn check_entries(
-    paths: &DataDirPaths,
-    entries: &[wal::Entry],
-    applied: u64,
-) -> Result<(), CommandError> {
+fn check_entries(paths: &DataDirPaths, entries: &[wal::Entry], applied: u64) -> Result<(), CommandError> {
     for entry in entries.iter().filter(|entry| entry.index.0 > applied) {
         let decode_error = match entry.kind {
-            EntryKind::Normal => Command::decode(&entry.data)
-                .err()
-                .map(|error| error.to_string()),
+            EntryKind::Normal => Command::decode(&entry.data).err().map(|error| error.to_string()),
             EntryKind::ConfChange => consensus::ConfigurationChange::decode(&entry.data)
                 .err()
                 .map(|error| error.to_string()),

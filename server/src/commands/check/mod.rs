@@ -19,8 +19,7 @@ use super::{CommandError, ToolExit, host, parse};
 use crate::startup::data_dir::DataDirPaths;
 
 /// The advice printed when a member's data is damaged.
-const ADVICE: &str =
-    "restore this member from a backup with `holdfast snapshot restore`, or replace it";
+const ADVICE: &str = "restore this member from a backup with `holdfast snapshot restore`, or replace it";
 
 /// Verify every page, record and checksum of a stopped member's data. Exits with 0 and a summary if there is no damage,
 /// otherwise with 3 and the first damage. It is read-only.
@@ -49,10 +48,7 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
 
 /// Checks database, log and raft snapshots, first separately and then against each other.
 pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<Report, CommandError> {
-    let exists = |path| {
-        disk.exists(path)
-            .map_err(StorageError::io("look for", path))
-    };
+    let exists = |path| disk.exists(path).map_err(StorageError::io("look for", path));
     if !exists(&paths.db)? {
         let wal = &paths.wal;
         return Err(if exists(wal)? && storage::wal::Log::exists(disk, wal)? {
@@ -67,8 +63,7 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<Report, Com
     // Hold the database lock until the check ends, so that no server can start meanwhile.
     let (committed, _lock) = open_read_only(disk, &paths.db)?;
     storage::check_meta_and_free_list(&committed).map_err(advise_if_damaged)?;
-    let contents =
-        check_contents(&committed, &paths.db).map_err(|failure| failure.with_advice(ADVICE))?;
+    let contents = check_contents(&committed, &paths.db).map_err(|failure| failure.with_advice(ADVICE))?;
     let log = log::check_log(disk, paths, &committed, contents.applied)?;
     let data_dir = paths.data.display().to_string();
     Ok(Report {
@@ -81,9 +76,5 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<Report, Com
 fn advise_if_damaged(fault: StorageError) -> CommandError {
     let damaged = matches!(fault, StorageError::Damaged { .. });
     let failure = CommandError::from(fault);
-    if damaged {
-        failure.with_advice(ADVICE)
-    } else {
-        failure
-    }
+    if damaged { failure.with_advice(ADVICE) } else { failure }
 }

@@ -32,10 +32,7 @@ pub(super) async fn find(
     let client = PastClient::new(connection.channel.clone());
     let mut client = client.max_decoding_message_size(usize::MAX);
     let mut changes = Vec::new();
-    let mut next = Some(PastPlace {
-        revision: from,
-        sub: 0,
-    });
+    let mut next = Some(PastPlace { revision: from, sub: 0 });
     let (mut compacted, mut newest) = (0, 0);
     while next.is_some() {
         let request = PastChangesRequest {

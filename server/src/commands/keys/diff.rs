@@ -84,7 +84,8 @@ async fn diff(arguments: &Arguments) -> Result<Diff, CommandError> {
     let client = &arguments.client;
     let connection = client.connect_with_quorum(&client.endpoints()).await?;
     let keys = KeySelector::new(&arguments.name, true);
-    let advice = "`holdfast history` shows the versions that remain, and `provision backup history` reads the log archive";
+    let advice =
+        "`holdfast history` shows the versions that remain, and `provision backup history` reads the log archive";
     let then = read(&connection, &keys, since).await;
     let (then, _) = then.map_err(|status| past_read_error(&connection, since, &status, advice))?;
     let (now, revision) = read(&connection, &keys, 0)
@@ -128,11 +129,7 @@ fn format_text(diff: &Diff) -> String {
             }
         };
         let last = diff.last.get(&change.key);
-        let about = last.map(|last| {
-            changes::format_time_and_author(last, " ")
-                .trim_start()
-                .to_owned()
-        });
+        let about = last.map(|last| changes::format_time_and_author(last, " ").trim_start().to_owned());
         let about = about.filter(|about| !about.is_empty());
         let _ = write!(text, "{}  {}", change.kind(), display::key(&change.key));
         let cells = [new, about, old.map(|old| format!("(was {old})"))];

@@ -97,8 +97,7 @@ async fn query_space_service(
         prefix: arguments.prefix.clone().into_encoded_bytes().into(),
         top: arguments.top,
     };
-    let mut client =
-        SpaceClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
+    let mut client = SpaceClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
     let response = match client.usage(connection.request(request)).await {
         Ok(response) => response.into_inner(),
         Err(status) if status.code() == Code::Unimplemented => return Ok(None),
@@ -122,10 +121,7 @@ async fn query_space_service(
 }
 
 /// Computes the usage by reading all keys, for members that run etcd.
-async fn scan_keys(
-    connection: &Connection,
-    arguments: &Arguments,
-) -> Result<UsageReport, CommandError> {
+async fn scan_keys(connection: &Connection, arguments: &Arguments) -> Result<UsageReport, CommandError> {
     let keys = KeySelector::new(&arguments.prefix, true);
     let mut dirs = UsageByDir::default();
     let add = |pair: KeyValue| {
@@ -230,8 +226,7 @@ fn format_json(usage: &UsageReport, database: &DatabaseSize) -> String {
         object
     };
     let writers = usage.writers.iter();
-    let writers =
-        writers.map(|it| json!({"user": it.user, "writes_last_minute": it.writes_last_minute}));
+    let writers = writers.map(|it| json!({"user": it.user, "writes_last_minute": it.writes_last_minute}));
     let prefixes = usage.rows.iter().map(|(prefix, sum)| {
         let mut row = object(*sum);
         row["prefix"] = String::from_utf8_lossy(prefix).into();

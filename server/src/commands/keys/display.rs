@@ -64,9 +64,7 @@ fn format_value_from(bytes: &[u8], start: usize) -> String {
 fn escaped(text: &str) -> String {
     let mut escaped = String::new();
     for letter in text.chars() {
-        if letter.is_control()
-            || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-        {
+        if letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
             // Writing to a String cannot fail.
             let _ = write!(escaped, "{}", letter.to_string().as_bytes().escape_ascii());
         } else {

@@ -54,9 +54,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, ToolExi
     let left_out = found.changes.len().saturating_sub(limit);
     found.changes.drain(..left_out);
     Ok(match arguments.write_out {
-        TextOrJson::Simple => {
-            format_lines(&found.changes, arguments.prefix) + &footer(&found, since, left_out)
-        }
+        TextOrJson::Simple => format_lines(&found.changes, arguments.prefix) + &footer(&found, since, left_out),
         TextOrJson::Json => format_json(&found, left_out),
     })
 }
@@ -65,11 +63,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, ToolExi
 async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> {
     let since = match (arguments.since.as_deref(), arguments.since_revision) {
         (None, None) => 0,
-        (time, revision) => {
-            resolve_revision(&arguments.client, "since", time, revision)
-                .await?
-                .0
-        }
+        (time, revision) => resolve_revision(&arguments.client, "since", time, revision).await?.0,
     };
     let client = &arguments.client;
     let connection = client.connect_responding(&client.endpoints()).await?;
@@ -83,9 +77,7 @@ async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> 
     let may_be_prefix = found.changes.is_empty() || arguments.name.as_bytes().ends_with(b"/");
     if !arguments.prefix && may_be_prefix && is_prefix(&connection, &arguments.name).await {
         let key = display::key(arguments.name.as_bytes());
-        print_error(&format!(
-            "note: other keys begin with {key}; add --prefix to see them"
-        ));
+        print_error(&format!("note: other keys begin with {key}; add --prefix to see them"));
     }
     Ok((found, since))
 }
@@ -100,11 +92,8 @@ async fn is_prefix(connection: &Connection, key: &OsStr) -> bool {
         count_only: true,
         ..Default::default()
     });
-    let response = KvClient::new(connection.channel.clone())
-        .range(request)
-        .await;
-    response.is_ok_and(|response| response.get_ref().count > 0)
-        || changes::any_exist(connection, &longer).await
+    let response = KvClient::new(connection.channel.clone()).range(request).await;
+    response.is_ok_and(|response| response.get_ref().count > 0) || changes::any_exist(connection, &longer).await
 }
 
 /// Formats the last line of the output, which explains why no older changes are listed.

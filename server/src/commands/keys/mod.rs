@@ -87,9 +87,7 @@ pub(super) fn join_by_key(
     second: Vec<KeyValue>,
 ) -> BTreeMap<Bytes, (Option<KeyValue>, Option<KeyValue>)> {
     let first = first.into_iter();
-    let mut pairs: BTreeMap<_, _> = first
-        .map(|pair| (pair.key.clone(), (Some(pair), None)))
-        .collect();
+    let mut pairs: BTreeMap<_, _> = first.map(|pair| (pair.key.clone(), (Some(pair), None))).collect();
     for pair in second {
         let entry = pairs.entry(pair.key.clone()).or_default();
         entry.1 = Some(pair);
@@ -115,8 +113,7 @@ async fn for_each(
     mut revision: i64,
     mut visit: impl FnMut(KeyValue),
 ) -> Result<i64, Status> {
-    let mut client =
-        KvClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
+    let mut client = KvClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
     let mut key = keys.key.clone();
     let mut limit = PAGE_KEYS;
     loop {
@@ -127,10 +124,7 @@ async fn for_each(
             revision,
             ..Default::default()
         };
-        let response = client
-            .range(connection.request(request))
-            .await?
-            .into_inner();
+        let response = client.range(connection.request(request)).await?.into_inner();
         if revision == 0 {
             revision = response.header.map_or(0, |header| header.revision);
         }
@@ -149,12 +143,7 @@ async fn for_each(
 
 /// Builds the error for a revision that cannot be read. `advice` tells the user what to do if the revision was
 /// compacted.
-pub(super) fn past_read_error(
-    connection: &Connection,
-    revision: i64,
-    status: &Status,
-    advice: &str,
-) -> CommandError {
+pub(super) fn past_read_error(connection: &Connection, revision: i64, status: &Status, advice: &str) -> CommandError {
     if status.message().contains(COMPACTED) {
         CommandError::environment(format!("revision {revision} was compacted; {advice}"))
     } else if revision == 0 {

@@ -13,10 +13,7 @@ const CLOCK_DIFFERENCE_MAX: i64 = 2;
 
 /// Requests the store's revision at a point in time. If one member has no record of that time, the other endpoints are
 /// tried in turn.
-pub(super) async fn revision_at(
-    client: &ClientArguments,
-    second: i64,
-) -> Result<i64, CommandError> {
+pub(super) async fn revision_at(client: &ClientArguments, second: i64) -> Result<i64, CommandError> {
     let mut endpoints = client.endpoints();
     let mut connection = client.connect_responding(&endpoints).await?;
     loop {
@@ -26,10 +23,7 @@ pub(super) async fn revision_at(
         };
         endpoints.retain(|endpoint| *endpoint != connection.endpoint);
         // The reason that a member gave says more than the silence of the others.
-        connection = client
-            .connect_responding(&endpoints)
-            .await
-            .map_err(|_| failure)?;
+        connection = client.connect_responding(&endpoints).await.map_err(|_| failure)?;
     }
 }
 
@@ -85,14 +79,11 @@ fn cause(response: &PastRevisionResponse) -> String {
         ),
         PastUnknown::Future => "that time is in the future according to the cluster's clock".to_owned(),
         PastUnknown::ClockStep => {
-            "the clock of the leader was changed, and skipped that second or showed it twice"
-                .to_owned()
+            "the clock of the leader was changed, and skipped that second or showed it twice".to_owned()
         }
-        PastUnknown::TooFewMembers => {
-            "the leader of that time ran etcd or an earlier release, so all members must \
+        PastUnknown::TooFewMembers => "the leader of that time ran etcd or an earlier release, so all members must \
                                        respond, and most of them must have recorded times from before then"
-                .to_owned()
-        }
+            .to_owned(),
         _ => "no reachable member has timestamps for the changes around that time".to_owned(),
     }
 }

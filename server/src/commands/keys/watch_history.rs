@@ -37,10 +37,7 @@ enum WatchOutcome {
 }
 
 /// Fetches the changes since the last compaction, and the versions that were current at that compaction.
-pub(super) async fn find(
-    connection: &Connection,
-    keys: &KeySelector,
-) -> Result<KeyHistory, CommandError> {
+pub(super) async fn find(connection: &Connection, keys: &KeySelector) -> Result<KeyHistory, CommandError> {
     let refused = |status| connection.call_error("read the key", &status);
     let first = KeySelector::single(&keys.key);
     let (_, newest) = read(connection, &first, 0).await.map_err(refused)?;
@@ -84,18 +81,12 @@ pub(super) async fn find(
 }
 
 /// The events of `keys` from one revision to another.
-async fn events(
-    connection: &Connection,
-    keys: &KeySelector,
-    from: i64,
-    to: i64,
-) -> Result<WatchOutcome, CommandError> {
+async fn events(connection: &Connection, keys: &KeySelector, from: i64, to: i64) -> Result<WatchOutcome, CommandError> {
     // Revision 1 is the empty store, so there are no events up to that revision.
     if to <= 1 {
         return Ok(WatchOutcome::Complete(Vec::new()));
     }
-    let watch =
-        async |watched, timeout| watch(connection, watched, keys, (from, to), timeout).await;
+    let watch = async |watched, timeout| watch(connection, watched, keys, (from, to), timeout).await;
     match watch(keys, PROGRESS_TIMEOUT).await? {
         WatchOutcome::TimedOut => {}
         watched => return Ok(watched),
@@ -131,8 +122,7 @@ async fn watch(
         ..Default::default()
     }));
     let stream = UnboundedReceiverStream::new(receiver);
-    let mut client =
-        WatchClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
+    let mut client = WatchClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
     let responses = client.watch(connection.request(stream)).await;
     let refused = |status| connection.call_error("return the changes", &status);
     let mut responses = responses.map_err(refused)?.into_inner();
@@ -141,8 +131,7 @@ async fn watch(
     let mut last_response = clock::monotonic();
     while last_response.elapsed() < timeout {
         send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-        let Ok(response) = tokio::time::timeout(PROGRESS_INTERVAL, responses.message()).await
-        else {
+        let Ok(response) = tokio::time::timeout(PROGRESS_INTERVAL, responses.message()).await else {
             continue;
         };
         let Some(response) = response.map_err(refused)? else {

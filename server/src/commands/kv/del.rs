@@ -59,21 +59,13 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
         range_end,
         prev_kv: arguments.prev_kv,
     };
-    let call = async |connection: &Connection| {
-        kv_client(connection)
-            .delete_range(connection.request(request))
-            .await
-    };
+    let call = async |connection: &Connection| kv_client(connection).delete_range(connection.request(request)).await;
     let response = block_on(arguments.client.write("delete the keys", &key, call))?;
     let previous = response.prev_kvs.iter();
     match arguments.write_out {
         TextOrJson::Simple => {
             let count = response.deleted.to_string();
-            print_lines(
-                [count.as_bytes()]
-                    .into_iter()
-                    .chain(previous.flat_map(key_and_value)),
-            )
+            print_lines([count.as_bytes()].into_iter().chain(previous.flat_map(key_and_value)))
         }
         TextOrJson::Json => print_line(
             &JsonObject::response(response.header.as_ref())

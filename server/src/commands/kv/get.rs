@@ -90,14 +90,9 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
         return Err(CommandError::usage(text).into());
     }
     let request = request(&arguments)?;
-    let call = async |connection: &Connection| {
-        kv_client(connection)
-            .range(connection.request(request.clone()))
-            .await
-    };
+    let call = async |connection: &Connection| kv_client(connection).range(connection.request(request.clone())).await;
     let client = &arguments.client;
-    let response =
-        block_on(client.read("read the keys", &request.key, arguments.consistency, call))?;
+    let response = block_on(client.read("read the keys", &request.key, arguments.consistency, call))?;
     print(&arguments, &response)
 }
 
@@ -139,18 +134,13 @@ fn print(arguments: &Arguments, response: &RangeResponse) -> Result<(), ToolExit
     } = response;
     match arguments.write_out {
         Format::Simple if arguments.count_only => print_line(count),
-        Format::Simple if arguments.print_value_only => {
-            print_lines(kvs.iter().map(|pair| &pair.value[..]))
-        }
+        Format::Simple if arguments.print_value_only => print_lines(kvs.iter().map(|pair| &pair.value[..])),
         Format::Simple => print_lines(kvs.iter().flat_map(key_and_value)),
         Format::Json => print_line(
             &JsonObject::response(header.as_ref())
                 .list("kvs", kvs.iter().map(pair_json))
                 .scalar("more", *more)
-                .optional(
-                    "count",
-                    (*count != 0 || arguments.count_only).then_some(count),
-                ),
+                .optional("count", (*count != 0 || arguments.count_only).then_some(count)),
         ),
         Format::Fields => {
             let header = header.unwrap_or_default();

@@ -62,10 +62,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
         write_out,
     } = parse("health", arguments)?;
     let results = if let Some(path) = socket {
-        vec![(
-            path.display().to_string(),
-            check_socket(&path, client.command_timeout),
-        )]
+        vec![(path.display().to_string(), check_socket(&path, client.command_timeout))]
     } else {
         block_on(check_all(&client, all_members))?
     };
@@ -108,18 +105,11 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
 
 type Verdict = (String, Result<Duration, CommandError>);
 
-async fn check_all(
-    client: &ClientArguments,
-    all_members: bool,
-) -> Result<Vec<Verdict>, CommandError> {
+async fn check_all(client: &ClientArguments, all_members: bool) -> Result<Vec<Verdict>, CommandError> {
     client.prepare()?;
     let (endpoints, requires_tls) = selected_endpoints(client, all_members).await?;
     let checks = endpoints.into_iter().map(async |endpoint| {
-        let result = if requires_tls
-            && !["https:", "unixs:"]
-                .iter()
-                .any(|it| endpoint.starts_with(it))
-        {
+        let result = if requires_tls && !["https:", "unixs:"].iter().any(|it| endpoint.starts_with(it)) {
             Err(CommandError::environment(
                 "it does not use TLS, so the password was not sent to it",
             ))
@@ -160,9 +150,7 @@ fn check_socket(path: &Path, timeout: Duration) -> Result<Duration, CommandError
         socket.set_read_timeout(Some(timeout))?;
         socket.write_all(b"GET /readyz HTTP/1.0\r\n\r\n")?;
         let mut response = String::new();
-        socket
-            .take(RESPONSE_BYTES_MAX)
-            .read_to_string(&mut response)?;
+        socket.take(RESPONSE_BYTES_MAX).read_to_string(&mut response)?;
         Ok(response)
     };
     let started = clock::monotonic();

@@ -41,9 +41,7 @@ impl RangeArguments {
         } else if from_key {
             (key.to_vec(), vec![0])
         } else if key.is_empty() {
-            return Err(CommandError::usage(
-                "the key is empty; for all keys, add --prefix",
-            ));
+            return Err(CommandError::usage("the key is empty; for all keys, add --prefix"));
         } else {
             let end = self.range_end.as_deref().unwrap_or_default();
             (key.to_vec(), end.as_bytes().to_vec())
@@ -58,12 +56,7 @@ fn parse<A: Parser>(verb: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
         let ToolExit::Arguments(error) = &exit else {
             return exit;
         };
-        let context = |kind| {
-            error
-                .get(kind)
-                .map(ContextValue::to_string)
-                .unwrap_or_default()
-        };
+        let context = |kind| error.get(kind).map(ContextValue::to_string).unwrap_or_default();
         let argument = context(ContextKind::InvalidArg);
         let what = match error.kind() {
             ErrorKind::UnknownArgument if is_long_flag(&argument) => argument,

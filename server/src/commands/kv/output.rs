@@ -17,9 +17,7 @@ pub(super) fn print_lines<'a>(lines: impl IntoIterator<Item = &'a [u8]>) -> Resu
         stdout.write_all(line)?;
         stdout.write_all(b"\n")
     });
-    written
-        .and_then(|()| stdout.flush())
-        .map_err(ToolExit::Output)
+    written.and_then(|()| stdout.flush()).map_err(ToolExit::Output)
 }
 
 pub(super) fn print_line(line: &impl Display) -> Result<(), ToolExit> {
@@ -54,26 +52,15 @@ impl JsonObject {
     }
 
     /// Adds a number or a boolean.
-    pub(super) fn scalar<T: Display + Default + PartialEq>(
-        self,
-        name: &str,
-        value: T,
-    ) -> JsonObject {
+    pub(super) fn scalar<T: Display + Default + PartialEq>(self, name: &str, value: T) -> JsonObject {
         self.optional(name, Some(value).filter(|value| *value != T::default()))
     }
 
     pub(super) fn text(self, name: &str, text: &str) -> JsonObject {
-        self.optional(
-            name,
-            (!text.is_empty()).then(|| serde_json::Value::from(text)),
-        )
+        self.optional(name, (!text.is_empty()).then(|| serde_json::Value::from(text)))
     }
 
-    pub(super) fn list(
-        self,
-        name: &str,
-        items: impl ExactSizeIterator<Item = impl Display>,
-    ) -> JsonObject {
+    pub(super) fn list(self, name: &str, items: impl ExactSizeIterator<Item = impl Display>) -> JsonObject {
         self.optional(name, (items.len() > 0).then(|| json_array(items)))
     }
 

@@ -50,9 +50,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
     }
     // Report wrong flags, and prompt for the password, before the value is typed.
     arguments.client.prepare()?;
-    let value = arguments
-        .value
-        .map_or_else(read_value, |value| Ok(value.into_vec()))?;
+    let value = arguments.value.map_or_else(read_value, |value| Ok(value.into_vec()))?;
     let request = PutRequest {
         key: key.clone(),
         value: value.into(),
@@ -60,9 +58,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
         prev_kv: arguments.prev_kv,
         ..PutRequest::default()
     };
-    let call = async |connection: &Connection| {
-        kv_client(connection).put(connection.request(request)).await
-    };
+    let call = async |connection: &Connection| kv_client(connection).put(connection.request(request)).await;
     let response = block_on(arguments.client.write("put the key", &key, call))?;
     let previous = response.prev_kv.as_ref();
     match arguments.write_out {
@@ -78,8 +74,7 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
 }
 
 fn parse_lease(text: &str) -> Result<i64, &'static str> {
-    i64::from_str_radix(text, 16)
-        .map_err(|_| "expected a lease ID in hexadecimal, such as 694d8ba1c2f3e704")
+    i64::from_str_radix(text, 16).map_err(|_| "expected a lease ID in hexadecimal, such as 694d8ba1c2f3e704")
 }
 
 /// Reads the value from standard input. Empty input is an error, as in etcdctl: it usually means that the command

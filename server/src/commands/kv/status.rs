@@ -114,10 +114,7 @@ pub(super) async fn selected_endpoints(
     all_members: bool,
 ) -> Result<(Vec<String>, bool), CommandError> {
     if !all_members {
-        return Ok((
-            client.endpoints().into_iter().map(str::to_owned).collect(),
-            false,
-        ));
+        return Ok((client.endpoints().into_iter().map(str::to_owned).collect(), false));
     }
     let list = client.read(
         "list the members",
@@ -136,11 +133,7 @@ pub(super) async fn selected_endpoints(
     Ok((urls.collect(), is_tls && client.has_user()))
 }
 
-async fn query(
-    client: &ClientArguments,
-    endpoint: &str,
-    requires_tls: bool,
-) -> Result<StatusResponse, CommandError> {
+async fn query(client: &ClientArguments, endpoint: &str, requires_tls: bool) -> Result<StatusResponse, CommandError> {
     let mut connection = client.dial(endpoint).await?;
     if requires_tls && !connection.is_tls {
         return Err(CommandError::environment(format!(
@@ -150,21 +143,15 @@ async fn query(
     let logged_in = client.log_in(&mut connection).await;
     logged_in.map_err(|status| connection.call_error("authenticate", &status))?;
     let mut maintenance = MaintenanceClient::new(connection.channel.clone());
-    let response = maintenance
-        .status(connection.request(StatusRequest {}))
-        .await;
-    let response =
-        response.map_err(|status| connection.call_error("report its status", &status))?;
+    let response = maintenance.status(connection.request(StatusRequest {})).await;
+    let response = response.map_err(|status| connection.call_error("report its status", &status))?;
     Ok(response.into_inner())
 }
 
 fn row(endpoint: &str, status: &StatusResponse) -> Vec<String> {
     let id = status.header.map_or(0, |header| header.member_id);
     let size = |bytes: i64| decimal_size(bytes.try_into().unwrap_or_default());
-    let in_use = status
-        .db_size_in_use
-        .saturating_mul(100)
-        .checked_div(status.db_size);
+    let in_use = status.db_size_in_use.saturating_mul(100).checked_div(status.db_size);
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
     vec![
         endpoint.to_owned(),
@@ -199,13 +186,7 @@ fn json(status: &StatusResponse) -> JsonObject {
         .scalar("raftIndex", status.raft_index)
         .scalar("raftTerm", status.raft_term)
         .scalar("raftAppliedIndex", status.raft_applied_index)
-        .list(
-            "errors",
-            status
-                .errors
-                .iter()
-                .map(|error| Value::from(error.as_str())),
-        )
+        .list("errors", status.errors.iter().map(|error| Value::from(error.as_str())))
         .scalar("dbSizeInUse", status.db_size_in_use)
         .scalar("isLearner", status.is_learner)
         .text("storageVersion", &status.storage_version)

@@ -9,9 +9,7 @@ use bytes::Bytes;
 use clap::{Parser, value_parser};
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{
-    ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
-};
+use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use proto::holdfastpb::PastPositionRequest;
 use proto::holdfastpb::past_client::PastClient;
 use proto::mvccpb::Event;
@@ -22,14 +20,10 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::output::{
-    JsonObject, header_json, json_array, key_and_value, pair_json, print_line, print_lines,
-};
+use super::output::{JsonObject, header_json, json_array, key_and_value, pair_json, print_line, print_lines};
 use super::{RangeArguments, parse, unsupported};
 use crate::commands::client::{ClientArguments, Connection, block_on};
-use crate::commands::failover::{
-    Consistency, RETRY_INTERVAL, SelectError, is_rejection, probe, require_leader,
-};
+use crate::commands::failover::{Consistency, RETRY_INTERVAL, SelectError, is_rejection, probe, require_leader};
 use crate::commands::output_format::TextOrJson;
 use crate::commands::{CommandError, ToolExit};
 use crate::sys::console::print_error;
@@ -79,9 +73,7 @@ struct Watch<'a> {
 pub(in crate::commands) fn run(words: &[OsString]) -> Result<(), ToolExit> {
     let arguments: Arguments = parse("watch", words)?;
     // In `etcdctl watch KEY -- COMMAND`, the command must not be taken for the end of a range.
-    if arguments.keys.range_end.is_some()
-        && words.iter().rev().nth(1).is_some_and(|word| word == "--")
-    {
+    if arguments.keys.range_end.is_some() && words.iter().rev().nth(1).is_some_and(|word| word == "--") {
         return Err(unsupported("watch", "a command after --").into());
     }
     let (key, range_end) = arguments.keys.bounds(false)?;
@@ -163,8 +155,7 @@ impl Watch<'_> {
         }));
         let mut request = connection.request(ReceiverStream::new(receiver));
         require_leader(&mut request);
-        let mut watches =
-            WatchClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
+        let mut watches = WatchClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
         let mut responses = match timeout(client.command_timeout, watches.watch(request)).await {
             Ok(Ok(responses)) => responses.into_inner(),
             Ok(Err(status)) => return ended(status),
@@ -173,10 +164,7 @@ impl Watch<'_> {
         loop {
             match timeout(IDLE_INTERVAL, responses.message()).await {
                 Ok(Ok(Some(response))) if is_stale_token(&response.cancel_reason) => {
-                    return Ok(format!(
-                        "{endpoint} ended the watch: {}",
-                        response.cancel_reason
-                    ));
+                    return Ok(format!("{endpoint} ended the watch: {}", response.cancel_reason));
                 }
                 Ok(Ok(Some(response))) => {
                     // Check after the stream exists, so that no restore fits between the check and the stream.
@@ -206,9 +194,7 @@ impl Watch<'_> {
     /// Fails if the cluster was restored since an earlier stream. Its ID and revision need not show that.
     fn check_incarnation(&mut self, endpoint: &str, found: Option<u64>) -> Result<(), ToolExit> {
         match found {
-            Some(found) if *self.incarnation.get_or_insert(found) != found => {
-                Err(self.cluster_replaced(endpoint))
-            }
+            Some(found) if *self.incarnation.get_or_insert(found) != found => Err(self.cluster_replaced(endpoint)),
             _ => Ok(()),
         }
     }
@@ -233,10 +219,7 @@ impl Watch<'_> {
             ));
         }
         if response.canceled {
-            return fail(format!(
-                "{endpoint} canceled the watch: {}",
-                response.cancel_reason
-            ));
+            return fail(format!("{endpoint} canceled the watch: {}", response.cancel_reason));
         }
         let header = response.header.unwrap_or_default();
         if response.created {
@@ -250,9 +233,7 @@ impl Watch<'_> {
                 self.next_revision = header.revision + 1;
             }
             if std::mem::take(&mut self.is_interrupted) {
-                print_error(&format!(
-                    "holdfast watch: resumed at revision {next} on {endpoint}"
-                ));
+                print_error(&format!("holdfast watch: resumed at revision {next} on {endpoint}"));
             }
         } else if let Some(last) = response.events.last() {
             // A response has all events of its revisions, because fragments are not requested.
@@ -261,10 +242,7 @@ impl Watch<'_> {
         } else {
             self.next_revision = next.max(header.revision + 1);
         }
-        if self
-            .newest
-            .is_none_or(|newest| newest.revision < header.revision)
-        {
+        if self.newest.is_none_or(|newest| newest.revision < header.revision) {
             self.newest = Some(header);
         }
         Ok(())
@@ -274,10 +252,7 @@ impl Watch<'_> {
 /// The cluster's incarnation; `None` if the member is an etcd, or has had only etcd leaders.
 async fn incarnation(connection: &Connection) -> Result<Option<u64>, Status> {
     let request = connection.request(PastPositionRequest {});
-    match PastClient::new(connection.channel.clone())
-        .position(request)
-        .await
-    {
+    match PastClient::new(connection.channel.clone()).position(request).await {
         Ok(response) => Ok(Some(response.get_ref().incarnation).filter(|id| *id != 0)),
         Err(status) if status.code() == Code::Unimplemented => Ok(None),
         Err(status) => Err(status),
@@ -291,14 +266,8 @@ fn is_stale_token(message: &str) -> bool {
 fn print(format: TextOrJson, header: &ResponseHeader, events: &[Event]) -> Result<(), ToolExit> {
     match format {
         TextOrJson::Simple => print_lines(events.iter().flat_map(|event| {
-            let pairs = event
-                .prev_kv
-                .iter()
-                .chain(&event.kv)
-                .flat_map(key_and_value);
-            [event.r#type().as_str_name().as_bytes()]
-                .into_iter()
-                .chain(pairs)
+            let pairs = event.prev_kv.iter().chain(&event.kv).flat_map(key_and_value);
+            [event.r#type().as_str_name().as_bytes()].into_iter().chain(pairs)
         })),
         TextOrJson::Json => {
             let events = events.iter().map(|event| {

@@ -44,11 +44,7 @@ pub(super) struct ReplayEnd {
 impl LogArchive {
     /// Scans all segments in `directory`. `backup` is the position of the backup's last entry, and `backup_time` is the
     /// Unix time at which the backup was completed.
-    pub(super) fn scan(
-        directory: &Path,
-        backup: LogPosition,
-        backup_time: u64,
-    ) -> Result<LogArchive, CommandError> {
+    pub(super) fn scan(directory: &Path, backup: LogPosition, backup_time: u64) -> Result<LogArchive, CommandError> {
         let listed = fs::read_dir(directory).map_err(StorageError::io("list", directory))?;
         let files: Result<Vec<PathBuf>, _> = listed.map(|entry| Ok(entry?.path())).collect();
         let mut files = files.map_err(StorageError::io("list", directory))?;
@@ -226,9 +222,7 @@ impl LogArchive {
             })
         })?;
         if next <= end.index {
-            return Err(CommandError::data(
-                "the log archive changed while it was being read",
-            ));
+            return Err(CommandError::data("the log archive changed while it was being read"));
         }
         Ok(())
     }
@@ -236,9 +230,7 @@ impl LogArchive {
 
 /// Pairs each entry of a message with its timestamp. An entry that is not a request inherits the timestamp of the
 /// preceding request.
-fn timed_entries(
-    message: &PastLogResponse,
-) -> impl Iterator<Item = (&PastEntry, Option<ClockReading>)> {
+fn timed_entries(message: &PastLogResponse) -> impl Iterator<Item = (&PastEntry, Option<ClockReading>)> {
     let mut moments = message.moments.iter().peekable();
     let mut time = None;
     message.entries.iter().map(move |entry| {
@@ -258,9 +250,8 @@ fn for_each_message(
     mut visit: impl FnMut(&Path, &PastLogResponse) -> Result<ControlFlow<()>, CommandError>,
 ) -> Result<(), CommandError> {
     for path in files {
-        let damaged = |error: &dyn std::fmt::Display| {
-            CommandError::data(format!("{} is damaged: {error}", path.display()))
-        };
+        let damaged =
+            |error: &dyn std::fmt::Display| CommandError::data(format!("{} is damaged: {error}", path.display()));
         if path.extension().is_some_and(|extension| extension == "age") {
             let text = format!("{} is encrypted; use `age --decrypt`", path.display());
             return Err(CommandError::usage(text));

@@ -16,15 +16,12 @@ const CHUNK_BYTES_MAX: usize = 16 << 20;
 
 /// Writes a member's snapshot to `new`; returns the server version, or an empty string if the member does not send it.
 pub(super) fn fetch(client: &ClientArguments, new: SnapshotWriter) -> Result<String, CommandError> {
-    let endpoint = client.endpoint("a snapshot comes from a single member; name one with --endpoints, which overrides the variable")?;
+    let endpoint = client
+        .endpoint("a snapshot comes from a single member; name one with --endpoints, which overrides the variable")?;
     block_on(receive(client, endpoint, new))
 }
 
-async fn receive(
-    client: &ClientArguments,
-    endpoint: &str,
-    mut new: SnapshotWriter,
-) -> Result<String, CommandError> {
+async fn receive(client: &ClientArguments, endpoint: &str, mut new: SnapshotWriter) -> Result<String, CommandError> {
     let connection = client.connect_responding(&[endpoint]).await?;
     let maintenance = MaintenanceClient::new(connection.channel.clone());
     let mut maintenance = maintenance.max_decoding_message_size(CHUNK_BYTES_MAX);

@@ -62,10 +62,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
             let last = replay.second.map(time_format::format_utc);
             let end = last.map_or_else(String::new, |last| format!(", up to {last}"));
             let lines = history::format_lines(&found, arguments.prefix);
-            format!(
-                "{lines}{} changes in the log after the backup{end}\n",
-                found.len()
-            )
+            format!("{lines}{} changes in the log after the backup{end}\n", found.len())
         }
         TextOrJson::Json => {
             let output = json!({ "last": replay.second, "changes": history::json_objects(&found) });
@@ -75,11 +72,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
 }
 
 /// The changes that one entry made to the selected keys.
-fn matching_changes(
-    changes: AppliedChanges,
-    second: Option<i64>,
-    keys: &KeyRange,
-) -> Vec<PastChange> {
+fn matching_changes(changes: AppliedChanges, second: Option<i64>, keys: &KeyRange) -> Vec<PastChange> {
     let user = changes.authors.into_iter().next().map(|it| it.user);
     let events = changes.keys.iter().flat_map(|changed| &changed.events);
     let events = events.filter(|event| keys.contains(event.pair.key()));

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use consensus::{Entry, EntryKind, Index, Term};
-use member::{
-    AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, ApplyStartState, to_conf_state,
-};
+use member::{AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, ApplyStartState, to_conf_state};
 use proto::holdfastpb::PastEntry;
 use state_machine::{StateMachine, StateMachineSettings};
 use storage::disk::Disk;

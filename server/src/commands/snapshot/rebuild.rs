@@ -121,9 +121,7 @@ impl TargetDir {
                 dir.display()
             )));
         }
-        let exists = disk
-            .exists(&dir)
-            .map_err(StorageError::io("look for", &dir))?;
+        let exists = disk.exists(&dir).map_err(StorageError::io("look for", &dir))?;
         Ok(TargetDir {
             staging: if exists {
                 dir.join(INNER_STAGING_NAME)
@@ -137,16 +135,11 @@ impl TargetDir {
 
     /// Moves the complete content to its final place.
     fn rename_into_place(&self, disk: &dyn Disk) -> Result<(), StorageError> {
-        let rename = |from: &Path, to: &Path| {
-            disk.rename(from, to)
-                .map_err(StorageError::io("rename", from))
-        };
+        let rename = |from: &Path, to: &Path| disk.rename(from, to).map_err(StorageError::io("rename", from));
         if !self.exists {
             rename(&self.staging, &self.dir)?;
             let parent = parent_dir(&self.dir);
-            return disk
-                .sync_dir(parent)
-                .map_err(StorageError::io("sync", parent));
+            return disk.sync_dir(parent).map_err(StorageError::io("sync", parent));
         }
         let names = disk
             .list(&self.staging)
@@ -173,9 +166,7 @@ impl TargetDirs {
         let wal = plan.wal_dir.as_deref();
         Ok(TargetDirs {
             data: TargetDir::new(disk, "data-dir", &plan.data_dir)?,
-            wal: wal
-                .map(|wal| TargetDir::new(disk, "wal-dir", wal))
-                .transpose()?,
+            wal: wal.map(|wal| TargetDir::new(disk, "wal-dir", wal)).transpose()?,
         })
     }
 
@@ -189,8 +180,7 @@ impl TargetDirs {
             let path = &target.dir;
             let listed = disk.list(path).map_err(StorageError::io("list", path))?;
             // Ignore files left by an earlier attempt, and the `lost+found` directory of a new file system.
-            let is_ignored =
-                |name: &str| name.starts_with(INNER_STAGING_NAME) || name == "lost+found";
+            let is_ignored = |name: &str| name.starts_with(INNER_STAGING_NAME) || name == "lost+found";
             if let Some(first) = listed.iter().find(|name| !is_ignored(name)) {
                 return Err(CommandError::environment(format!(
                     "{} is not empty: it contains {first}; nothing was changed; move it away, or \
@@ -207,12 +197,8 @@ impl TargetDirs {
         for TargetDir { staging, .. } in self.all() {
             // The log uses a further temporary name while it is being created, so remove that path too.
             for path in [staging.to_owned(), with_suffix(staging, ".tmp")] {
-                if disk
-                    .exists(&path)
-                    .map_err(StorageError::io("look for", &path))?
-                {
-                    disk.remove_dir(&path)
-                        .map_err(StorageError::io("remove", &path))?;
+                if disk.exists(&path).map_err(StorageError::io("look for", &path))? {
+                    disk.remove_dir(&path).map_err(StorageError::io("remove", &path))?;
                 }
             }
         }
@@ -228,11 +214,7 @@ impl TargetDirs {
 
 /// Verifies the whole backup: its hash, its pages, and everything that is read at startup. Returns the first revision
 /// of the new cluster.
-fn check_snapshot(
-    disk: &dyn Disk,
-    plan: &RestorePlan,
-    snapshot: &SnapshotFile,
-) -> Result<Revision, CommandError> {
+fn check_snapshot(disk: &dyn Disk, plan: &RestorePlan, snapshot: &SnapshotFile) -> Result<Revision, CommandError> {
     let backup = Backup::read(disk, &plan.snapshot, snapshot, plan.hash_check)?;
     let Some(RevisionBump { amount }) = plan.bump else {
         return Ok(backup.revision);
@@ -277,16 +259,12 @@ impl Backup {
             return Err(unusable(StorageError::damaged(path, what)));
         }
         storage::check(&committed).map_err(unusable)?;
-        let machine =
-            StateMachine::open(committed.clone(), READ_ONLY_SETTINGS).map_err(|error| {
-                let path = path.display();
-                CommandError::data(format!("{path} is damaged: {error}"))
-            })?;
+        let machine = StateMachine::open(committed.clone(), READ_ONLY_SETTINGS).map_err(|error| {
+            let path = path.display();
+            CommandError::data(format!("{path} is damaged: {error}"))
+        })?;
         let revision = machine.view().revision();
-        Ok(Backup {
-            committed,
-            revision,
-        })
+        Ok(Backup { committed, revision })
     }
 }
 
@@ -294,11 +272,7 @@ impl Backup {
 ///
 /// # Errors
 /// Fails if no member could start from the backup.
-pub fn check_backup(
-    disk: &dyn Disk,
-    path: &Path,
-    hash_check: HashCheck,
-) -> Result<Revision, CommandError> {
+pub fn check_backup(disk: &dyn Disk, path: &Path, hash_check: HashCheck) -> Result<Revision, CommandError> {
     let snapshot = SnapshotFile::open(disk, path)?;
     Backup::read(disk, path, &snapshot, hash_check).map(|backup| backup.revision)
 }
@@ -350,36 +324,22 @@ fn restore_to_staging(
     Ok(store)
 }
 
-pub(super) fn copy_database(
-    disk: &dyn Disk,
-    snapshot: &SnapshotFile,
-    path: &Path,
-) -> Result<(), StorageError> {
+pub(super) fn copy_database(disk: &dyn Disk, snapshot: &SnapshotFile, path: &Path) -> Result<(), StorageError> {
     let file = disk
         .open(path, OpenMode::Create)
         .map_err(StorageError::io("create", path))?;
-    snapshot.read(|offset, chunk| {
-        file.write_at(chunk, offset)
-            .map_err(StorageError::io("write", path))
-    })?;
+    snapshot.read(|offset, chunk| file.write_at(chunk, offset).map_err(StorageError::io("write", path)))?;
     file.sync().map_err(StorageError::io("sync", path))
 }
 
 /// Creates the log. It starts with one entry for each member, all covered by the raft snapshot.
-fn create_log(
-    disk: &dyn Disk,
-    plan: &RestorePlan,
-    raft: &RaftSnapshot,
-    path: &Path,
-) -> Result<(), StorageError> {
+fn create_log(disk: &dyn Disk, plan: &RestorePlan, raft: &RaftSnapshot, path: &Path) -> Result<(), StorageError> {
     create_dir_durably(disk, parent_dir(path))?;
     let members = plan.cluster.members();
     let entries = bootstrap_entries(members.to_vec());
     let state = HardState {
         term: raft.term,
-        vote: members
-            .first()
-            .map_or(NodeId(0), |member| NodeId(member.id.0)),
+        vote: members.first().map_or(NodeId(0), |member| NodeId(member.id.0)),
         commit: raft.index,
     };
     let records: Vec<Record> = entries
@@ -415,8 +375,7 @@ mod tests {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let path = Path::new("/db");
         let mut store = Store::create(shared.clone(), path).unwrap();
-        let mut machine =
-            StateMachine::open(store.committed().clone(), READ_ONLY_SETTINGS).unwrap();
+        let mut machine = StateMachine::open(store.committed().clone(), READ_ONLY_SETTINGS).unwrap();
         for number in 0..20_u8 {
             let mut change = machine.store().write_txn();
             change.put(&[b'k', number], &vec![number; 700], None);
@@ -575,10 +534,7 @@ mod tests {
         };
         let damaged = "/backup is damaged or truncated: its SHA-256 is ";
         check(&|file, size| file.set_size(size - 512).unwrap(), damaged);
-        check(
-            &|file, size| file.write_at(b"x", size - 1).unwrap(),
-            damaged,
-        );
+        check(&|file, size| file.write_at(b"x", size - 1).unwrap(), damaged);
         check(&|file, _| file.write_at(b"x", 10_000).unwrap(), damaged);
         let cut = "/backup has no hash at its end: ";
         check(&|file, size| file.set_size(size - 1).unwrap(), cut);
@@ -609,10 +565,7 @@ mod tests {
         };
         check(u64::MAX, None);
         check(4 * 4096, Some("/backup is damaged: its meta page names "));
-        check(
-            1,
-            Some("/backup is damaged: neither of its two meta pages is valid"),
-        );
+        check(1, Some("/backup is damaged: neither of its two meta pages is valid"));
     }
 
     #[test]

@@ -57,8 +57,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
             "{} is as of revision {revision}, after {entries} entries of the log{}\n",
             arguments.output.display(),
             match (second, next) {
-                (Some(second), None) =>
-                    format!(", which ends at {}", time_format::format_utc(second)),
+                (Some(second), None) => format!(", which ends at {}", time_format::format_utc(second)),
                 _ => String::new(),
             }
         ),

@@ -33,11 +33,7 @@ pub(super) struct Arguments {
     #[arg(long, default_value = "default", value_name = "NAME")]
     name: String,
     /// All members of the new cluster.
-    #[arg(
-        long,
-        default_value = "default=http://localhost:2380",
-        value_name = "NAME=URL,..."
-    )]
+    #[arg(long, default_value = "default=http://localhost:2380", value_name = "NAME=URL,...")]
     initial_cluster: String,
     /// Peer URLs of this member.
     #[arg(long, default_value = "http://localhost:2380", value_name = "URL,...")]
@@ -64,12 +60,7 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let plan = plan(arguments)?;
-    let roots = plan
-        .wal_dir
-        .iter()
-        .chain([&plan.data_dir])
-        .cloned()
-        .collect();
+    let roots = plan.wal_dir.iter().chain([&plan.data_dir]).cloned().collect();
     let disk: Arc<dyn Disk> = Arc::new(OwnerPreservingDisk { roots });
     let revision = rebuild(&disk, &plan)?;
     let (member, cluster) = (plan.identity.member, plan.identity.cluster.0);
@@ -107,8 +98,7 @@ fn plan(arguments: &Arguments) -> Result<RestorePlan, CommandError> {
     let listed = listed.map_err(|reason| flag("initial-cluster", text, &reason))?;
     let text = &arguments.initial_advertise_peer_urls;
     let advertised: Result<Vec<PeerUrl>, _> = text.split(',').map(PeerUrl::to_advertise).collect();
-    let advertised =
-        advertised.map_err(|reason| flag("initial-advertise-peer-urls", text, &reason))?;
+    let advertised = advertised.map_err(|reason| flag("initial-advertise-peer-urls", text, &reason))?;
     let own = own_member(&arguments.name, &advertised, &listed, &resolve_host);
     let own = own.map_err(CommandError::usage)?;
 

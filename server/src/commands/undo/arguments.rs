@@ -112,11 +112,7 @@ fn non_empty(prefix: OsString) -> Result<OsString, &'static str> {
 
 fn flag(name: &str, value: impl AsRef<OsStr>) -> String {
     let value = value.as_ref();
-    let separator = if value.as_bytes().starts_with(b"-") {
-        '='
-    } else {
-        ' '
-    };
+    let separator = if value.as_bytes().starts_with(b"-") { '=' } else { ' ' };
     format!("--{name}{separator}{}", shell_quote(value))
 }
 

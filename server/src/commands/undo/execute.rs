@@ -42,9 +42,7 @@ pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<()
         let outcome = outcome.map_err(|status| session.call_failure("write the keys", &status))?;
         let state = match (outcome, &*batch) {
             (Outcome::Applied, _) => State::Done,
-            (Outcome::Conflict, [step]) => {
-                step.state_after_write(get(session, &step.key, 0).await?.as_ref())
-            }
+            (Outcome::Conflict, [step]) => step.state_after_write(get(session, &step.key, 0).await?.as_ref()),
             (Outcome::LeaseNotFound, [_]) => State::LeaseLost,
             (Outcome::TooLarge, [step]) => put_large(session, step).await?,
             (Outcome::TooManyOperations, [_]) => {
@@ -171,11 +169,7 @@ async fn put(connection: &Connection, pair: &KeyValue) -> Result<i64, Status> {
     Ok(header.map_or(0, |header| header.revision))
 }
 
-async fn get(
-    session: &mut Session<'_>,
-    key: &[u8],
-    revision: i64,
-) -> Result<Option<KeyValue>, CommandError> {
+async fn get(session: &mut Session<'_>, key: &[u8], revision: i64) -> Result<Option<KeyValue>, CommandError> {
     let read = session.read(&KeySelector::single(key), revision).await;
     let (mut pairs, _) = read.map_err(|status| session.call_failure("read a key", &status))?;
     Ok(pairs.pop())

@@ -51,8 +51,7 @@ impl Target {
             });
         }
         let (time, revision) = (arguments.to.as_deref(), arguments.to_revision);
-        let (revision, second) =
-            keys::resolve_revision(&arguments.client, "to", time, revision).await?;
+        let (revision, second) = keys::resolve_revision(&arguments.client, "to", time, revision).await?;
         Ok(Target {
             revision,
             second,
@@ -60,20 +59,14 @@ impl Target {
         })
     }
 
-    async fn read(
-        &self,
-        session: &mut Session<'_>,
-        keys: &KeySelector,
-    ) -> Result<Vec<KeyValue>, CommandError> {
+    async fn read(&self, session: &mut Session<'_>, keys: &KeySelector) -> Result<Vec<KeyValue>, CommandError> {
         if let Some(snapshot) = &self.snapshot {
             return snapshot.read(keys.range());
         }
         let read = session.read(keys, self.revision).await;
-        let advice =
-            "with a log archive, use `provision backup undo`; with a backup, use --from-snapshot";
-        read.map(|(pairs, _)| pairs).map_err(|status| {
-            keys::past_read_error(&session.connection, self.revision, &status, advice)
-        })
+        let advice = "with a log archive, use `provision backup undo`; with a backup, use --from-snapshot";
+        read.map(|(pairs, _)| pairs)
+            .map_err(|status| keys::past_read_error(&session.connection, self.revision, &status, advice))
     }
 }
 
@@ -125,11 +118,7 @@ async fn undo(arguments: &Arguments) -> Result<(), CommandError> {
     }
 }
 
-async fn make_plan(
-    session: &mut Session<'_>,
-    arguments: &Arguments,
-    target: &Target,
-) -> Result<Plan, CommandError> {
+async fn make_plan(session: &mut Session<'_>, arguments: &Arguments, target: &Target) -> Result<Plan, CommandError> {
     let keys = arguments.keys();
     let pinned = arguments.plan_revision.unwrap_or(0);
     if target.snapshot.is_none() && (1..target.revision).contains(&pinned) {
@@ -174,18 +163,11 @@ async fn make_plan(
 }
 
 /// The number of keys that --prefix would add to the plan; 0 if the user may not read them.
-async fn count_under_prefix(
-    session: &mut Session<'_>,
-    arguments: &Arguments,
-    target: &Target,
-    revision: i64,
-) -> usize {
+async fn count_under_prefix(session: &mut Session<'_>, arguments: &Arguments, target: &Target, revision: i64) -> usize {
     let keys = KeySelector::new(&arguments.name, true);
     let desired = target.read(session, &keys).await;
     match (desired, session.read(&keys, revision).await) {
-        (Ok(desired), Ok((observed, _))) => Plan::new(desired, observed, revision, arguments)
-            .steps
-            .len(),
+        (Ok(desired), Ok((observed, _))) => Plan::new(desired, observed, revision, arguments).steps.len(),
         _ => 0,
     }
 }
@@ -202,18 +184,12 @@ async fn is_lease_alive(session: &mut Session<'_>, id: i64) -> Result<bool, Comm
 }
 
 /// Finds the keys that were written after the plan revision.
-async fn recheck(
-    session: &mut Session<'_>,
-    arguments: &Arguments,
-    plan: &mut Plan,
-) -> Result<(), CommandError> {
+async fn recheck(session: &mut Session<'_>, arguments: &Arguments, plan: &mut Plan) -> Result<(), CommandError> {
     let keys = arguments.keys();
     let read = session.read(&keys, 0).await;
-    let (current, revision) =
-        read.map_err(|status| session.call_failure("read the keys", &status))?;
+    let (current, revision) = read.map_err(|status| session.call_failure("read the keys", &status))?;
     // A key that was created and deleted again is missing from the current keys, so consult the history too.
-    let written =
-        changes::last_changes_in(&session.connection, &keys, plan.revision + 1..=revision);
+    let written = changes::last_changes_in(&session.connection, &keys, plan.revision + 1..=revision);
     let written: HashSet<_> = written.await?.into_keys().collect();
     plan.recheck(current, &written, arguments);
     Ok(())

@@ -80,12 +80,7 @@ fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
 
 impl Plan {
     /// Computes the steps from the keys `observed` at `revision` to the `desired` ones.
-    pub(super) fn new(
-        desired: Vec<KeyValue>,
-        observed: Vec<KeyValue>,
-        revision: i64,
-        arguments: &Arguments,
-    ) -> Plan {
+    pub(super) fn new(desired: Vec<KeyValue>, observed: Vec<KeyValue>, revision: i64, arguments: &Arguments) -> Plan {
         let (mut steps, mut excluded) = (Vec::new(), 0);
         for (key, (desired, seen)) in join_by_key(desired, observed) {
             if is_same(desired.as_ref(), seen.as_ref()) {
@@ -117,9 +112,7 @@ impl Plan {
     }
 
     pub(super) fn pending(&self) -> impl Iterator<Item = &Step> {
-        self.steps
-            .iter()
-            .filter(|step| step.state == State::Pending)
+        self.steps.iter().filter(|step| step.state == State::Pending)
     }
 
     /// The steps that were planned but could not be executed.
@@ -147,17 +140,10 @@ impl Plan {
 
     /// Resolves the steps whose keys were written after the plan revision, according to the `current` keys or the
     /// history (`written`).
-    pub(super) fn recheck(
-        &mut self,
-        current: Vec<KeyValue>,
-        written: &HashSet<Bytes>,
-        arguments: &Arguments,
-    ) {
+    pub(super) fn recheck(&mut self, current: Vec<KeyValue>, written: &HashSet<Bytes>, arguments: &Arguments) {
         let current = current.into_iter().map(|pair| (pair.key.clone(), pair));
         let current: HashMap<Bytes, KeyValue> = current.collect();
-        let newer = current
-            .values()
-            .filter(|pair| pair.mod_revision > self.revision);
+        let newer = current.values().filter(|pair| pair.mod_revision > self.revision);
         let later = newer.map(|pair| &pair.key).chain(written);
         let later = later.filter(|key| !arguments.excludes(key));
         self.written_later = later.cloned().collect();

@@ -88,9 +88,7 @@ fn stored_bytes(bytes: usize) -> usize {
 
 /// Returns the name of each member, together with its status if the member responds at one of the endpoints or at its
 /// own client URLs.
-async fn statuses(
-    session: &mut Session<'_>,
-) -> Result<Vec<(String, Option<StatusResponse>)>, CommandError> {
+async fn statuses(session: &mut Session<'_>) -> Result<Vec<(String, Option<StatusResponse>)>, CommandError> {
     let list = session.call(async |connection| {
         let request = connection.request(MemberListRequest::default());
         let mut client = ClusterClient::new(connection.channel.clone());
@@ -112,10 +110,7 @@ async fn statuses(
 }
 
 /// The statuses of the endpoints that respond, by member ID.
-async fn query(
-    client: &ClientArguments,
-    endpoints: impl Iterator<Item = &str>,
-) -> HashMap<u64, StatusResponse> {
+async fn query(client: &ClientArguments, endpoints: impl Iterator<Item = &str>) -> HashMap<u64, StatusResponse> {
     let status = async |endpoint: &str| {
         let connection = client.connect(endpoint).await.ok()?;
         let mut maintenance = MaintenanceClient::new(connection.channel.clone());

@@ -59,8 +59,8 @@ impl<'a> Report<'a> {
         if plan.steps.is_empty() && plan.excluded == 0 {
             return text + &format!("Nothing to undo: {} unchanged.\n", self.subject);
         }
-        let [restore, change, delete] = ["restore", "change", "delete"]
-            .map(|name| plan.pending().filter(|step| action(step) == name).count());
+        let [restore, change, delete] =
+            ["restore", "change", "delete"].map(|name| plan.pending().filter(|step| action(step) == name).count());
         let _ = write!(
             text,
             "Total: {restore} to restore, {change} to change, {delete} to delete"
@@ -81,10 +81,7 @@ impl<'a> Report<'a> {
     }
 
     pub(super) fn execute_hint(&self) -> String {
-        format!(
-            "Nothing was written. To execute this plan, run:\n{}\n",
-            self.command
-        )
+        format!("Nothing was written. To execute this plan, run:\n{}\n", self.command)
     }
 
     pub(super) fn resume_hint(&self) -> String {
@@ -112,12 +109,7 @@ impl<'a> Report<'a> {
     }
 
     /// Formats the report as JSON. Keys and values are in Base64, as in etcd's JSON.
-    pub(super) fn json(
-        &self,
-        plan: &Plan,
-        is_executed: bool,
-        error: Option<&CommandError>,
-    ) -> String {
+    pub(super) fn json(&self, plan: &Plan, is_executed: bool, error: Option<&CommandError>) -> String {
         let keys = plan.steps.iter().map(|step| {
             json!({
                 "key": BASE64_STANDARD.encode(&step.key),

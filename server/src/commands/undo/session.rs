@@ -30,10 +30,7 @@ impl<'a> Session<'a> {
 
     /// Makes a call, and repeats it at the next endpoint after a transient error. The call must be idempotent, because
     /// a failed attempt may still have been applied.
-    pub(super) async fn call<T>(
-        &mut self,
-        call: impl AsyncFn(&Connection) -> Result<T, Status>,
-    ) -> Result<T, Status> {
+    pub(super) async fn call<T>(&mut self, call: impl AsyncFn(&Connection) -> Result<T, Status>) -> Result<T, Status> {
         let mut first_failure = None;
         loop {
             let status = match call(&self.connection).await {
@@ -80,11 +77,7 @@ impl<'a> Session<'a> {
     }
 
     /// Reads all key-value pairs at a revision (0 for the newest). Also returns the revision that was read.
-    pub(super) async fn read(
-        &mut self,
-        keys: &KeySelector,
-        revision: i64,
-    ) -> Result<(Vec<KeyValue>, i64), Status> {
+    pub(super) async fn read(&mut self, keys: &KeySelector, revision: i64) -> Result<(Vec<KeyValue>, i64), Status> {
         self.call(async |connection| keys::read(connection, keys, revision).await)
             .await
     }

@@ -2,9 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
-use prost_reflect::{
-    DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, SerializeOptions,
-};
+use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, SerializeOptions};
 use serde_json::Value;
 
 use crate::http::PREFIX_BYTES;
@@ -29,8 +27,7 @@ pub(super) fn to_frame(
     is_eof: bool,
     descriptor: &MessageDescriptor,
 ) -> Result<Option<(Bytes, usize)>, String> {
-    let mut values =
-        serde_json::Deserializer::from_slice(json).into_iter::<&serde_json::value::RawValue>();
+    let mut values = serde_json::Deserializer::from_slice(json).into_iter::<&serde_json::value::RawValue>();
     let value = match values.next() {
         Some(Ok(value)) => value.get(),
         Some(Err(error)) if error.is_eof() && !is_eof => return Ok(None),
@@ -54,9 +51,7 @@ pub(super) fn to_frame(
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
     frame.put_u8(0);
     frame.put_u32(u32::try_from(length).map_err(|_| "the message is too large".to_owned())?);
-    message
-        .encode(&mut frame)
-        .expect("a BytesMut grows as needed");
+    message.encode(&mut frame).expect("a BytesMut grows as needed");
     Ok(Some((frame.freeze(), consumed)))
 }
 
@@ -65,12 +60,11 @@ pub(super) fn to_frame(
 fn parse(json: &str, descriptor: &MessageDescriptor) -> serde_json::Result<DynamicMessage> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let mut deserializer = serde_json::Deserializer::from_str(json);
-    DynamicMessage::deserialize_with_options(descriptor.clone(), &mut deserializer, &options)
-        .or_else(|_| {
-            let mut value = serde_json::from_str(json)?;
-            normalize_integers(&mut value, &Kind::Message(descriptor.clone()));
-            DynamicMessage::deserialize_with_options(descriptor.clone(), value, &options)
-        })
+    DynamicMessage::deserialize_with_options(descriptor.clone(), &mut deserializer, &options).or_else(|_| {
+        let mut value = serde_json::from_str(json)?;
+        normalize_integers(&mut value, &Kind::Message(descriptor.clone()));
+        DynamicMessage::deserialize_with_options(descriptor.clone(), value, &options)
+    })
 }
 
 /// Rewrites integers such as `"6e1"`, and enum values such as `1.0`, without fraction and exponent.
@@ -92,9 +86,7 @@ fn normalize_integers(value: &mut Value, kind: &Kind) {
             None
         }
         (Value::Number(number), Kind::Enum(_)) => exact_integer(&number.to_string()),
-        (Value::String(text), Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64) => {
-            exact_integer(text)
-        }
+        (Value::String(text), Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64) => exact_integer(text),
         _ => None,
     };
     if let Some(number) = integer.and_then(serde_json::Number::from_i128) {
@@ -157,8 +149,7 @@ impl FrameDecoder {
 
 /// Converts a message to JSON in the format of etcd's gateway.
 pub(super) fn to_json(message: Bytes, descriptor: &MessageDescriptor) -> Result<Vec<u8>, String> {
-    let message =
-        DynamicMessage::decode(descriptor.clone(), message).map_err(|error| error.to_string())?;
+    let message = DynamicMessage::decode(descriptor.clone(), message).map_err(|error| error.to_string())?;
     let options = SerializeOptions::new()
         .use_proto_field_name(true)
         .stringify_64_bit_integers(true)
@@ -195,14 +186,7 @@ mod tests {
         assert_eq!((read.lease, read.prev_kv), (-8, true));
         assert_eq!(frame("").expect("empty"), Default::default());
         assert_eq!(frame("  {} ").expect("empty"), Default::default());
-        for bad in [
-            "{",
-            "[",
-            r#"{"key":1}"#,
-            r#"{"key":"*"}"#,
-            "{]",
-            r#"{"lease":"x"}"#,
-        ] {
+        for bad in ["{", "[", r#"{"key":1}"#, r#"{"key":"*"}"#, "{]", r#"{"lease":"x"}"#] {
             frame(bad).expect_err(bad);
         }
     }
@@ -244,8 +228,7 @@ mod tests {
         };
         let kind = method("etcdserverpb.KV", "Put").output();
         let json = to_json(response.encode_to_vec().into(), &kind).expect("written");
-        let expected =
-            r#"{"header":{"cluster_id":"1152921504606846976","revision":"7"},"prev_kv":{}}"#;
+        let expected = r#"{"header":{"cluster_id":"1152921504606846976","revision":"7"},"prev_kv":{}}"#;
         assert_eq!(String::from_utf8(json).expect("text"), expected);
     }
 }

@@ -9,9 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::header::{
-    AUTHORIZATION, CONTENT_TYPE, HeaderName, SEC_WEBSOCKET_PROTOCOL, UPGRADE, WWW_AUTHENTICATE,
-};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, SEC_WEBSOCKET_PROTOCOL, UPGRADE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited, StreamBody};
 use hyper::body::{Body, Frame};
@@ -191,12 +189,7 @@ fn resolve_method(
 
 /// Parses the first JSON value of a request to `service/method` as the gateway does. Returns its gRPC frame and the
 /// number of bytes consumed, or `None` if the value is incomplete.
-pub fn gateway_frame(
-    service: &str,
-    method: &str,
-    json: &[u8],
-    is_eof: bool,
-) -> Result<Option<(Bytes, usize)>, String> {
+pub fn gateway_frame(service: &str, method: &str, json: &[u8], is_eof: bool) -> Result<Option<(Bytes, usize)>, String> {
     messages::to_frame(json, is_eof, &messages::method(service, method).input())
 }
 
@@ -257,12 +250,7 @@ impl GatewayCall {
         PreparedCall { request, started }
     }
 
-    async fn execute<G, B>(
-        self,
-        grpc: G,
-        provider: &dyn StatusProvider,
-        body: BoxBody,
-    ) -> Response<BoxBody>
+    async fn execute<G, B>(self, grpc: G, provider: &dyn StatusProvider, body: BoxBody) -> Response<BoxBody>
     where
         G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible> + Send + 'static,
         G::Future: Send,
@@ -424,9 +412,7 @@ async fn translate_all(
                 return;
             }
         };
-        while let Ok(Some((frame, consumed))) =
-            messages::to_frame(&json, is_eof && !is_blank(&json), &kind)
-        {
+        while let Ok(Some((frame, consumed))) = messages::to_frame(&json, is_eof && !is_blank(&json), &kind) {
             let _ = json.split_to(consumed);
             if frames.send(Ok(frame)).await.is_err() {
                 return;
@@ -524,8 +510,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
             None => continue,
         };
         // Clients must not set the headers of the gRPC call itself.
-        let is_reserved =
-            ["te", "content-type", "grpc-timeout", "grpc-encoding"].contains(&forwarded.as_str());
+        let is_reserved = ["te", "content-type", "grpc-timeout", "grpc-encoding"].contains(&forwarded.as_str());
         if let Ok(forwarded) = HeaderName::try_from(forwarded)
             && !is_reserved
         {
@@ -544,9 +529,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
-            StatusCode::BAD_REQUEST
-        }
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,

@@ -18,9 +18,8 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tower_service::Service;
 
 use super::{
-    BUFFERED_REQUESTS_MAX, BUFFERED_RESPONSES_MAX, BoxBody, BoxError, CallBody, GatewayCall,
-    SEC_WEBSOCKET_PROTOCOL, StatusProvider, UPGRADE, full_body, messages, send_lines, stream_body,
-    text_response,
+    BUFFERED_REQUESTS_MAX, BUFFERED_RESPONSES_MAX, BoxBody, BoxError, CallBody, GatewayCall, SEC_WEBSOCKET_PROTOCOL,
+    StatusProvider, UPGRADE, full_body, messages, send_lines, stream_body, text_response,
 };
 
 /// Whether a request asks for an upgrade to a WebSocket.

@@ -65,11 +65,7 @@ fn wake_reader(mut state: MutexGuard<'_, BodyState>) {
 }
 
 /// Creates a body and its sender. `length` is the client's `content-length`.
-pub(super) fn body(
-    stream: StreamId,
-    length: Option<u64>,
-    mailbox: &Arc<Mailbox>,
-) -> (BodySender, StreamBody) {
+pub(super) fn body(stream: StreamId, length: Option<u64>, mailbox: &Arc<Mailbox>) -> (BodySender, StreamBody) {
     let shared = Arc::new(Shared::default());
     let sender = BodySender {
         stream,
@@ -91,8 +87,7 @@ impl BodySender {
         let mut state = self.shared.lock();
         if state.is_dropped {
             drop(state);
-            self.mailbox
-                .send(Command::Consumed(self.stream, bytes.len()));
+            self.mailbox.send(Command::Consumed(self.stream, bytes.len()));
             return;
         }
         if !bytes.is_empty() {
@@ -117,22 +112,16 @@ impl Body for StreamBody {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let mut state = self.shared.lock();
         if let Some(chunk) = state.chunks.pop_front() {
             drop(state);
-            self.mailbox
-                .send(Command::Consumed(self.stream, chunk.len()));
+            self.mailbox.send(Command::Consumed(self.stream, chunk.len()));
             return Poll::Ready(Some(Ok(Frame::data(chunk))));
         }
         match state.end {
             Some(BodyEnd::Complete) => Poll::Ready(None),
-            Some(BodyEnd::Canceled) => {
-                Poll::Ready(Some(Err("the client has canceled the request".into())))
-            }
+            Some(BodyEnd::Canceled) => Poll::Ready(Some(Err("the client has canceled the request".into()))),
             None => {
                 state.reader = Some(context.waker().clone());
                 Poll::Pending

@@ -20,8 +20,7 @@ pub(super) struct Deadlines {
 impl Deadlines {
     pub(super) fn add(&mut self, stream: StreamId, deadline: Instant, connection: &Connection) {
         if self.heap.len() >= PRUNE_THRESHOLD.max(2 * self.len_after_prune) {
-            self.heap
-                .retain(|Reverse((_, stream))| connection.is_open(*stream));
+            self.heap.retain(|Reverse((_, stream))| connection.is_open(*stream));
             self.len_after_prune = self.heap.len();
         }
         self.heap.push(Reverse((deadline, stream)));
@@ -39,11 +38,7 @@ impl Deadlines {
     }
 
     /// Removes an expired deadline of a call that is still in progress, and returns the call's stream.
-    pub(super) fn pop_expired(
-        &mut self,
-        now: Instant,
-        connection: &Connection,
-    ) -> Option<StreamId> {
+    pub(super) fn pop_expired(&mut self, now: Instant, connection: &Connection) -> Option<StreamId> {
         self.next(connection).filter(|deadline| *deadline <= now)?;
         self.heap.pop().map(|Reverse((_, stream))| stream)
     }

@@ -40,9 +40,7 @@ pub(super) fn to_request(head: RequestHead) -> Option<Request<()>> {
     uri.path_and_query = Some(PathAndQuery::from_maybe_shared(head.path).ok()?);
     // gRPC's C library sends its whole target as the authority. The target may be a list of addresses or the path of a
     // socket, so an invalid authority is ignored.
-    uri.authority = head
-        .authority
-        .and_then(|it| Authority::from_maybe_shared(it).ok());
+    uri.authority = head.authority.and_then(|it| Authority::from_maybe_shared(it).ok());
     if uri.authority.is_some() {
         uri.scheme = Some(Scheme::try_from(&head.scheme[..]).ok()?);
     }

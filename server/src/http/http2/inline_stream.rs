@@ -175,9 +175,7 @@ impl InlineStream {
     /// Makes as much progress as possible; returns whether the stream has ended.
     pub(super) fn drive(&mut self, connection: &mut Connection) -> bool {
         // Clear the flag first, so that any wakeup from now on schedules the stream again.
-        self.stream_waker
-            .is_scheduled
-            .store(false, Ordering::Release);
+        self.stream_waker.is_scheduled.store(false, Ordering::Release);
         let waker = self.waker.clone();
         let mut context = Context::from_waker(&waker);
         self.deliver_messages(connection);
@@ -205,8 +203,7 @@ impl InlineStream {
         self.input.extend_from_slice(&left);
         if self.stream_waker.is_end_due.swap(false, Ordering::AcqRel)
             && let Some(end) = &mut self.setup.end
-            && let Poll::Ready(status) =
-                end.as_mut().poll(&mut Context::from_waker(&self.end_waker))
+            && let Poll::Ready(status) = end.as_mut().poll(&mut Context::from_waker(&self.end_waker))
         {
             return self.end(connection, &status);
         }
@@ -342,8 +339,7 @@ struct ConnectionSink<'c> {
 impl ResponseSink for ConnectionSink<'_> {
     fn send(&mut self, first: &[u8], rest: &[Bytes]) {
         let rest_bytes: usize = rest.iter().map(Bytes::len).sum();
-        self.call
-            .record_sent(first.len() - PREFIX_BYTES + rest_bytes);
+        self.call.record_sent(first.len() - PREFIX_BYTES + rest_bytes);
         self.queued = self.connection.send_data_parts(self.stream, first, rest);
     }
 
@@ -434,15 +430,13 @@ mod tests {
             end: None,
             message_bytes_max: 10,
         };
-        let method =
-            crate::rpc::methods::find("/etcdserverpb.Lease/LeaseKeepAlive").expect("a method");
+        let method = crate::rpc::methods::find("/etcdserverpb.Lease/LeaseKeepAlive").expect("a method");
         let origin = CallOrigin {
             provider: Arc::new(FakeMember::default()),
             remote: None,
         };
         let call = StreamCall::start(method, None, &origin);
-        let mut inline_stream =
-            InlineStream::start(setup, call, (1, &mailbox), &mut connection, Arc::default());
+        let mut inline_stream = InlineStream::start(setup, call, (1, &mailbox), &mut connection, Arc::default());
         let mut messages = Vec::new();
         for text in ["one", "two", "three"] {
             messages.extend([0, 0, 0, 0, text.len() as u8]);

@@ -308,8 +308,7 @@ where
                     let status = parts.status.as_u16();
                     self.rapid_resets = 0;
                     let headers = fields(&parts.headers);
-                    self.connection
-                        .send_headers(stream, status, headers, end_stream);
+                    self.connection.send_headers(stream, status, headers, end_stream);
                     self.remove_if_ended(stream, end_stream);
                 }
                 Command::Data(stream, bytes, end_stream) => {
@@ -398,28 +397,14 @@ where
         self.polled = waiting;
     }
 
-    fn handle_reply(
-        &mut self,
-        stream: StreamId,
-        reply: UnaryReply,
-        call: UnaryCall,
-        context: &mut Context<'_>,
-    ) {
+    fn handle_reply(&mut self, stream: StreamId, reply: UnaryReply, call: UnaryCall, context: &mut Context<'_>) {
         match reply {
-            UnaryReply::Ready(result) => self.send_response(CompletedCall {
-                stream,
-                result,
-                call,
-            }),
+            UnaryReply::Ready(result) => self.send_response(CompletedCall { stream, result, call }),
             UnaryReply::Queued => {
                 self.queued.insert(stream, call);
             }
             UnaryReply::Pending(future) => {
-                let waiting = PendingCall {
-                    stream,
-                    future,
-                    call,
-                };
+                let waiting = PendingCall { stream, future, call };
                 self.poll_call(waiting, context);
             }
         }
@@ -434,11 +419,7 @@ where
 
     fn send_response(&mut self, completed: CompletedCall) {
         self.rapid_resets = 0;
-        let CompletedCall {
-            stream,
-            result,
-            call,
-        } = completed;
+        let CompletedCall { stream, result, call } = completed;
         match result.and_then(|response| self.count_if_unread(stream, response)) {
             Ok(response) => {
                 let length = response.length();
@@ -458,11 +439,7 @@ where
 
     /// Counts a response that has no memory permit against the backlog, if the response must wait for the client to
     /// read.
-    fn count_if_unread(
-        &self,
-        stream: StreamId,
-        response: UnaryResponse,
-    ) -> Result<UnaryResponse, Status> {
+    fn count_if_unread(&self, stream: StreamId, response: UnaryResponse) -> Result<UnaryResponse, Status> {
         let length = response.length();
         let is_counted = length >= backlog::COUNTED_BYTES_MIN
             && !response.permit.is_reserved()
@@ -576,16 +553,10 @@ where
                     Ok(timeout) => timeout,
                     Err(status) => return self.reject(stream, 400, status),
                 };
-                if let Some(deadline) =
-                    timeout.and_then(|it| self.keepalive.last_read.checked_add(it))
-                {
+                if let Some(deadline) = timeout.and_then(|it| self.keepalive.last_read.checked_add(it)) {
                     self.deadlines.add(stream, deadline, &self.connection);
                 }
-                let call = if end_stream {
-                    None
-                } else {
-                    self.fast_path_call(&head)
-                };
+                let call = if end_stream { None } else { self.fast_path_call(&head) };
                 match call {
                     Some(call) if call.is_stream() => self.start_inline_stream(stream, head, call),
                     Some(call) => {
@@ -641,23 +612,16 @@ where
     }
 
     /// Handles a streaming call inline, or falls back to a task.
-    fn start_inline_stream(
-        &mut self,
-        stream: StreamId,
-        head: Arc<RequestHead>,
-        call: &'static RpcMethod,
-    ) {
+    fn start_inline_stream(&mut self, stream: StreamId, head: Arc<RequestHead>, call: &'static RpcMethod) {
         let from = self.client.certificate.as_ref();
         let unary = self.unary.as_ref();
-        let Some((setup, call)) = unary.and_then(|unary| unary.open_stream(call, &head, from))
-        else {
+        let Some((setup, call)) = unary.and_then(|unary| unary.open_stream(call, &head, from)) else {
             self.spawn_request(stream, head, Bytes::new(), false);
             return;
         };
         let location = (stream, &self.mailbox);
         let disconnect = self.disconnect.clone();
-        let inline_stream =
-            InlineStream::start(setup, call, location, &mut self.connection, disconnect);
+        let inline_stream = InlineStream::start(setup, call, location, &mut self.connection, disconnect);
         self.inline_streams.insert(stream, inline_stream);
         self.drive_stream(stream, None);
     }
@@ -672,27 +636,18 @@ where
         context: &mut Context<'_>,
     ) {
         partial.append(bytes);
-        if !end_stream
-            && partial.awaits_more()
-            && self.partial_calls.len() < partial_call::BUFFERED_CALLS_MAX
-        {
+        if !end_stream && partial.awaits_more() && self.partial_calls.len() < partial_call::BUFFERED_CALLS_MAX {
             self.stash_newest();
             self.newest = Some((stream, partial));
             return;
         }
-        let PartialCall {
-            head, call, body, ..
-        } = partial;
+        let PartialCall { head, call, body, .. } = partial;
         let from = self.client.certificate.as_ref();
         let last_read = self.keepalive.last_read.into_std();
         let started = match (&self.unary, &mut self.unary_handler) {
-            (Some(unary), Some(unary_handler)) => unary.start(
-                (&mut **unary_handler, stream),
-                call,
-                &head,
-                from,
-                (&body, last_read),
-            ),
+            (Some(unary), Some(unary_handler)) => {
+                unary.start((&mut **unary_handler, stream), call, &head, from, (&body, last_read))
+            }
             _ => None,
         };
         match started {
@@ -705,21 +660,14 @@ where
     }
 
     /// Passes a request to the service, in a task of its own.
-    fn spawn_request(
-        &mut self,
-        stream: StreamId,
-        head: Arc<RequestHead>,
-        bytes: Bytes,
-        end_stream: bool,
-    ) {
+    fn spawn_request(&mut self, stream: StreamId, head: Arc<RequestHead>, bytes: Bytes, end_stream: bool) {
         let runtime = if head::is_grpc(&head) {
             &self.runtime
         } else {
             &self.http_runtime
         };
         let Some(mut request) = head::to_request(Arc::unwrap_or_clone(head)) else {
-            self.connection
-                .send_headers(stream, 400, std::iter::empty(), true);
+            self.connection.send_headers(stream, 400, std::iter::empty(), true);
             return;
         };
         let length = request.headers().get(http::header::CONTENT_LENGTH);
@@ -729,9 +677,7 @@ where
             sender.send(bytes, end_stream);
         }
         let backlog = if head::is_stream(&request) {
-            request
-                .extensions_mut()
-                .insert(Disconnect(self.disconnect.clone()));
+            request.extensions_mut().insert(Disconnect(self.disconnect.clone()));
             None
         } else {
             self.backlog.clone()
@@ -802,9 +748,7 @@ where
                 context.waker().wake_by_ref();
             }
             if let Some(unary_handler) = &mut self.unary_handler
-                && unary_handler
-                    .next_deadline()
-                    .is_some_and(|due| due <= now.into_std())
+                && unary_handler.next_deadline().is_some_and(|due| due <= now.into_std())
             {
                 unary_handler.expire(now.into_std());
                 self.poll_unary_calls(context);

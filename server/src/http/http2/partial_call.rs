@@ -38,8 +38,7 @@ impl PartialCall {
 
     /// Whether the message is incomplete and small enough to be buffered.
     pub(super) fn awaits_more(&self) -> bool {
-        let Some(([_, length @ ..], message)) = self.body.split_first_chunk::<PREFIX_BYTES>()
-        else {
+        let Some(([_, length @ ..], message)) = self.body.split_first_chunk::<PREFIX_BYTES>() else {
             return true;
         };
         (message.len() + 1..=BUFFERED_BYTES_MAX).contains(&(u32::from_be_bytes(*length) as usize))

@@ -120,9 +120,6 @@ mod tests {
         send::<Empty<Bytes>>(1, mailbox.clone(), None, response).await;
         let mut commands = Vec::new();
         mailbox.take(&mut commands, Waker::noop());
-        assert!(matches!(
-            commands[..],
-            [Command::Reset(1, ErrorCode::Internal)]
-        ));
+        assert!(matches!(commands[..], [Command::Reset(1, ErrorCode::Internal)]));
     }
 }

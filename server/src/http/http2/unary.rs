@@ -53,11 +53,7 @@ pub(crate) trait UnaryHandler: Send {
 
     /// Adds the replies for queued requests that have completed to the empty list `replies`. The task is woken when
     /// further ones complete.
-    fn poll_replies(
-        &mut self,
-        replies: &mut Vec<(StreamId, UnaryReply)>,
-        context: &mut Context<'_>,
-    );
+    fn poll_replies(&mut self, replies: &mut Vec<(StreamId, UnaryReply)>, context: &mut Context<'_>);
 
     /// Cancels a call whose response the client no longer wants.
     fn cancel(&mut self, stream: StreamId);
@@ -99,8 +95,7 @@ pub(crate) struct UnaryRequest<'r> {
 }
 
 /// A response that is not ready yet.
-pub(crate) type ResponseFuture =
-    Pin<Box<dyn Future<Output = Result<UnaryResponse, Status>> + Send>>;
+pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Result<UnaryResponse, Status>> + Send>>;
 
 /// The response to a unary call.
 pub(crate) struct UnaryResponse {
@@ -235,10 +230,7 @@ fn client_version(head: &RequestHead) -> Option<&str> {
 
 impl PendingCall {
     /// Polls the call's future. Returns the call itself if its response is still pending.
-    pub(super) fn poll(
-        mut self,
-        context: &mut Context<'_>,
-    ) -> ControlFlow<CompletedCall, PendingCall> {
+    pub(super) fn poll(mut self, context: &mut Context<'_>) -> ControlFlow<CompletedCall, PendingCall> {
         let (future, trace) = (&mut self.future, self.call.trace());
         let polled = trace::CURRENT.sync_scope(trace, || future.as_mut().poll(context));
         match polled {

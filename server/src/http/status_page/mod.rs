@@ -3,9 +3,7 @@
 //! publicly as well.
 
 use bytes::Bytes;
-use http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
-};
+use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Response};
 
 use super::endpoints::{self, BufferedResponse, StatusProvider};
@@ -20,17 +18,10 @@ const CSP: HeaderValue = HeaderValue::from_static(
 );
 
 /// The response for a path of the status page; `None` for other paths.
-pub(super) fn handle(
-    member: &dyn StatusProvider,
-    method: &Method,
-    path: &str,
-) -> Option<BufferedResponse> {
+pub(super) fn handle(member: &dyn StatusProvider, method: &Method, path: &str) -> Option<BufferedResponse> {
     let (kind, body): (_, Bytes) = match path.strip_prefix(PATH)? {
         "" | "/" => ("text/html; charset=utf-8", include_str!("page.html").into()),
-        "/page.js" => (
-            "text/javascript; charset=utf-8",
-            include_str!("page.js").into(),
-        ),
+        "/page.js" => ("text/javascript; charset=utf-8", include_str!("page.js").into()),
         "/page.css" => ("text/css; charset=utf-8", include_str!("page.css").into()),
         "/peers" => {
             // As in the gateway, ids are sent as strings, because JavaScript numbers have only 53 bits of precision.

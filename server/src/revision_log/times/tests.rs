@@ -56,15 +56,7 @@ fn replayed_entries_keep_their_timestamps() {
 
 #[test]
 fn timestamps_imported_from_a_peer_fill_the_gap_left_by_a_snapshot() {
-    let entries = [
-        (2, 10),
-        (3, 12),
-        (4, 12),
-        (5, 14),
-        (6, 16),
-        (7, 16),
-        (8, 18),
-    ];
+    let entries = [(2, 10), (3, 12), (4, 12), (5, 14), (6, 16), (7, 16), (8, 18)];
     let leader = open(&SimulatedDisk::new(), 1);
     let times = open(&SimulatedDisk::new(), 1);
     record(&leader, &entries[..3]);
@@ -72,10 +64,7 @@ fn timestamps_imported_from_a_peer_fill_the_gap_left_by_a_snapshot() {
     let gap = RevisionAt::Unknown(LocateError::Gap);
     assert_eq!(at(&times, 15, 6), gap, "after a snapshot of entry 6");
     record(&times, &entries[5..]);
-    assert_eq!(
-        [11, 15, 17].map(|it| at(&times, it, 8)),
-        [Exact(2), gap, Exact(7)]
-    );
+    assert_eq!([11, 15, 17].map(|it| at(&times, it, 8)), [Exact(2), gap, Exact(7)]);
 
     let import = || times.import(&leader.export(6, 100).unwrap(), 6, 6).unwrap();
     assert!(!import(), "that member is behind");
@@ -88,10 +77,7 @@ fn timestamps_imported_from_a_peer_fill_the_gap_left_by_a_snapshot() {
 #[test]
 fn lookup_near_damaged_record_returns_unknown() {
     let disk = SimulatedDisk::new();
-    record(
-        &open(&disk, 1),
-        &[(2, 10), (3, 12), (4, 14), (5, 16), (6, 18)],
-    );
+    record(&open(&disk, 1), &[(2, 10), (3, 12), (4, 14), (5, 16), (6, 18)]);
     let file = disk.open(Path::new("/times"), OpenMode::Write).unwrap();
     file.write_at(&[13], 2 * 48).unwrap();
     let times = open(&disk, 6);

@@ -75,10 +75,7 @@ pub(super) fn members(
     session.retry("register this member", || {
         service.put(&session.own_key, &pairs.join(","))
     });
-    tracing::info!(
-        key = session.own_key,
-        "registered this member for discovery"
-    );
+    tracing::info!(key = session.own_key, "registered this member for discovery");
     loop {
         let Registrations { size, listed } = session.read_registrations()?;
         if listed.entries.len() >= size {
@@ -90,10 +87,7 @@ pub(super) fn members(
             "waiting for peers from discovery service"
         );
         if let Err(error) = service.wait(&session.members_prefix, listed.revision) {
-            tracing::warn!(
-                error,
-                "lost the connection to the discovery service; retrying"
-            );
+            tracing::warn!(error, "lost the connection to the discovery service; retrying");
             service.pause(PAUSE);
         }
     }
@@ -116,9 +110,7 @@ struct Registrations {
 impl DiscoverySession<'_> {
     /// Reads the registrations. Fails if the size key is missing or invalid, or the cluster is full.
     fn read_registrations(&self) -> Result<Registrations, StartError> {
-        let size = self.retry("read the cluster's size", || {
-            self.service.get(&self.size_key)
-        });
+        let size = self.retry("read the cluster's size", || self.service.get(&self.size_key));
         let size = size.ok_or_else(|| {
             StartError::Cluster(format!(
                 "discovery: size key not found: the discovery service has no {}; write the number \
@@ -133,18 +125,12 @@ impl DiscoverySession<'_> {
                 "discovery: size key is bad: {key} is {size:?}, not a number of members"
             ))
         })?;
-        let mut listed = self.retry("read the members", || {
-            self.service.list(&self.members_prefix)
-        });
+        let mut listed = self.retry("read the members", || self.service.list(&self.members_prefix));
         listed.entries.retain(|entry| {
             let is_member = entry.value.contains('=');
             if !is_member {
                 let (key, value) = (&entry.key, &entry.value);
-                tracing::warn!(
-                    key,
-                    value,
-                    "invalid peer info returned from discovery service"
-                );
+                tracing::warn!(key, value, "invalid peer info returned from discovery service");
             }
             is_member
         });
@@ -157,10 +143,7 @@ impl DiscoverySession<'_> {
                 self.members_prefix
             )));
         }
-        Ok(Registrations {
-            size: number,
-            listed,
-        })
+        Ok(Registrations { size: number, listed })
     }
 
     /// Retries until the request succeeds, as etcd does: members and the discovery service may start at the same time.
@@ -237,8 +220,7 @@ mod tests {
             let mut others = self.others.borrow_mut();
             assert!(!others.is_empty(), "no other member is left");
             let member = others.remove(0);
-            self.put(&format!("{PREFIX}/{}", others.len()), member)
-                .unwrap();
+            self.put(&format!("{PREFIX}/{}", others.len()), member).unwrap();
         }
     }
 
@@ -297,18 +279,12 @@ mod tests {
 
     #[test]
     fn first_registered_members_form_the_cluster() {
-        let fake = FakeDiscovery::new(
-            "3",
-            &["a=http://h:1", "no member", "b=http://h:2", "c=http://h:3"],
-        );
+        let fake = FakeDiscovery::new("3", &["a=http://h:1", "no member", "b=http://h:2", "c=http://h:3"]);
         fake.register_other();
         assert_eq!(discover(&fake).unwrap(), ["a", "own", "b"]);
         let entries = fake.list(PREFIX).unwrap().entries;
         let own = entries.iter().find(|entry| entry.value.contains("own"));
-        assert_eq!(
-            own.unwrap().value,
-            "own=http://10.0.0.1:1,own=http://10.0.0.1:2"
-        );
+        assert_eq!(own.unwrap().value, "own=http://10.0.0.1:1,own=http://10.0.0.1:2");
 
         // A member that registers twice is counted once, and a member that registers too late is rejected.
         assert_eq!(discover(&fake).unwrap(), ["a", "own", "b"]);

@@ -1,8 +1,7 @@
 //! `--force-new-cluster`: the log entries that make a member the only one of its cluster.
 
 use consensus::{
-    ConfState, ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, HardState, Index,
-    NodeId, SnapshotMark,
+    ConfState, ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, HardState, Index, NodeId, SnapshotMark,
 };
 
 /// The peer URL for a member that is not in its own log; etcd's value. A member update can change it afterwards.
@@ -38,14 +37,9 @@ pub(crate) struct ForceNewClusterPlan {
 ///
 /// # Errors
 /// If the log contains a configuration change that cannot be decoded.
-pub(crate) fn plan_single_member(
-    recovered: &RecoveredLog<'_>,
-) -> Result<ForceNewClusterPlan, String> {
+pub(crate) fn plan_single_member(recovered: &RecoveredLog<'_>) -> Result<ForceNewClusterPlan, String> {
     let kept = recovered.hard_state.commit.max(recovered.applied);
-    let counted = recovered
-        .entries
-        .iter()
-        .take_while(|entry| entry.index <= kept);
+    let counted = recovered.entries.iter().take_while(|entry| entry.index <= kept);
     let members = members_after(recovered.snapshot, counted)?;
 
     let own = recovered.own;
@@ -77,10 +71,7 @@ pub(crate) fn plan_single_member(
 }
 
 /// The members of the cluster after these entries.
-fn members_after<'a>(
-    snapshot: &SnapshotMark,
-    entries: impl Iterator<Item = &'a Entry>,
-) -> Result<ConfState, String> {
+fn members_after<'a>(snapshot: &SnapshotMark, entries: impl Iterator<Item = &'a Entry>) -> Result<ConfState, String> {
     let mut members = snapshot.conf_state.clone();
     for entry in entries.filter(|entry| entry.kind == EntryKind::ConfigurationChange) {
         let change = ConfigurationChange::decode(&entry.data)

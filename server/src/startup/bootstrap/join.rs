@@ -95,8 +95,7 @@ pub(super) fn same_urls<'a>(
         let (_, addresses) = resolved(url)?;
         let same = |(other, found): &(&PeerUrl, Vec<SocketAddr>)| {
             url.is_secure() == other.is_secure()
-                && (url.target() == other.target()
-                    || addresses.iter().any(|address| found.contains(address)))
+                && (url.target() == other.target() || addresses.iter().any(|address| found.contains(address)))
         };
         match left.iter().position(same) {
             Some(index) => drop(left.swap_remove(index)),
@@ -120,10 +119,7 @@ pub(super) fn check_learners(remote: &[Member], max: usize) -> Result<(), String
 }
 
 /// Queries the other members for the cluster version and checks that this member is compatible.
-pub(super) fn check_versions(
-    remotes: &[Member],
-    querier: &dyn ClusterQuerier,
-) -> Result<(), String> {
+pub(super) fn check_versions(remotes: &[Member], querier: &dyn ClusterQuerier) -> Result<(), String> {
     let version_of = |member: &Member| {
         member.peer_urls.iter().find_map(|url| {
             let response = querier.cluster_version(url);
@@ -169,10 +165,7 @@ pub(super) fn are_compatible(versions: &[String], downgrade: Downgrade) -> bool 
         Downgrade::Off => (major, minor),
         Downgrade::Enabled => (major, minor + 1),
     };
-    let known: Vec<(u64, u64)> = versions
-        .iter()
-        .filter_map(|version| version_numbers(version))
-        .collect();
+    let known: Vec<(u64, u64)> = versions.iter().filter_map(|version| version_numbers(version)).collect();
     let is_compatible = |version: &(u64, u64)| (CLUSTER_VERSION_MIN..=newest).contains(version);
     !known.is_empty() && known.iter().all(is_compatible)
 }

@@ -17,8 +17,7 @@ use state_machine::{Member, MemberId, go_json};
 
 use crate::config::identity::{ClusterId, NodeIdentity, cluster_id, member_id};
 use crate::config::{
-    Config, Discovery, InitialClusterState, InitialMember, PeerUrl, UrlTarget, check_own_member,
-    own_index,
+    Config, Discovery, InitialClusterState, InitialMember, PeerUrl, UrlTarget, check_own_member, own_index,
 };
 use crate::startup::start_error::StartError;
 
@@ -92,27 +91,15 @@ pub(crate) struct BootstrapState {
 ///
 /// # Errors
 /// The invalid setting, or why the cluster does not accept the member.
-pub(crate) fn bootstrap(
-    config: &Config,
-    querier: &dyn ClusterQuerier,
-) -> Result<BootstrapState, StartError> {
+pub(crate) fn bootstrap(config: &Config, querier: &dyn ClusterQuerier) -> Result<BootstrapState, StartError> {
     if config.discovery.is_some() && config.initial_cluster_state == InitialClusterState::Existing {
         let reason = "discovery should not be set when joining existing initial cluster; list its \
                     members in --initial-cluster";
         return Err(StartError::Setting(reason.to_owned()));
     }
     let listed = match (&config.discovery, &config.discovery_srv) {
-        (Some(settings), _) => discovery::members(
-            config,
-            &settings.token,
-            &*querier.discovery_service(settings),
-        )?,
-        (None, Some(discovery)) => srv::members(
-            discovery,
-            &config.name,
-            &config.initial_advertise_peer_urls,
-            querier,
-        )?,
+        (Some(settings), _) => discovery::members(config, &settings.token, &*querier.discovery_service(settings))?,
+        (None, Some(discovery)) => srv::members(discovery, &config.name, &config.initial_advertise_peer_urls, querier)?,
         (None, None) => config.initial_cluster.clone(),
     };
     match config.initial_cluster_state {
@@ -183,20 +170,14 @@ pub(crate) fn own_member(
 }
 
 /// Joins a running cluster as a member that was added to it.
-fn join(
-    config: &Config,
-    listed: &[InitialMember],
-    querier: &dyn ClusterQuerier,
-) -> Result<BootstrapState, StartError> {
+fn join(config: &Config, listed: &[InitialMember], querier: &dyn ClusterQuerier) -> Result<BootstrapState, StartError> {
     let own = own_index(&config.name, listed)?;
 
     // 1. Get the members from the first other member that responds.
     let mut failures = Vec::new();
     let remote = others_urls(listed, own).iter().find_map(|url| {
         let response = querier.members(url, RUNNING_CLUSTER_TIMEOUT);
-        response
-            .map_err(|error| failures.push(error.to_string()))
-            .ok()
+        response.map_err(|error| failures.push(error.to_string())).ok()
     });
     let Some(remote) = remote else {
         return Err(StartError::Cluster(join::unreachable_message(&failures)));

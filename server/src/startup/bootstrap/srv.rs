@@ -39,9 +39,11 @@ pub(super) fn members(
         })
     };
     let targets: Result<Vec<SrvTarget>, _> = advertised.iter().map(resolve).collect();
-    let targets = targets.map_err(|error| StartError::Cluster(format!(
-        "error setting up initial cluster: the host of --initial-advertise-peer-urls has no address: {error}"
-    )))?;
+    let targets = targets.map_err(|error| {
+        StartError::Cluster(format!(
+            "error setting up initial cluster: the host of --initial-advertise-peer-urls has no address: {error}"
+        ))
+    })?;
     let own = OwnMember {
         name,
         targets: &targets,
@@ -55,10 +57,8 @@ pub(super) fn members(
         let listed = (|| {
             let mut records = querier.srv(&service).map_err(|error| error.reason)?;
             records.sort();
-            let targets: Result<Vec<SrvTarget>, String> = records
-                .iter()
-                .map(|record| target(scheme, record, querier))
-                .collect();
+            let targets: Result<Vec<SrvTarget>, String> =
+                records.iter().map(|record| target(scheme, record, querier)).collect();
             name_targets(&targets?, &own)
         })();
         match listed {
@@ -77,11 +77,7 @@ pub(super) fn members(
     }
 }
 
-fn target(
-    scheme: &str,
-    record: &SrvRecord,
-    querier: &dyn ClusterQuerier,
-) -> Result<SrvTarget, String> {
+fn target(scheme: &str, record: &SrvRecord, querier: &dyn ClusterQuerier) -> Result<SrvTarget, String> {
     let text = format!("{scheme}://{}:{}", record.host, record.port);
     let url = PeerUrl::to_advertise(&text).map_err(|error| error.to_string())?;
     let addresses = addresses(&url, &|host, port| querier.addresses(host, port));
@@ -93,24 +89,14 @@ fn target(
 
 /// Assigns a member name to each target. The local member gets its own name. The other members get numbers, because
 /// their names are not known yet.
-pub(super) fn name_targets(
-    targets: &[SrvTarget],
-    own: &OwnMember<'_>,
-) -> Result<Vec<InitialMember>, String> {
+pub(super) fn name_targets(targets: &[SrvTarget], own: &OwnMember<'_>) -> Result<Vec<InitialMember>, String> {
     let mut members = Vec::new();
     let mut number = 0;
     for target in targets {
-        let is_same = |own: &&SrvTarget| {
-            own.addresses
-                .iter()
-                .any(|address| target.addresses.contains(address))
-        };
+        let is_same = |own: &&SrvTarget| own.addresses.iter().any(|address| target.addresses.contains(address));
         let name = match own.targets.iter().find(is_same) {
             Some(same) if same.url.is_secure() != target.url.is_secure() => {
-                return Err(format!(
-                    "{} is this member, which advertises {}",
-                    target.url, same.url
-                ));
+                return Err(format!("{} is this member, which advertises {}", target.url, same.url));
             }
             Some(_) => own.name.to_owned(),
             None => {

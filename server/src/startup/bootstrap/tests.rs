@@ -37,11 +37,7 @@ impl FakeQuerier {
         }
     }
 
-    fn lookup<T: Clone>(
-        &self,
-        table: &BTreeMap<&'static str, T>,
-        queried: &str,
-    ) -> Result<T, QueryError> {
+    fn lookup<T: Clone>(&self, table: &BTreeMap<&'static str, T>, queried: &str) -> Result<T, QueryError> {
         self.queried.borrow_mut().push(queried.to_owned());
         table.get(queried).cloned().ok_or_else(|| QueryError {
             target: queried.to_owned(),
@@ -67,10 +63,7 @@ impl ClusterQuerier for FakeQuerier {
     fn addresses(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, QueryError> {
         let address = match host.parse() {
             Ok(address) => address,
-            Err(_) => self
-                .lookup(&self.addresses, host)?
-                .parse()
-                .expect("an address"),
+            Err(_) => self.lookup(&self.addresses, host)?.parse().expect("an address"),
         };
         Ok(vec![SocketAddr::new(address, port)])
     }
@@ -247,10 +240,7 @@ fn initial_cluster_must_match_own_urls_or_addresses() {
 }
 
 /// Joins a cluster in which only the second member is up, with these responses.
-fn join_with(
-    remote: RemoteMembers,
-    versions: &[(&'static str, &'static str)],
-) -> Result<BootstrapState, String> {
+fn join_with(remote: RemoteMembers, versions: &[(&'static str, &'static str)]) -> Result<BootstrapState, String> {
     let fake = FakeQuerier {
         members: BTreeMap::from([(URLS[1], remote)]),
         versions: versions.iter().copied().collect(),
@@ -385,11 +375,7 @@ fn record(host: &str, port: u16) -> SrvRecord {
 #[test]
 fn members_are_discovered_from_srv_records() {
     let fake = FakeQuerier {
-        addresses: BTreeMap::from([
-            ("a.x", "10.0.0.1"),
-            ("b.x", "10.0.0.2"),
-            ("c.x", "10.0.0.3"),
-        ]),
+        addresses: BTreeMap::from([("a.x", "10.0.0.1"), ("b.x", "10.0.0.2"), ("c.x", "10.0.0.3")]),
         srv: BTreeMap::from([(
             "_etcd-server-ssl-east._tcp.x",
             ["c.x", "a.x", "b.x"].map(|host| record(host, 2380)).into(),
@@ -416,11 +402,7 @@ fn members_are_discovered_from_srv_records() {
             format!("{}={}", member.name, member.peer_urls.join(","))
         })
         .collect();
-    for expected in [
-        "0=https://a.x:2380",
-        "me=https://b.x:2380",
-        "1=https://c.x:2380",
-    ] {
+    for expected in ["0=https://a.x:2380", "me=https://b.x:2380", "1=https://c.x:2380"] {
         assert!(names.iter().any(|name| name == expected), "{names:?}");
     }
 }
@@ -506,9 +488,7 @@ fn forced(
 #[test]
 fn force_new_cluster_leaves_self_as_only_voter() {
     use ConfigurationChangeKind::{AddLearnerNode, AddNode, RemoveNode, UpdateNode};
-    let check = |plan: ForceNewClusterPlan,
-                 kept: u64,
-                 expected: &[(ConfigurationChangeKind, u64, Option<&str>)]| {
+    let check = |plan: ForceNewClusterPlan, kept: u64, expected: &[(ConfigurationChangeKind, u64, Option<&str>)]| {
         assert_eq!(plan.kept.0, kept);
         let appended: Vec<_> = plan
             .appended

@@ -23,11 +23,7 @@ const FORCE: &str = "--force-new-cluster";
 const OWN: u64 = 8_665_890_131_966_107_680;
 const OTHERS: [u64; 2] = [6_444_467_272_944_729_417, 17_163_953_333_949_424_206];
 
-fn open_on(
-    disk: &SimulatedDisk,
-    flags: &[&str],
-    peers: &FakeQuerier,
-) -> Result<OpenedDataDir, StartError> {
+fn open_on(disk: &SimulatedDisk, flags: &[&str], peers: &FakeQuerier) -> Result<OpenedDataDir, StartError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     open(&config(flags), &disk, peers)
 }
@@ -69,9 +65,7 @@ fn apply_to(opened: &mut OpenedDataDir, last: u64) {
                 let context = change.context.unwrap_or_default();
                 let change = decode_member_change(change.kind as i32, change.node_id.0, &context);
                 let machine = &mut opened.machine;
-                machine
-                    .apply_member_change(position, change.unwrap())
-                    .unwrap();
+                machine.apply_member_change(position, change.unwrap()).unwrap();
             }
             _ => drop(opened.machine.apply(position, &entry.data).unwrap()),
         }
@@ -142,8 +136,8 @@ fn new_member_wal_is_byte_identical_to_etcd() {
     let name = "0000000000000000-0000000000000000.wal";
     let file = disk.open(&paths().wal.join(name), OpenMode::Read).unwrap();
     let expected: [u8; 32] = [
-        0x0f, 0, 0, 0, 0, 0, 0, 0x81, 0x08, 0x03, 0x10, 0xfa, 0xb8, 0xd4, 0x06, 0x1a, 0x06, 0x08,
-        0x01, 0x10, 0x00, 0x18, 0x03, 0, 0, 0, 0, 0, 0, 0, 0, 0,
+        0x0f, 0, 0, 0, 0, 0, 0, 0x81, 0x08, 0x03, 0x10, 0xfa, 0xb8, 0xd4, 0x06, 0x1a, 0x06, 0x08, 0x01, 0x10, 0x00,
+        0x18, 0x03, 0, 0, 0, 0, 0, 0, 0, 0, 0,
     ];
     let mut found = [0; 32];
     file.read_at(&mut found, 0x1b8).unwrap();
@@ -432,8 +426,7 @@ fn member_receiving_snapshot(step: InstallStep) -> SimulatedDisk {
         _ => member::snapshot_db_name(Index(50)),
     });
     let mut store = Store::create(Arc::new(disk.clone()), &received).unwrap();
-    let mut machine =
-        StateMachine::open(store.committed().clone(), settings(&config(&[]))).unwrap();
+    let mut machine = StateMachine::open(store.committed().clone(), settings(&config(&[]))).unwrap();
     for entry in &opened.initial.entries[..3] {
         let change = ConfigurationChange::decode(&entry.data).unwrap();
         let change = decode_member_change(0, change.node_id.0, &change.context.unwrap()).unwrap();
@@ -603,8 +596,7 @@ fn stale_and_partial_received_databases_are_removed() {
         "unknown",
     ];
     for name in names {
-        disk.open(&paths().snap.join(name), OpenMode::Create)
-            .unwrap();
+        disk.open(&paths().snap.join(name), OpenMode::Create).unwrap();
     }
     let left = || -> Vec<String> {
         let found = disk.list(&paths().snap).unwrap().into_iter();

@@ -40,9 +40,7 @@ const CODES: [&str; 17] = [
 ];
 const CODE_UNKNOWN: usize = 2;
 /// The default buckets of Prometheus' libraries.
-const HANDLING_BUCKETS: [f64; 11] = [
-    0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-];
+const HANDLING_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The name of a gRPC code; unknown numbers are `Unknown`.
 pub(crate) fn code_name(code: u32) -> &'static str {
@@ -92,24 +90,16 @@ impl CallMetrics {
     /// Counts a call that ended with this gRPC code; unknown numbers count as `Unknown`.
     pub(crate) fn count_handled(&self, code: u32) {
         let code = usize::try_from(code).unwrap_or(CODE_UNKNOWN);
-        self.handled
-            .get(code)
-            .unwrap_or(&self.handled[CODE_UNKNOWN])
-            .inc();
+        self.handled.get(code).unwrap_or(&self.handled[CODE_UNKNOWN]).inc();
     }
 }
 
 impl GrpcMetrics {
     pub(super) fn new(registry: &mut Registry, detail: MetricsDetail) -> GrpcMetrics {
-        let started =
-            registry.family::<Counter>("grpc_server_started", "RPCs started on the server");
-        let received = registry
-            .family::<Counter>("grpc_server_msg_received", "Messages received from clients");
+        let started = registry.family::<Counter>("grpc_server_started", "RPCs started on the server");
+        let received = registry.family::<Counter>("grpc_server_msg_received", "Messages received from clients");
         let sent = registry.family::<Counter>("grpc_server_msg_sent", "Messages sent to clients");
-        let handled = registry.family::<Counter>(
-            "grpc_server_handled",
-            "RPCs completed on the server, by code",
-        );
+        let handled = registry.family::<Counter>("grpc_server_handled", "RPCs completed on the server, by code");
         let handling = (detail == MetricsDetail::Extensive).then(|| {
             let buckets: fn() -> Histogram = || Histogram::new(HANDLING_BUCKETS);
             let name = "grpc_server_handling_seconds";
@@ -171,17 +161,13 @@ impl GrpcMetrics {
                 return;
             }
         }
-        let (_, others) =
-            last.get_or_init(|| self.client_counter(is_stream, CLIENT_VERSION_UNKNOWN));
+        let (_, others) = last.get_or_init(|| self.client_counter(is_stream, CLIENT_VERSION_UNKNOWN));
         others.inc();
     }
 
     fn client_counter(&self, is_stream: bool, version: &str) -> (String, Counter) {
         let kind = if is_stream { "stream" } else { "unary" };
-        let labels = vec![
-            ("type", kind.to_owned()),
-            ("client_api_version", version.to_owned()),
-        ];
+        let labels = vec![("type", kind.to_owned()), ("client_api_version", version.to_owned())];
         let counter = self.clients.get_or_create_owned(&labels);
         (version.to_owned(), counter)
     }
@@ -246,8 +232,7 @@ mod tests {
         let labels = "grpc_method=\"Defragment\",grpc_service=\"etcdserverpb.Maintenance\",\
                       grpc_type=\"unary\"";
         for (bound, count) in [("0.25", 0), ("0.5", 1), ("10.0", 1)] {
-            let line =
-                format!("grpc_server_handling_seconds_bucket{{le=\"{bound}\",{labels}}} {count}");
+            let line = format!("grpc_server_handling_seconds_bucket{{le=\"{bound}\",{labels}}} {count}");
             assert!(text.lines().any(|other| other == line), "{line} in {text}");
         }
     }
@@ -268,8 +253,7 @@ mod tests {
             .lines()
             .filter(|l| l.starts_with("etcd_server_client_requests_total{"));
         assert!(lines.count() <= CLIENT_VERSIONS_MAX + 2);
-        let stream =
-            "etcd_server_client_requests_total{type=\"stream\",client_api_version=\"3.6.0\"} 2";
+        let stream = "etcd_server_client_requests_total{type=\"stream\",client_api_version=\"3.6.0\"} 2";
         assert!(text.contains(stream), "{text}");
     }
 }

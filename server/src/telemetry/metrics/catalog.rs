@@ -81,10 +81,7 @@ impl Metrics {
             registry: Registry::default(),
         };
         registry.register_collector(Box::new(ProcessCollector));
-        Metrics {
-            registry,
-            ..metrics
-        }
+        Metrics { registry, ..metrics }
     }
 
     /// All values in Prometheus' text format 0.0.4.
@@ -174,10 +171,8 @@ impl HealthEndpoint {
 
 impl ServerMetrics {
     fn new(r: &mut Registry) -> ServerMetrics {
-        let version: Family<Labels, Gauge> = r.family(
-            "etcd_server_version",
-            "1, labelled with the version of this server",
-        );
+        let version: Family<Labels, Gauge> =
+            r.family("etcd_server_version", "1, labelled with the version of this server");
         version
             .get_or_create(&vec![("server_version", ETCD_VERSION.to_owned())])
             .set(1);
@@ -194,16 +189,12 @@ impl ServerMetrics {
             has_leader: r.gauge("etcd_server_has_leader", "Whether a leader is known"),
             is_leader: r.gauge("etcd_server_is_leader", "Whether this member leads"),
             is_learner: r.gauge("etcd_server_is_learner", "Whether this member is a learner"),
-            leader_changes_seen: r
-                .counter("etcd_server_leader_changes_seen", "Leader changes seen"),
+            leader_changes_seen: r.counter("etcd_server_leader_changes_seen", "Leader changes seen"),
             proposals_committed: r.gauge(
                 "etcd_server_proposals_committed_total",
                 "The committed index of the log",
             ),
-            proposals_applied: r.gauge(
-                "etcd_server_proposals_applied_total",
-                "The applied index of the log",
-            ),
+            proposals_applied: r.gauge("etcd_server_proposals_applied_total", "The applied index of the log"),
             proposals_pending: r.gauge("etcd_server_proposals_pending", "Pending proposals"),
             proposals_failed: r.counter("etcd_server_proposals_failed", "Proposals that failed"),
             messages_refused: r.counter(
@@ -211,19 +202,10 @@ impl ServerMetrics {
                 "Rejected messages from other members, which no correct member sends",
             ),
             slow_apply: r.counter("etcd_server_slow_apply", "Requests that were slow to apply"),
-            read_indexes_failed: r.counter(
-                "etcd_server_read_indexes_failed",
-                "Read index requests that failed",
-            ),
-            quota_backend_bytes: r.gauge(
-                "etcd_server_quota_backend_bytes",
-                "Quota of the database in bytes",
-            ),
+            read_indexes_failed: r.counter("etcd_server_read_indexes_failed", "Read index requests that failed"),
+            quota_backend_bytes: r.gauge("etcd_server_quota_backend_bytes", "Quota of the database in bytes"),
             health_success: r.counter("etcd_server_health_success", "Healthy responses of /health"),
-            health_failures: r.counter(
-                "etcd_server_health_failures",
-                "Unhealthy responses of /health",
-            ),
+            health_failures: r.counter("etcd_server_health_failures", "Unhealthy responses of /health"),
             learner_promote_successes: r.counter(
                 "etcd_server_learner_promote_successes",
                 "Learners promoted while this member led",
@@ -237,17 +219,11 @@ impl ServerMetrics {
                 "Failed promotions of learners while this member led, by reason",
             ),
             alarms: r.family("etcd_debugging_server_alarms", "1 for each active alarm"),
-            features: r.family(
-                "etcd_server_feature_enabled",
-                "Whether a feature gate is enabled",
-            ),
+            features: r.family("etcd_server_feature_enabled", "Whether a feature gate is enabled"),
             apply_duration: apply_durations(r),
             range_duration: range_durations(r),
             id: r.family("etcd_server_id", "1, labelled with the id of this member"),
-            cluster_version: r.family(
-                "etcd_cluster_version",
-                "1, labelled with the cluster version",
-            ),
+            cluster_version: r.family("etcd_cluster_version", "1, labelled with the cluster version"),
             health_check: r.family(
                 "etcd_server_healthcheck",
                 "Whether the last run of a health check succeeded",
@@ -257,14 +233,8 @@ impl ServerMetrics {
     }
 
     /// The histogram of the time to apply an operation. Successes and failures have separate histograms.
-    pub(crate) fn apply_duration(
-        &self,
-        operation: AppliedOperation,
-        success: bool,
-    ) -> &OperationDurations {
-        let index = APPLIED_OPERATIONS
-            .iter()
-            .position(|(other, _)| *other == operation);
+    pub(crate) fn apply_duration(&self, operation: AppliedOperation, success: bool) -> &OperationDurations {
+        let index = APPLIED_OPERATIONS.iter().position(|(other, _)| *other == operation);
         &self.apply_duration[index.expect("every operation is listed")][usize::from(success)]
     }
 
@@ -276,9 +246,7 @@ impl ServerMetrics {
     /// Sets the id of this member.
     pub(crate) fn set_member_id(&self, id: u64) {
         self.id.clear();
-        self.id
-            .get_or_create(&vec![("server_id", format!("{id:x}"))])
-            .set(1);
+        self.id.get_or_create(&vec![("server_id", format!("{id:x}"))]).set(1);
     }
 
     /// Counts a learner that was not promoted.
@@ -289,10 +257,7 @@ impl ServerMetrics {
 
     /// Records that a member's alarm was raised or disarmed.
     pub(crate) fn set_alarm(&self, member: &str, kind: &str, is_active: bool) {
-        let labels = vec![
-            ("server_id", member.to_owned()),
-            ("alarm_type", kind.to_owned()),
-        ];
+        let labels = vec![("server_id", member.to_owned()), ("alarm_type", kind.to_owned())];
         if is_active {
             self.alarms.get_or_create(&labels).set(1);
         } else {
@@ -303,9 +268,7 @@ impl ServerMetrics {
     /// Records whether a feature gate is enabled.
     pub(crate) fn set_feature(&self, name: &str, stage: &str, is_enabled: bool) {
         let labels = vec![("name", name.to_owned()), ("stage", stage.to_owned())];
-        self.features
-            .get_or_create(&labels)
-            .set(i64::from(is_enabled));
+        self.features.get_or_create(&labels).set(i64::from(is_enabled));
     }
 
     /// Sets the cluster version, such as `3.6`.
@@ -318,13 +281,8 @@ impl ServerMetrics {
 
     /// Counts one run of a check of `/livez` or `/readyz`.
     pub(crate) fn count_health_check(&self, endpoint: HealthEndpoint, check: &str, success: bool) {
-        let mut labels = vec![
-            ("type", endpoint.name().to_owned()),
-            ("name", check.to_owned()),
-        ];
-        self.health_check
-            .get_or_create(&labels)
-            .set(i64::from(success));
+        let mut labels = vec![("type", endpoint.name().to_owned()), ("name", check.to_owned())];
+        self.health_check.get_or_create(&labels).set(i64::from(success));
         let status = if success { "success" } else { "error" };
         labels.push(("status", status.to_owned()));
         self.health_checks.get_or_create(&labels).inc();
@@ -365,10 +323,7 @@ pub(crate) struct MvccMetrics {
 impl MvccMetrics {
     fn new(r: &mut Registry) -> MvccMetrics {
         // This metric is always 0. It exists because dashboards for etcd expect it.
-        let _: Gauge = r.gauge(
-            "etcd_mvcc_db_open_read_transactions",
-            "Open readers of the database",
-        );
+        let _: Gauge = r.gauge("etcd_mvcc_db_open_read_transactions", "Open readers of the database");
         MvccMetrics {
             db_total_size_in_bytes: r.gauge(
                 "etcd_mvcc_db_total_size_in_bytes",
@@ -379,18 +334,12 @@ impl MvccMetrics {
                 "Bytes of the database in use",
             ),
             keys: r.gauge("etcd_debugging_mvcc_keys_total", "Number of keys"),
-            current_revision: r.gauge(
-                "etcd_debugging_mvcc_current_revision",
-                "The newest revision",
-            ),
+            current_revision: r.gauge("etcd_debugging_mvcc_current_revision", "The newest revision"),
             compact_revision: r.gauge(
                 "etcd_debugging_mvcc_compact_revision",
                 "The oldest revision that can be read",
             ),
-            auth_revision: r.gauge(
-                "etcd_debugging_auth_revision",
-                "Number of changes of users and roles",
-            ),
+            auth_revision: r.gauge("etcd_debugging_auth_revision", "Number of changes of users and roles"),
             range: r.counter("etcd_mvcc_range", "Ranges seen by this member"),
             put: r.counter("etcd_mvcc_put", "Puts seen by this member"),
             delete: r.counter("etcd_mvcc_delete", "Deletes seen by this member"),
@@ -556,10 +505,7 @@ pub(crate) struct SpaceMetrics {
 impl SpaceMetrics {
     fn new(r: &mut Registry) -> SpaceMetrics {
         SpaceMetrics {
-            reclaimable_bytes: r.gauge(
-                "holdfast_space_return_bytes_to_go",
-                "Unused bytes of the database file",
-            ),
+            reclaimable_bytes: r.gauge("holdfast_space_return_bytes_to_go", "Unused bytes of the database file"),
             moved_pages: r.counter(
                 "holdfast_space_return_moved_pages",
                 "Pages moved towards the start of the database file",
@@ -589,10 +535,7 @@ pub(crate) struct NetworkMetrics {
 impl NetworkMetrics {
     fn new(r: &mut Registry) -> NetworkMetrics {
         NetworkMetrics {
-            client_grpc_sent_bytes: r.counter(
-                "etcd_network_client_grpc_sent_bytes",
-                "Bytes sent to gRPC clients",
-            ),
+            client_grpc_sent_bytes: r.counter("etcd_network_client_grpc_sent_bytes", "Bytes sent to gRPC clients"),
             client_grpc_received_bytes: r.counter(
                 "etcd_network_client_grpc_received_bytes",
                 "Bytes received from gRPC clients",
@@ -733,22 +676,10 @@ mod tests {
         ("etcd_debugging_mvcc_watcher_total", "gauge"),
         ("etcd_debugging_server_lease_expired_total", "counter"),
         ("etcd_debugging_mvcc_total_put_size_in_bytes", "gauge"),
-        (
-            "etcd_debugging_disk_backend_commit_spill_duration_seconds",
-            "histogram",
-        ),
-        (
-            "etcd_debugging_disk_backend_commit_write_duration_seconds",
-            "histogram",
-        ),
-        (
-            "etcd_debugging_snap_save_marshalling_duration_seconds",
-            "histogram",
-        ),
-        (
-            "etcd_debugging_snap_save_total_duration_seconds",
-            "histogram",
-        ),
+        ("etcd_debugging_disk_backend_commit_spill_duration_seconds", "histogram"),
+        ("etcd_debugging_disk_backend_commit_write_duration_seconds", "histogram"),
+        ("etcd_debugging_snap_save_marshalling_duration_seconds", "histogram"),
+        ("etcd_debugging_snap_save_total_duration_seconds", "histogram"),
         ("etcd_debugging_server_alarms", "gauge"),
         (
             "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
@@ -828,9 +759,7 @@ mod tests {
         server.set_alarm("8e9e", "NOSPACE", true);
         server.set_feature("LeaseCheckpoint", "ALPHA", false);
         metrics.network.count_stream_failure("receive", "watch");
-        metrics
-            .requests
-            .observe(metrics.requests.range(), true, Duration::ZERO);
+        metrics.requests.observe(metrics.requests.range(), true, Duration::ZERO);
         metrics
     }
 
@@ -899,10 +828,7 @@ mod tests {
             "etcd_server_apply_duration_seconds_bucket{le=\"0.0002\",version=\"v3\",op=\"Txn\",success=\"true\"} 1",
             "etcd_server_client_requests_total{type=\"unary\",client_api_version=\"3.6.0\"} 1",
         ] {
-            assert!(
-                text.lines().any(|other| other == line),
-                "{line} in:\n{text}"
-            );
+            assert!(text.lines().any(|other| other == line), "{line} in:\n{text}");
         }
         assert!(!text.contains("cluster_version=\"3.5\""));
     }

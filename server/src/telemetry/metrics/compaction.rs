@@ -26,21 +26,26 @@ impl CompactionMetrics {
     pub(super) fn new(r: &mut Registry) -> CompactionMetrics {
         let from = |start, length| Histogram::new(exponential_buckets(start, 2.0, length));
         CompactionMetrics {
-            keys: r.counter("etcd_debugging_mvcc_db_compaction_keys",
+            keys: r.counter(
+                "etcd_debugging_mvcc_db_compaction_keys",
                 "Records deleted by compactions",
             ),
-            last: r.gauge("etcd_debugging_mvcc_db_compaction_last",
+            last: r.gauge(
+                "etcd_debugging_mvcc_db_compaction_last",
                 "When the last compaction ended, in seconds since 1970; 0 if none has since the start",
             ),
-            pause: r.add("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
+            pause: r.add(
+                "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
                 "Time that a step of a compaction delayed other work",
                 from(1.0, 13),
             ),
-            total: r.add("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
+            total: r.add(
+                "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
                 "Time that a compaction took",
                 from(100.0, 14),
             ),
-            index_pause: r.add("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
+            index_pause: r.add(
+                "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
                 "Time that a step of a compaction in the index delayed other work",
                 from(0.5, 14),
             ),

@@ -14,9 +14,7 @@ use super::sharded::Sharded;
 /// A histogram with exponential buckets. The first bound is `FIRST` microseconds, each further bound is twice the
 /// previous bound, and an overflow bucket comes last.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct DurationHistogram<const FIRST: u64, const BUCKETS: usize>(
-    Arc<Sharded<BucketCounts<BUCKETS>>>,
-);
+pub(crate) struct DurationHistogram<const FIRST: u64, const BUCKETS: usize>(Arc<Sharded<BucketCounts<BUCKETS>>>);
 
 #[derive(Debug)]
 struct BucketCounts<const BUCKETS: usize> {
@@ -53,10 +51,7 @@ impl<const FIRST: u64, const BUCKETS: usize> EncodeMetric for DurationHistogram<
         let mut bound = FIRST as f64 / 1e6;
         let mut buckets = Vec::with_capacity(BUCKETS + 1);
         let sum = |number: &dyn Fn(&BucketCounts<BUCKETS>) -> &AtomicU64| -> u64 {
-            let cells = self
-                .0
-                .shards()
-                .map(|cell| number(cell).load(Ordering::Relaxed));
+            let cells = self.0.shards().map(|cell| number(cell).load(Ordering::Relaxed));
             cells.fold(0, u64::wrapping_add)
         };
         for bucket in 0..BUCKETS {

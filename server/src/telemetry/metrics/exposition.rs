@@ -34,10 +34,7 @@ fn to_0_0_4(open_metrics: &str) -> String {
     for line in open_metrics.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             help = rest.split_once(' ');
-        } else if let Some((name, kind)) = line
-            .strip_prefix("# TYPE ")
-            .and_then(|rest| rest.split_once(' '))
-        {
+        } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
             bare = BARE_COUNTERS.into_iter().find(|counter| *counter == name);
             let suffix = if kind == "counter" && bare.is_none() {
                 "_total"
@@ -83,11 +80,7 @@ mod tests {
         let counter: Counter = Counter::default();
         counter.inc_by(3);
         registry.register("a_b", "A counter", counter);
-        registry.register(
-            "etcd_server_health_success",
-            "A bare one",
-            Counter::<u64>::default(),
-        );
+        registry.register("etcd_server_health_success", "A bare one", Counter::<u64>::default());
         let gauge: Gauge = Gauge::default();
         gauge.set(-1);
         registry.register("g_total", "A gauge", gauge);
@@ -97,11 +90,7 @@ mod tests {
         let family: Family<[(&str, &str); 1], Gauge> = Family::default();
         family.get_or_create(&[("id", "a\"b")]).set(1);
         registry.register("labelled", "With a label", family);
-        registry.register(
-            "empty",
-            "Never used",
-            Family::<[(&str, &str); 1], Counter>::default(),
-        );
+        registry.register("empty", "Never used", Family::<[(&str, &str); 1], Counter>::default());
         assert_eq!(
             text(&registry).expect("writes"),
             "# HELP a_b_total A counter.\n\

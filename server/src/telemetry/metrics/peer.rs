@@ -45,31 +45,16 @@ fn transfer_histogram() -> Histogram {
 impl PeerMetrics {
     pub(super) fn new(r: &mut Registry) -> PeerMetrics {
         PeerMetrics {
-            known: r.family(
-                "etcd_network_known_peers",
-                "Members of the cluster, including this one",
-            ),
-            active: r.family(
-                "etcd_network_active_peers",
-                "Members with an active connection",
-            ),
-            disconnected: r.family(
-                "etcd_network_disconnected_peers",
-                "Members whose connection was lost",
-            ),
+            known: r.family("etcd_network_known_peers", "Members of the cluster, including this one"),
+            active: r.family("etcd_network_active_peers", "Members with an active connection"),
+            disconnected: r.family("etcd_network_disconnected_peers", "Members whose connection was lost"),
             sent_bytes: r.family("etcd_network_peer_sent_bytes", "Bytes sent to members"),
-            received_bytes: r.family(
-                "etcd_network_peer_received_bytes",
-                "Bytes received from members",
-            ),
+            received_bytes: r.family("etcd_network_peer_received_bytes", "Bytes received from members"),
             sent_failures: r.family(
                 "etcd_network_peer_sent_failures",
                 "Messages to members that could not be sent",
             ),
-            received_failures: r.family(
-                "etcd_network_peer_received_failures",
-                "Malformed messages from members",
-            ),
+            received_failures: r.family("etcd_network_peer_received_failures", "Malformed messages from members"),
             round_trip: r.add(
                 "etcd_network_peer_round_trip_time_seconds",
                 "Round-trip time to a member",
@@ -79,10 +64,7 @@ impl PeerMetrics {
                 "etcd_network_snapshot_send_inflights_total",
                 "Snapshots being sent to members",
             ),
-            snapshots_sent: r.family(
-                "etcd_network_snapshot_send_success",
-                "Snapshots delivered to members",
-            ),
+            snapshots_sent: r.family("etcd_network_snapshot_send_success", "Snapshots delivered to members"),
             snapshot_send_failures: r.family(
                 "etcd_network_snapshot_send_failures",
                 "Snapshots that could not be delivered to members",
@@ -96,10 +78,7 @@ impl PeerMetrics {
                 "etcd_network_snapshot_receive_inflights_total",
                 "Snapshots being received",
             ),
-            snapshots_received: r.family(
-                "etcd_network_snapshot_receive_success",
-                "Snapshots received",
-            ),
+            snapshots_received: r.family("etcd_network_snapshot_receive_success", "Snapshots received"),
             snapshot_receive_failures: r.family(
                 "etcd_network_snapshot_receive_failures",
                 "Snapshots that could not be received",
@@ -139,15 +118,11 @@ impl PeerMetrics {
     }
 
     pub(crate) fn record_send_failure(&self, to: NodeId) {
-        self.sent_failures
-            .get_or_create(&peer_label("To", to))
-            .inc();
+        self.sent_failures.get_or_create(&peer_label("To", to)).inc();
     }
 
     pub(crate) fn record_malformed(&self, from: NodeId) {
-        self.received_failures
-            .get_or_create(&peer_label("From", from))
-            .inc();
+        self.received_failures.get_or_create(&peer_label("From", from)).inc();
     }
 
     pub(crate) fn record_round_trip(&self, to: NodeId, took: Duration) {
@@ -181,11 +156,7 @@ impl PeerMetrics {
             &self.snapshot_receive_failures
         };
         counters.get_or_create(&peer_label("From", from)).inc();
-        observe(
-            &self.snapshot_receive_duration,
-            &peer_label("From", from),
-            took,
-        );
+        observe(&self.snapshot_receive_duration, &peer_label("From", from), took);
     }
 }
 

@@ -21,9 +21,7 @@ pub(crate) fn prefix_metrics(sizes: &[(Vec<u8>, KeyUsage)]) -> String {
             family.get_or_create(&labels).set(value(sum));
         }
     };
-    gauges("holdfast_prefix_keys", "Keys with this prefix", |sum| {
-        sum.keys
-    });
+    gauges("holdfast_prefix_keys", "Keys with this prefix", |sum| sum.keys);
     gauges(
         "holdfast_prefix_bytes",
         "Size of the keys with this prefix and their current values",

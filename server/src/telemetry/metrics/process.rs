@@ -51,16 +51,10 @@ impl Collector for ProcessCollector {
             Some(value) => encode_one(&mut encoder, name, help, &ConstGauge::new(value)),
             None => Ok(()),
         };
-        let open_files = fs::read_dir("/proc/self/fd")
-            .ok()
-            .map(|entries| entries.count() as f64);
+        let open_files = fs::read_dir("/proc/self/fd").ok().map(|entries| entries.count() as f64);
         let max_files = soft_limit(Resource::RLIMIT_NOFILE);
         gauge("process_open_fds", "Open file descriptors", open_files)?;
-        gauge(
-            "process_max_fds",
-            "Maximum number of open file descriptors",
-            max_files,
-        )?;
+        gauge("process_max_fds", "Maximum number of open file descriptors", max_files)?;
         gauge("os_fd_used", "File descriptors in use", open_files)?;
         gauge("os_fd_limit", "Limit of file descriptors", max_files)?;
         gauge(
@@ -110,15 +104,11 @@ struct ProcStat {
 
 impl ProcStat {
     fn read() -> Option<ProcStat> {
-        let positive =
-            |value: nix::Result<Option<i64>>| value.ok().flatten().filter(|number| *number > 0);
+        let positive = |value: nix::Result<Option<i64>>| value.ok().flatten().filter(|number| *number > 0);
         let ticks = positive(sysconf(SysconfVar::CLK_TCK)).unwrap_or(TICKS_PER_SECOND_DEFAULT);
         let page = positive(sysconf(SysconfVar::PAGE_SIZE)).unwrap_or(PAGE_BYTES_DEFAULT);
-        let since_boot = clock_gettime(ClockId::CLOCK_BOOTTIME)
-            .ok()
-            .map(Duration::from);
-        let boot = since_boot
-            .map(|since_boot| clock::since_unix_epoch().as_secs_f64() - since_boot.as_secs_f64());
+        let since_boot = clock_gettime(ClockId::CLOCK_BOOTTIME).ok().map(Duration::from);
+        let boot = since_boot.map(|since_boot| clock::since_unix_epoch().as_secs_f64() - since_boot.as_secs_f64());
         let text = fs::read_to_string("/proc/self/stat").ok()?;
         ProcStat::parse(&text, ticks as f64, page as f64, boot)
     }

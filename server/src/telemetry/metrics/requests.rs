@@ -73,8 +73,7 @@ impl RequestMetrics {
             durations,
             range: RequestKind(range.expect("a field of that message")),
             kinds,
-            stages: Stage::ALL
-                .map(|stage| stages.get_or_create_owned(&vec![("stage", stage.name().to_owned())])),
+            stages: Stage::ALL.map(|stage| stages.get_or_create_owned(&vec![("stage", stage.name().to_owned())])),
         }
     }
 
@@ -104,10 +103,7 @@ impl RequestMetrics {
     pub(crate) fn observe(&self, kind: RequestKind, success: bool, took: Duration) {
         let kind = &self.kinds[kind.0];
         let histogram = kind.durations[usize::from(success)].get_or_init(|| {
-            let labels = vec![
-                ("type", kind.name.clone()),
-                ("success", success.to_string()),
-            ];
+            let labels = vec![("type", kind.name.clone()), ("success", success.to_string())];
             self.durations.get_or_create_owned(&labels)
         });
         histogram.observe(took);
@@ -159,9 +155,7 @@ mod tests {
             "type=\"ReadonlyTxn\",success=\"true\"",
         ] {
             for (bound, count) in [("0.001", 0), ("0.002", 1)] {
-                let line = format!(
-                    "etcd_server_request_duration_seconds_bucket{{le=\"{bound}\",{labels}}} {count}"
-                );
+                let line = format!("etcd_server_request_duration_seconds_bucket{{le=\"{bound}\",{labels}}} {count}");
                 assert!(text.lines().any(|other| other == line), "{line} in {text}");
             }
         }

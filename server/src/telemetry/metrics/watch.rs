@@ -32,11 +32,7 @@ impl WatchMetrics {
     pub(super) fn new(r: &mut Registry) -> WatchMetrics {
         let loops = |r: &mut Registry, name: &str, help| {
             let name = format!("etcd_debugging_server_watch_send_loop_{name}_seconds");
-            r.add(
-                &name,
-                help,
-                Histogram::new(exponential_buckets(0.001, 2.0, 14)),
-            )
+            r.add(&name, help, Histogram::new(exponential_buckets(0.001, 2.0, 14)))
         };
         // This metric is always 0. It exists because dashboards for etcd expect it.
         let _: Gauge = r.gauge(
@@ -55,11 +51,7 @@ impl WatchMetrics {
                 "control_stream_duration",
                 "Time to serve a request on a watch stream",
             ),
-            send_progress: loops(
-                r,
-                "progress_duration",
-                "Time to send progress notifications",
-            ),
+            send_progress: loops(r, "progress_duration", "Time to send progress notifications"),
             streams: r.gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams"),
             watchers: r.gauge("etcd_debugging_mvcc_watcher_total", "Watchers"),
             slow: r.gauge(

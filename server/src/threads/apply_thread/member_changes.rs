@@ -16,28 +16,18 @@ pub(super) struct MemberChanges {
 }
 
 impl MemberChanges {
-    pub(super) fn new(
-        id: MemberId,
-        transport: Transport,
-        failure: UnboundedSender<NodeFailure>,
-    ) -> MemberChanges {
-        MemberChanges {
-            id,
-            transport,
-            failure,
-        }
+    pub(super) fn new(id: MemberId, transport: Transport, failure: UnboundedSender<NodeFailure>) -> MemberChanges {
+        MemberChanges { id, transport, failure }
     }
 
     pub(super) fn apply(&self, change: MemberChange) {
         self.log(&change);
         match change {
             MemberChange::Add(member) if member.id != self.id => {
-                self.transport
-                    .add_peer(NodeId(member.id.0), &member.peer_urls);
+                self.transport.add_peer(NodeId(member.id.0), &member.peer_urls);
             }
             MemberChange::Update(member) if member.id != self.id => {
-                self.transport
-                    .update_peer(NodeId(member.id.0), &member.peer_urls);
+                self.transport.update_peer(NodeId(member.id.0), &member.peer_urls);
             }
             MemberChange::Remove(id) if id == self.id => {
                 // The receiver is dropped only when the member is stopping anyway, so a send error is ignored.

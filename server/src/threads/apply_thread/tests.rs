@@ -88,8 +88,7 @@ impl Fixture {
         // These tests have no log, so no commit waits for it.
         consensus.durable.advance(::consensus::Index(u64::MAX));
         let checkpoint_file = member::CheckpointFile::in_dir(&shared, &data_paths(&config).data);
-        let (checkpoints, _) =
-            crate::threads::checkpoints::checkpoints(checkpoint_file.clone(), None, inbox.clone());
+        let (checkpoints, _) = crate::threads::checkpoints::checkpoints(checkpoint_file.clone(), None, inbox.clone());
         let commit_thread = CommitThread {
             checkpoint_file,
             consensus: consensus.clone(),
@@ -209,12 +208,8 @@ fn snapshot_install_invalidates_tokens() {
     let name = member::snapshot_db_name(wal::Index(INDEX));
     let received = data_paths(&config(&[])).snap.join(name);
     let mut store = storage::Store::create(Arc::new(disk.clone()), &received).unwrap();
-    let mut machine =
-        StateMachine::open(store.committed().clone(), data_dir::settings(&config(&[]))).unwrap();
-    let position = LogPosition {
-        index: INDEX,
-        term: 2,
-    };
+    let mut machine = StateMachine::open(store.committed().clone(), data_dir::settings(&config(&[]))).unwrap();
+    let position = LogPosition { index: INDEX, term: 2 };
     machine.set_applied(position).unwrap();
     store.commit(machine.take_batch()).unwrap();
     drop(store);

@@ -23,8 +23,7 @@ use holdfast_tests::ports::free_port;
 use holdfast_tests::rng::Rng;
 use holdfast_tests::tools::{EtcdVersion, checkout};
 
-const PLAINTEXT: Fixture =
-    PRODUCTION.plaintext("the load generator starts kube-apiserver without certificates");
+const PLAINTEXT: Fixture = PRODUCTION.plaintext("the load generator starts kube-apiserver without certificates");
 const SINGLE: Fixture = PLAINTEXT.single_member("measures the cost without replication");
 
 const TOKEN: &str = "token-of-the-test";
@@ -66,18 +65,11 @@ async fn main() -> ExitCode {
     }
     for release in &options.releases {
         for members in &options.members {
-            println!(
-                "kube-apiserver {release} on {members} member(s), seed {}",
-                options.seed
-            );
+            println!("kube-apiserver {release} on {members} member(s), seed {}", options.seed);
             failed |= !run(release, *members, &options).await;
         }
     }
-    if failed {
-        ExitCode::FAILURE
-    } else {
-        ExitCode::SUCCESS
-    }
+    if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
 /// Runs the test for one Kubernetes release and cluster size. Returns true if nothing was lost.
@@ -93,8 +85,7 @@ async fn run(release: &str, members: usize, options: &Options) -> bool {
 
     let mut rng = Rng::new(options.seed);
     let mut faults = 0;
-    let latest =
-        tokio::time::Instant::now() + Duration::from_secs(options.seconds + LOAD_SECONDS_MORE);
+    let latest = tokio::time::Instant::now() + Duration::from_secs(options.seconds + LOAD_SECONDS_MORE);
     let ended = loop {
         if let Some(status) = load.0.try_wait().expect("a child") {
             break status.success();
@@ -113,10 +104,7 @@ async fn run(release: &str, members: usize, options: &Options) -> bool {
     if !ended {
         let log = fs::read_to_string(dir.path().join("log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
-        println!(
-            "{}",
-            lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n")
-        );
+        println!("{}", lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"));
     }
     ended
 }
@@ -132,18 +120,11 @@ async fn compare(release: &str, rounds: usize, options: &Options) {
         for product in products {
             let member = SINGLE.start(product).await;
             let dir = tempfile::tempdir().expect("a temporary directory");
-            let (_server, load) = start(
-                release,
-                dir.path(),
-                &[member.url()],
-                options,
-                Stdio::piped(),
-            );
+            let (_server, load) = start(release, dir.path(), &[member.url()], options, Stdio::piped());
             let before = member.cpu_time();
             let stdout = load.output();
             let took = member.cpu_time() - before;
-            let report: Report =
-                serde_json::from_slice(&stdout).expect("the load prints what it did");
+            let report: Report = serde_json::from_slice(&stdout).expect("the load prints what it did");
             let each = took.as_secs_f64() * 1e6 / f64::from(report.acknowledged);
             println!(
                 "{product:?}: {each:.0} us ({} writes, {} events)",
@@ -161,13 +142,7 @@ struct Report {
 }
 
 /// Starts a kube-apiserver on this store, and the program that writes objects.
-fn start(
-    release: &str,
-    dir: &Path,
-    store: &[String],
-    options: &Options,
-    output: Stdio,
-) -> (KillOnDrop, KillOnDrop) {
+fn start(release: &str, dir: &Path, store: &[String], options: &Options, output: Stdio) -> (KillOnDrop, KillOnDrop) {
     let programs = checkout().join("target/kubernetes").join(release);
     let port = free_port();
     let server = start_server(&programs, dir, &store.join(","), port);
@@ -178,10 +153,7 @@ fn start(
         .args(["--seed", &options.seed.to_string()])
         .stdout(output)
         .spawn();
-    (
-        KillOnDrop(server),
-        KillOnDrop(load.expect("the program was built")),
-    )
+    (KillOnDrop(server), KillOnDrop(load.expect("the program was built")))
 }
 
 /// Kills or restarts a member, or lets real etcd run on its data for a while.
@@ -227,10 +199,7 @@ fn start_server(programs: &Path, dir: &Path, etcd: &str, port: u16) -> Child {
         ("authorization-mode", "RBAC".to_owned()),
         ("disable-admission-plugins", "ServiceAccount".to_owned()),
         ("service-cluster-ip-range", "10.0.0.0/24".to_owned()),
-        (
-            "service-account-issuer",
-            format!("https://127.0.0.1:{port}"),
-        ),
+        ("service-account-issuer", format!("https://127.0.0.1:{port}")),
         ("service-account-key-file", path("accounts.key")),
         ("service-account-signing-key-file", path("accounts.key")),
     ];

@@ -53,10 +53,7 @@ pub(super) struct BiosLoader {
 }
 
 /// Builds both BIOS stages, patched with their positions on the disk.
-pub(super) fn build_bios_loader(
-    work: &Path,
-    partition: SectorRange,
-) -> Result<BiosLoader, ImageError> {
+pub(super) fn build_bios_loader(work: &Path, partition: SectorRange) -> Result<BiosLoader, ImageError> {
     let boot_image = Path::new("/usr/lib/grub/i386-pc/boot.img");
     let core_image = work.join("core.img");
     make_image(&core_image, work)?;
@@ -77,16 +74,12 @@ pub(super) fn fetch_signed_hook() -> String {
 }
 
 /// Moves the files of the EFI system partition out of the tree. Returns (target, source) pairs.
-pub(super) fn take_uefi_files(
-    tree: &Path,
-    work: &Path,
-) -> Result<Vec<(String, PathBuf)>, ImageError> {
+pub(super) fn take_uefi_files(tree: &Path, work: &Path) -> Result<Vec<(String, PathBuf)>, ImageError> {
     let signed = work.join("signed");
     let dir = tree.join(SIGNED_DIR);
     fs::rename(&dir, &signed).map_err(file_error("move", &dir))?;
     let configuration = work.join("grub.cfg");
-    fs::write(&configuration, EMBEDDED_CONFIGURATION)
-        .map_err(file_error("write", &configuration))?;
+    fs::write(&configuration, EMBEDDED_CONFIGURATION).map_err(file_error("write", &configuration))?;
     let (name, grub) = (Architecture::HOST.uefi(), Architecture::HOST.grub_uefi());
     let program = |path: String| signed.join("usr/lib").join(path);
     Ok(vec![
@@ -106,8 +99,7 @@ pub(super) fn take_uefi_files(
 
 fn make_image(output: &Path, work: &Path) -> Result<(), ImageError> {
     let configuration = work.join("embedded.cfg");
-    fs::write(&configuration, EMBEDDED_CONFIGURATION)
-        .map_err(file_error("write", &configuration))?;
+    fs::write(&configuration, EMBEDDED_CONFIGURATION).map_err(file_error("write", &configuration))?;
     Subprocess::new("grub-mkimage")
         .args(["-O", "i386-pc", "-p", "/boot/grub", "-c"])
         .arg(&configuration)
@@ -133,11 +125,9 @@ fn patch(boot: &[u8], mut core: Vec<u8>, partition: SectorRange) -> Result<BiosL
     if core.len() < SECTOR_BYTES as usize {
         return Err("GRUB's core image is shorter than a sector".to_owned());
     }
-    boot_code[CORE_SECTOR_FIELD..CORE_SECTOR_FIELD + 8]
-        .copy_from_slice(&partition.start.to_le_bytes());
+    boot_code[CORE_SECTOR_FIELD..CORE_SECTOR_FIELD + 8].copy_from_slice(&partition.start.to_le_bytes());
     boot_code[DRIVE_CHECK_FIELD..DRIVE_CHECK_FIELD + 2].copy_from_slice(&[0x90, 0x90]);
-    core[REST_SECTOR_FIELD..REST_SECTOR_FIELD + 8]
-        .copy_from_slice(&(partition.start + 1).to_le_bytes());
+    core[REST_SECTOR_FIELD..REST_SECTOR_FIELD + 8].copy_from_slice(&(partition.start + 1).to_le_bytes());
     Ok(BiosLoader { boot_code, core })
 }
 
@@ -153,15 +143,9 @@ mod tests {
     #[test]
     fn patch_writes_core_image_sector_numbers() {
         let loader = patch(&[0xee; 512], vec![0xee; 1024], PARTITION).expect("it fits");
-        assert_eq!(
-            loader.boot_code[0x5b..0x65],
-            [0xee, 0, 8, 0, 0, 0, 0, 0, 0, 0xee]
-        );
+        assert_eq!(loader.boot_code[0x5b..0x65], [0xee, 0, 8, 0, 0, 0, 0, 0, 0, 0xee]);
         assert_eq!(loader.boot_code[0x65..0x69], [0xee, 0x90, 0x90, 0xee]);
-        assert_eq!(
-            loader.core[0x1f3..0x1fd],
-            [0xee, 1, 8, 0, 0, 0, 0, 0, 0, 0xee]
-        );
+        assert_eq!(loader.core[0x1f3..0x1fd], [0xee, 1, 8, 0, 0, 0, 0, 0, 0, 0xee]);
         assert_eq!(loader.core.len(), 1024);
     }
 

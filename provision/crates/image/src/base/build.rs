@@ -37,11 +37,7 @@ impl BaseFiles {
 /// Builds the base disk in `dir`, unless its inputs are unchanged. Trees are cached in `cache`.
 ///
 /// Only root can set the file owners inside the image, so other users re-execute through sudo.
-pub(crate) fn build(
-    system: &BaseSystem,
-    dir: &Path,
-    cache: &Path,
-) -> Result<BaseFiles, ImageError> {
+pub(crate) fn build(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<BaseFiles, ImageError> {
     let files = BaseFiles::new(system, dir);
     for needed in [dir, cache] {
         fs::create_dir_all(needed).map_err(file_error("create", needed))?;
@@ -74,12 +70,7 @@ pub(crate) fn build(
     }
 }
 
-fn assemble(
-    system: &BaseSystem,
-    tar: &Path,
-    cache: &Path,
-    files: &BaseFiles,
-) -> Result<(), ImageError> {
+fn assemble(system: &BaseSystem, tar: &Path, cache: &Path, files: &BaseFiles) -> Result<(), ImageError> {
     let work = cache.join("work");
     remove(&work)?;
     fs::create_dir_all(&work).map_err(file_error("create", &work))?;
@@ -124,11 +115,7 @@ fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), 
 
 /// Changes the files' owner to the user who ran sudo.
 fn chown_to_sudo_user(dir: &Path, cache: &Path) -> Result<(), ImageError> {
-    let number = |name: &str| {
-        std::env::var(name)
-            .ok()
-            .and_then(|text| text.parse::<u32>().ok())
-    };
+    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u32>().ok());
     let (Some(user), Some(group)) = (number("SUDO_UID"), number("SUDO_GID")) else {
         return Ok(());
     };

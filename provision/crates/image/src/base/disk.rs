@@ -15,12 +15,7 @@ use crate::subprocess::Subprocess;
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Builds a qcow2 disk from a tree. `work` holds the intermediate files and needs space for the tree.
-pub(super) fn assemble(
-    tree: &Path,
-    disk_bytes: u64,
-    work: &Path,
-    output: &Path,
-) -> Result<(), ImageError> {
+pub(super) fn assemble(tree: &Path, disk_bytes: u64, work: &Path, output: &Path) -> Result<(), ImageError> {
     let layout = Layout::for_disk_size(disk_bytes);
     let raw = work.join("disk.raw");
     let esp = work.join("esp.img");
@@ -36,10 +31,8 @@ pub(super) fn assemble(
     copy_sparse(&esp, &disk, &raw, layout.esp.offset_bytes())?;
     // Without a BIOS the partition stays empty, so that all disks have the same layout.
     if Architecture::HOST.has_bios() {
-        let BiosLoader { boot_code, core } =
-            boot_loader::build_bios_loader(work, layout.bios_boot)?;
-        disk.write_all_at(&boot_code, 0)
-            .map_err(file_error("write", &raw))?;
+        let BiosLoader { boot_code, core } = boot_loader::build_bios_loader(work, layout.bios_boot)?;
+        disk.write_all_at(&boot_code, 0).map_err(file_error("write", &raw))?;
         disk.write_all_at(&core, layout.bios_boot.offset_bytes())
             .map_err(file_error("write", &raw))?;
     }
@@ -59,9 +52,7 @@ fn make_root(tree: &Path, layout: &Layout, disk: &Path) -> Result<(), ImageError
     let offset = layout.root.offset_bytes();
     Subprocess::new("mke2fs")
         .args(["-q", "-F", "-t", "ext4", "-L", "root", "-m", "1", "-E"])
-        .arg(format!(
-            "lazy_itable_init=0,lazy_journal_init=0,offset={offset}"
-        ))
+        .arg(format!("lazy_itable_init=0,lazy_journal_init=0,offset={offset}"))
         .arg("-d")
         .arg(tree)
         .arg(disk)
@@ -96,8 +87,7 @@ fn make_esp(tree: &Path, work: &Path, layout: &Layout, image: &Path) -> Result<(
 
 fn sparse_file(path: &Path, bytes: u64) -> Result<File, ImageError> {
     let made = File::create(path).map_err(file_error("create", path))?;
-    made.set_len(bytes)
-        .map_err(file_error("set the length of", path))?;
+    made.set_len(bytes).map_err(file_error("set the length of", path))?;
     Ok(made)
 }
 

@@ -90,20 +90,13 @@ impl Layout {
     pub(super) fn sfdisk_script(&self) -> String {
         let mut script = String::from("label: gpt\nunit: sectors\n");
         for (span, kind, name) in [
-            (
-                self.bios_boot,
-                "21686148-6449-6E6F-744E-656564454649",
-                "bios",
-            ),
+            (self.bios_boot, "21686148-6449-6E6F-744E-656564454649", "bios"),
             (self.esp, "C12A7328-F81F-11D2-BA4B-00A0C93EC93B", "esp"),
             (self.root, "4F68BCE3-E8CD-4DB1-96E7-FBCAF984B709", "root"),
         ] {
             let SectorRange { start, count } = span;
-            writeln!(
-                script,
-                "start={start}, size={count}, type={kind}, name={name}"
-            )
-            .expect("a string takes everything");
+            writeln!(script, "start={start}, size={count}, type={kind}, name={name}")
+                .expect("a string takes everything");
         }
         script
     }

@@ -105,8 +105,7 @@ fn deb822_entries(text: &str) -> Vec<SourceEntry> {
         let field = |name: &str| {
             paragraph.iter().find_map(|line| {
                 let (key, value) = line.split_once(':')?;
-                key.eq_ignore_ascii_case(name)
-                    .then(|| value.trim().to_owned())
+                key.eq_ignore_ascii_case(name).then(|| value.trim().to_owned())
             })
         };
         if !field("Types").is_some_and(|types| types.split_whitespace().any(|kind| kind == "deb"))
@@ -166,10 +165,7 @@ mod tests {
         let deb822 = "Types: deb deb-src\n# a comment\nURIs: http://mirror.example/debian\n\
             Suites: bookworm bookworm-updates\nComponents: main\n\n\
             Types: deb\nEnabled: no\nURIs: http://off.example\nSuites: bookworm\n";
-        let suites: Vec<_> = deb822_entries(deb822)
-            .into_iter()
-            .map(|entry| entry.suite)
-            .collect();
+        let suites: Vec<_> = deb822_entries(deb822).into_iter().map(|entry| entry.suite).collect();
         assert_eq!(suites, ["bookworm", "bookworm-updates"]);
     }
 
@@ -185,10 +181,7 @@ mod tests {
             found.lines("bookworm")[2],
             format!("deb {DEBIAN_SECURITY_MIRROR} bookworm-security main")
         );
-        assert_eq!(
-            AptSources::select(&entries, "trixie", Vec::new()).mirror,
-            DEBIAN_MIRROR
-        );
+        assert_eq!(AptSources::select(&entries, "trixie", Vec::new()).mirror, DEBIAN_MIRROR);
     }
 
     #[test]

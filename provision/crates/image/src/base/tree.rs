@@ -72,11 +72,7 @@ fn cache_key(system: &BaseSystem, sources: &AptSources) -> Result<String, ImageE
     let mut packages = system.packages.clone();
     packages.sort();
     let day = clock::unix_seconds() / 86_400;
-    let mut parts = vec![
-        RECIPE_VERSION.to_owned(),
-        system.suite.clone(),
-        day.to_string(),
-    ];
+    let mut parts = vec![RECIPE_VERSION.to_owned(), system.suite.clone(), day.to_string()];
     for list in [
         &packages,
         &system.dpkg_exclude,
@@ -119,28 +115,19 @@ fn installer(system: &BaseSystem, sources: &AptSources, output: &Path) -> Subpro
         let dir = Path::new(early).parent().unwrap_or(Path::new(""));
         let from = system.file(early);
         tool = tool
-            .arg(format!(
-                "--essential-hook=mkdir -p \"$1/{}\"",
-                dir.display()
-            ))
-            .arg(format!(
-                "--essential-hook=upload '{}' '/{early}'",
-                from.display()
-            ));
+            .arg(format!("--essential-hook=mkdir -p \"$1/{}\"", dir.display()))
+            .arg(format!("--essential-hook=upload '{}' '/{early}'", from.display()));
         if fs::read(&from).is_ok_and(|content| content.starts_with(b"#!")) {
             tool = tool.arg(format!("--essential-hook=chmod 0755 \"$1/{early}\""));
         }
     }
-    tool.arg(format!(
-        "--customize-hook={}",
-        boot_loader::fetch_signed_hook()
-    ))
-    .arg(format!("--include={}", system.packages.join(",")))
-    .arg(&system.suite)
-    .arg(output)
-    .args(sources.lines(&system.suite))
-    .env("DEBIAN_FRONTEND", "noninteractive")
-    .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH)
+    tool.arg(format!("--customize-hook={}", boot_loader::fetch_signed_hook()))
+        .arg(format!("--include={}", system.packages.join(",")))
+        .arg(&system.suite)
+        .arg(output)
+        .args(sources.lines(&system.suite))
+        .env("DEBIAN_FRONTEND", "noninteractive")
+        .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH)
 }
 
 fn apply_overlay(system: &BaseSystem, tree: &Path) -> Result<(), ImageError> {
@@ -223,9 +210,7 @@ fn remove_files(dir: &Path, should_remove: impl Fn(&str) -> bool + Copy) -> Resu
     };
     for entry in entries {
         let path = entry.map_err(file_error("list", dir))?.path();
-        let name = path
-            .file_name()
-            .map(|name| name.to_string_lossy().into_owned());
+        let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
         if path.is_dir() && !path.is_symlink() {
             remove_files(&path, should_remove)?;
         } else if name.is_some_and(|name| should_remove(&name)) {
@@ -241,10 +226,7 @@ fn prune_cached_trees(cache: &Path) -> Result<(), ImageError> {
         let entry = entry.map_err(file_error("list", cache))?;
         if entry.file_name().to_string_lossy().starts_with("tree-") {
             let made = entry.metadata().and_then(|metadata| metadata.modified());
-            trees.push((
-                made.map_err(file_error("look at", &entry.path()))?,
-                entry.path(),
-            ));
+            trees.push((made.map_err(file_error("look at", &entry.path()))?, entry.path()));
         }
     }
     trees.sort();

@@ -28,7 +28,8 @@ const DATA_DISK_BYTES: u64 = 4 << 30;
 const GROWN_DISK_BYTES: u64 = 5 << 30;
 const SEED_BYTES: u64 = 4 << 20;
 /// Network configuration for an interface that the guest does not have.
-const OTHER_NETWORK: &str = "version: 2\nethernets:\n  id0:\n    match: {macaddress: '52:54:00:99:99:99'}\n    addresses: [192.0.2.7/24]\n";
+const OTHER_NETWORK: &str =
+    "version: 2\nethernets:\n  id0:\n    match: {macaddress: '52:54:00:99:99:99'}\n    addresses: [192.0.2.7/24]\n";
 /// The interval between polls of the members. It is long, because the members share a few CPUs.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -55,11 +56,7 @@ enum IdentitySource {
 
 impl BootTest<'_> {
     /// Runs a step that all later steps depend on.
-    fn step<T>(
-        &mut self,
-        name: &str,
-        action: impl FnOnce() -> Result<(T, String), ImageError>,
-    ) -> Option<T> {
+    fn step<T>(&mut self, name: &str, action: impl FnOnce() -> Result<(T, String), ImageError>) -> Option<T> {
         let start_time = clock::now();
         let step = Step::start(PART, format!("Testing: {name}"));
         let result = action();
@@ -77,14 +74,10 @@ impl BootTest<'_> {
         let setup = self.prepare_cluster()?;
         let first = self.boot_unconfigured(&setup)?;
         let token = self.create_ca_and_token(&first)?;
-        let firmware = IdentitySource::Firmware {
-            token: token.clone(),
-        };
+        let firmware = IdentitySource::Firmware { token: token.clone() };
         let mut members = vec![first, self.member(&setup, 1, firmware)?];
         for index in 2..self.members() {
-            let seed = IdentitySource::Seed {
-                token: token.clone(),
-            };
+            let seed = IdentitySource::Seed { token: token.clone() };
             members.push(self.member(&setup, index, seed)?);
         }
         self.wait_until_serving(&mut members)?;
@@ -209,19 +202,11 @@ impl BootTest<'_> {
                 Some(event["result"]["token"].as_str()?.to_owned())
             });
             let token = token.ok_or_else(|| failed("provision token create", &printed))?;
-            Ok((
-                format!("{token}@{}:2382", PrivateNetwork::address(0)),
-                String::new(),
-            ))
+            Ok((format!("{token}@{}:2382", PrivateNetwork::address(0)), String::new()))
         })
     }
 
-    fn member(
-        &mut self,
-        setup: &ClusterSetup,
-        index: usize,
-        identity: IdentitySource,
-    ) -> Option<RunningGuest> {
+    fn member(&mut self, setup: &ClusterSetup, index: usize, identity: IdentitySource) -> Option<RunningGuest> {
         let started = self.start_member(setup, index, identity);
         self.record_start(PART, started)
     }
@@ -324,9 +309,7 @@ impl BootTest<'_> {
             let done = ["test", "-e", paths::FIRST_BOOT_DONE];
             let mut step = Step::start(PART, "Waiting for the first boot to finish");
             let poll = || guest.try_text(&done);
-            let found = member
-                .machine
-                .wait(&mut step, "its first boot ended", limit, poll)?;
+            let found = member.machine.wait(&mut step, "its first boot ended", limit, poll)?;
             step.done("");
             Ok(((), found))
         })
@@ -343,13 +326,7 @@ impl BootTest<'_> {
         let guest = members[1].guest.clone();
         self.step("the data is on the formerly blank partition", || {
             let found = guest
-                .run(&[
-                    "findmnt",
-                    "--noheadings",
-                    "--output",
-                    "LABEL",
-                    "/var/lib/holdfast",
-                ])?
+                .run(&["findmnt", "--noheadings", "--output", "LABEL", "/var/lib/holdfast"])?
                 .text();
             match found.as_str() {
                 "holdfast-data" => Ok(((), found)),
@@ -380,10 +357,7 @@ impl BootTest<'_> {
             let left = guest.run(&["ls", "-A", "/var/lib/holdfast"])?.text();
             match left.as_str() {
                 "" => Ok(((), String::new())),
-                _ => Err(failed(
-                    "/var/lib/holdfast",
-                    &format!("has {left:?} below the disk"),
-                )),
+                _ => Err(failed("/var/lib/holdfast", &format!("has {left:?} below the disk"))),
             }
         })?;
         let limit = self.accelerator.boot_timeout();
@@ -433,24 +407,14 @@ impl BootTest<'_> {
         self.wait_for_first_boot(&mut rebuilt)?;
         let guest = rebuilt.guest.clone();
         self.step("partition and file system grow with the disk", || {
-            let size = [
-                "stat",
-                "--file-system",
-                "--format=%b %S",
-                "/var/lib/holdfast",
-            ];
+            let size = ["stat", "--file-system", "--format=%b %S", "/var/lib/holdfast"];
             let found = guest.run(&size)?.text();
             let numbers: Vec<u64> = found.split(' ').filter_map(|n| n.parse().ok()).collect();
             match numbers[..] {
                 // File system metadata takes some of the space, so accept any size that is closer to the new disk size
                 // than to the old one.
-                [blocks, size] if blocks * size > (DATA_DISK_BYTES + GROWN_DISK_BYTES) / 2 => {
-                    Ok(((), found))
-                }
-                _ => Err(failed(
-                    "/var/lib/holdfast",
-                    &format!("has {found:?} blocks"),
-                )),
+                [blocks, size] if blocks * size > (DATA_DISK_BYTES + GROWN_DISK_BYTES) / 2 => Ok(((), found)),
+                _ => Err(failed("/var/lib/holdfast", &format!("has {found:?} blocks"))),
             }
         })?;
         members.insert(1, rebuilt);
@@ -479,10 +443,7 @@ fn configuration(members: usize) -> String {
 
 fn write(guest: &Guest, path: &str, text: &str) -> Result<(), ImageError> {
     let command = ["sh", "-c", &format!("cat > {path}")];
-    guest
-        .run_unchecked(&command, text.as_bytes())?
-        .success()
-        .map(drop)
+    guest.run_unchecked(&command, text.as_bytes())?.success().map(drop)
 }
 
 /// Creates a NoCloud seed disk. It uses FAT, because an ISO image would need another tool.
@@ -490,10 +451,7 @@ fn make_seed(seed: &Path, files: &[(&str, &str)]) -> Result<(), ImageError> {
     fs::File::create(seed)
         .and_then(|file| file.set_len(SEED_BYTES))
         .map_err(file_error("make", seed))?;
-    Subprocess::new("mkfs.vfat")
-        .args(["-n", "CIDATA"])
-        .arg(seed)
-        .run()?;
+    Subprocess::new("mkfs.vfat").args(["-n", "CIDATA"]).arg(seed).run()?;
     for (name, text) in files {
         Subprocess::new("mcopy")
             .arg("-i")
@@ -508,15 +466,13 @@ fn make_seed(seed: &Path, files: &[(&str, &str)]) -> Result<(), ImageError> {
 fn wait_for_response(member: &mut RunningGuest, limit: Duration) -> Result<(), ImageError> {
     let client = member.client.clone();
     let mut step = Step::start(PART, format!("Waiting for {}", member.part));
-    member
-        .machine
-        .wait(&mut step, "the member answered", limit, || {
-            let response = client.get(KEY).ok();
-            if response.is_none() {
-                std::thread::sleep(POLL_INTERVAL);
-            }
-            response.map(drop)
-        })?;
+    member.machine.wait(&mut step, "the member answered", limit, || {
+        let response = client.get(KEY).ok();
+        if response.is_none() {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        response.map(drop)
+    })?;
     step.done("");
     Ok(())
 }
@@ -526,9 +482,6 @@ fn expect_value(member: &RunningGuest, value: &str) -> Result<(), ImageError> {
     if found == value {
         Ok(())
     } else {
-        Err(failed(
-            member.part,
-            &format!("has {found:?} instead of {value:?}"),
-        ))
+        Err(failed(member.part, &format!("has {found:?} instead of {value:?}")))
     }
 }

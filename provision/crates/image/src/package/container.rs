@@ -20,11 +20,7 @@ use crate::subprocess::Subprocess;
 const SERVER: &str = "usr/local/bin/holdfast";
 /// Links to the server. Under the last two names it runs only its tools.
 const ALIASES: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
-const DIRS: [(&str, u32); 3] = [
-    ("tmp", 0o1777),
-    ("var/etcd", 0o755),
-    ("var/lib/etcd", 0o755),
-];
+const DIRS: [(&str, u32); 3] = [("tmp", 0o1777), ("var/etcd", 0o755), ("var/lib/etcd", 0o755)];
 const FILES: [(&str, &str); 3] = [
     (
         "etc/passwd",
@@ -57,8 +53,7 @@ pub(super) fn build(request: &PackageRequest, work: &Path) -> Result<ContainerIm
         );
         return Err(ImageError::invalid(server.source, message));
     }
-    let version =
-        Subprocess::new(std::path::absolute(server.source).unwrap_or_default()).arg("--version");
+    let version = Subprocess::new(std::path::absolute(server.source).unwrap_or_default()).arg("--version");
     if !version.run()?.text().starts_with("holdfast Version") {
         return Err(ImageError::invalid(
             server.source,
@@ -87,38 +82,25 @@ pub(super) fn build(request: &PackageRequest, work: &Path) -> Result<ContainerIm
         "org.opencontainers.image.ref.name": name,
         "io.containerd.image.name": name,
     });
-    let for_docker =
-        json!({ "Config": blob_path(&config), "RepoTags": [name], "Layers": [blob_path(&layer)] });
+    let for_docker = json!({ "Config": blob_path(&config), "RepoTags": [name], "Layers": [blob_path(&layer)] });
     let documents = [
         ("oci-layout", json!({ "imageLayoutVersion": "1.0.0" })),
-        (
-            "index.json",
-            json!({ "schemaVersion": 2, "manifests": [manifest] }),
-        ),
+        ("index.json", json!({ "schemaVersion": 2, "manifests": [manifest] })),
         ("manifest.json", json!([for_docker])),
     ];
     for (path, document) in &documents {
         write_file(&layout, path, document.to_string().as_bytes(), 0o644)?;
     }
     let file = work.join(format!("holdfast-{VERSION}-{architecture}.oci.tar"));
-    archive(
-        &layout,
-        &["oci-layout", "index.json", "manifest.json", "blobs"],
-        &file,
-    )?;
+    archive(&layout, &["oci-layout", "index.json", "manifest.json", "blobs"], &file)?;
 
-    let bytes = fs::metadata(&file)
-        .map_err(file_error("access", &file))?
-        .len();
+    let bytes = fs::metadata(&file).map_err(file_error("access", &file))?.len();
     if let Some(limit) = request.container_bytes_max.filter(|limit| bytes > *limit) {
         let message = format!("the image has {bytes} bytes, more than {limit}");
         return Err(ImageError::description("--container-limit", message));
     }
-    let mut packages =
-        manifest::packages(&fs::read_to_string("/var/lib/dpkg/status").unwrap_or_default());
-    packages.retain(|it| {
-        PACKAGES.contains(&&*it.name) && [architecture, "all"].contains(&&*it.architecture)
-    });
+    let mut packages = manifest::packages(&fs::read_to_string("/var/lib/dpkg/status").unwrap_or_default());
+    packages.retain(|it| PACKAGES.contains(&&*it.name) && [architecture, "all"].contains(&&*it.architecture));
     Ok(ContainerImage {
         archive: file,
         architecture,
@@ -126,11 +108,7 @@ pub(super) fn build(request: &PackageRequest, work: &Path) -> Result<ContainerIm
     })
 }
 
-fn fill_root(
-    root: &Path,
-    server: &Program<'_>,
-    request: &PackageRequest,
-) -> Result<(), ImageError> {
+fn fill_root(root: &Path, server: &Program<'_>, request: &PackageRequest) -> Result<(), ImageError> {
     install_program(root, server)?;
     for alias in ALIASES {
         let link = root.join(SERVER).with_file_name(alias);
@@ -145,22 +123,14 @@ fn fill_root(
         let message = format!("does not run on this machine: {}", line.trim());
         return Err(ImageError::invalid(server.source, message));
     }
-    for library in libraries
-        .split_whitespace()
-        .filter(|word| word.starts_with('/'))
-    {
+    for library in libraries.split_whitespace().filter(|word| word.starts_with('/')) {
         copy(library, 0o755)?;
     }
     let licences = PACKAGES.map(|package| format!("/usr/share/doc/{package}/copyright"));
     for licence in licences.iter().filter(|path| Path::new(path).exists()) {
         copy(licence, 0o644)?;
     }
-    write_file(
-        root,
-        "etc/ssl/certs/ca-certificates.crt",
-        &public_cas()?,
-        0o644,
-    )?;
+    write_file(root, "etc/ssl/certs/ca-certificates.crt", &public_cas()?, 0o644)?;
     let own = request
         .host_files
         .iter()
@@ -185,11 +155,7 @@ fn public_cas() -> Result<Vec<u8>, ImageError> {
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     files.sort();
     let read = |file: &PathBuf| fs::read(file).map_err(file_error("read", file));
-    Ok(files
-        .iter()
-        .map(read)
-        .collect::<Result<Vec<_>, _>>()?
-        .join(&b'\n'))
+    Ok(files.iter().map(read).collect::<Result<Vec<_>, _>>()?.join(&b'\n'))
 }
 
 /// `layer` is the digest of the uncompressed layer.

@@ -107,9 +107,7 @@ impl ControlFields<'_> {
 /// The Debian packages of the shared libraries that these binaries link to.
 pub(super) fn libraries(programs: &[&[u8]]) -> Vec<String> {
     let mut libraries = Vec::new();
-    let versions = programs
-        .iter()
-        .filter_map(|program| elf::libc_version(program));
+    let versions = programs.iter().filter_map(|program| elf::libc_version(program));
     if let Some((major, minor)) = versions.max() {
         libraries.push(format!("libc6 (>= {major}.{minor})"));
     }
@@ -122,8 +120,7 @@ pub(super) fn libraries(programs: &[&[u8]]) -> Vec<String> {
 /// The changelog in Debian's format, dated SOURCE_DATE_EPOCH or now.
 pub(super) fn changelog() -> String {
     let time = super::build_time();
-    let timestamp =
-        jiff::Timestamp::from_second(time.cast_signed()).unwrap_or(jiff::Timestamp::MAX);
+    let timestamp = jiff::Timestamp::from_second(time.cast_signed()).unwrap_or(jiff::Timestamp::MAX);
     let date = timestamp.strftime("%a, %d %b %Y %H:%M:%S +0000");
     format!(
         "holdfast ({VERSION}) unstable; urgency=medium\n\n  * Built from the source of {}; see CHANGELOG.md there for the changes.\n\n -- {MAINTAINER}  {date}\n",

@@ -6,27 +6,16 @@ use provision_base::builder;
 use provision_base::package::{PackageRequest, PackagedFile};
 
 use super::control::{self, ControlFields};
-use super::tree::{
-    COMPRESS_TIMEOUT, Program, common_architecture, install_file, install_program, write_file,
-};
+use super::tree::{COMPRESS_TIMEOUT, Program, common_architecture, install_file, install_program, write_file};
 use crate::error::{ImageError, file_error};
 use crate::remove::remove;
 use crate::subprocess::Subprocess;
 
 /// The maintainer scripts of the package for hosts, by the names that dpkg expects.
 const SCRIPTS: [(&str, &str); 3] = [
-    (
-        "postinst",
-        include_str!("../../../../../packaging/debian/postinst"),
-    ),
-    (
-        "prerm",
-        include_str!("../../../../../packaging/debian/prerm"),
-    ),
-    (
-        "postrm",
-        include_str!("../../../../../packaging/debian/postrm"),
-    ),
+    ("postinst", include_str!("../../../../../packaging/debian/postinst")),
+    ("prerm", include_str!("../../../../../packaging/debian/prerm")),
+    ("postrm", include_str!("../../../../../packaging/debian/postrm")),
 ];
 
 /// The finished packages.
@@ -66,9 +55,7 @@ pub(super) fn build(request: &PackageRequest, out: &Path) -> Result<Packages, Im
     });
     Ok(Packages {
         hosts: hosts.build(architecture, out)?,
-        builder: builder
-            .map(|builder| builder.build(architecture, out))
-            .transpose()?,
+        builder: builder.map(|builder| builder.build(architecture, out)).transpose()?,
     })
 }
 
@@ -222,10 +209,7 @@ mod tests {
                 "./usr/share/doc/holdfast/changelog.gz\n",
             ],
         );
-        assert!(
-            contents.lines().all(|line| line.contains(" root/root ")),
-            "{contents}"
-        );
+        assert!(contents.lines().all(|line| line.contains(" root/root ")), "{contents}");
         let left: Vec<_> = std::fs::read_dir(dir.path()).expect("directory").collect();
         assert_eq!(left.len(), 1, "{left:?}");
     }
@@ -237,10 +221,7 @@ mod tests {
         let packages = build_test_packages(true, dir.path());
         let builder = packages.builder.expect("a second package");
         let name = builder.file_name().and_then(|name| name.to_str());
-        assert!(
-            name.is_some_and(|name| name.starts_with("holdfast-image_")),
-            "{name:?}"
-        );
+        assert!(name.is_some_and(|name| name.starts_with("holdfast-image_")), "{name:?}");
         let version = env!("CARGO_PKG_VERSION");
         assert_contains(
             &dpkg_deb(&builder, "--field"),
@@ -252,9 +233,7 @@ mod tests {
         );
         let files = |package: &Path| -> Vec<String> {
             let contents = dpkg_deb(package, "--contents");
-            let paths = contents
-                .lines()
-                .filter_map(|line| line.split(' ').next_back());
+            let paths = contents.lines().filter_map(|line| line.split(' ').next_back());
             let files = paths.filter(|path| !path.ends_with('/'));
             files.map(str::to_owned).collect()
         };
@@ -263,10 +242,7 @@ mod tests {
             "./usr/bin/provision-image",
             "./usr/share/doc/holdfast-image/changelog.gz",
         ] {
-            assert!(
-                builder_files.iter().any(|found| found == file),
-                "{builder_files:?}"
-            );
+            assert!(builder_files.iter().any(|found| found == file), "{builder_files:?}");
         }
         for file in files(&packages.hosts) {
             assert!(!builder_files.contains(&file), "{file} is in both packages");
@@ -283,9 +259,7 @@ mod tests {
             provision: PathBuf::from("/proc/self/exe"),
             ..PackageRequest::default()
         };
-        let error = build(&request, dir.path())
-            .expect_err("refused")
-            .to_string();
+        let error = build(&request, dir.path()).expect_err("refused").to_string();
         assert!(error.contains("text: not a program"), "{error}");
     }
 }

@@ -34,9 +34,8 @@ struct Artifact {
 
 /// Builds the packages that the request on standard input describes.
 pub(super) fn run(output: &Output) -> Result<(), ImageError> {
-    let request: PackageRequest = serde_json::from_reader(io::stdin().lock()).map_err(|error| {
-        ImageError::description("the request of `provision package`", error.to_string())
-    })?;
+    let request: PackageRequest = serde_json::from_reader(io::stdin().lock())
+        .map_err(|error| ImageError::description("the request of `provision package`", error.to_string()))?;
     let bar = output.bar("package");
     bar.message("compressing the binaries");
     let artifacts = build(&request)?;
@@ -48,11 +47,7 @@ pub(super) fn run(output: &Output) -> Result<(), ImageError> {
     output.result(result.into());
     for Artifact { path, advice, .. } in &artifacts {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        output.line(&format!(
-            "{} is ready{}",
-            path.display(),
-            advice.replace("FILE", &name)
-        ));
+        output.line(&format!("{} is ready{}", path.display(), advice.replace("FILE", &name)));
     }
     Ok(())
 }
@@ -62,8 +57,7 @@ fn build(request: &PackageRequest) -> Result<Vec<Artifact>, ImageError> {
     fs::create_dir_all(out).map_err(file_error("create", out))?;
     // The directory itself is locked, so that no lock file remains among the results.
     let lock = File::open(out).map_err(file_error("open", out))?;
-    lock.try_lock()
-        .map_err(|_| ImageError::Busy { path: out.clone() })?;
+    lock.try_lock().map_err(|_| ImageError::Busy { path: out.clone() })?;
     let work = out.join(".unfinished");
     remove(&work)?;
     let artifacts = assemble(request, &work).and_then(|artifacts| publish(artifacts, out));
@@ -76,8 +70,7 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
     let mut artifacts = Vec::new();
     let mut add = |key, path, advice| artifacts.push(Artifact { key, path, advice });
     if wants(PackageFormat::Tar) {
-        let advice =
-            ". Next, on a host: tar -C /usr --no-overwrite-dir --strip-components=1 -xf FILE";
+        let advice = ". Next, on a host: tar -C /usr --no-overwrite-dir --strip-components=1 -xf FILE";
         add("tarball", tarball::build(request, work)?, advice);
     }
     let mut image = None;

@@ -25,26 +25,17 @@ pub(super) fn write_sbom(image: &ContainerImage, work: &Path) -> Result<PathBuf,
         name: "holdfast",
         sha256: digest::of_file(&image.archive)?,
         created: build_time(),
-        programs: [
-            &finish::program(&binaries[0])?,
-            &finish::program(&binaries[1])?,
-        ],
+        programs: [&finish::program(&binaries[0])?, &finish::program(&binaries[1])?],
         suite: suite.unwrap_or("unknown"),
         packages: &image.packages,
     };
-    let path = work.join(format!(
-        "holdfast-{VERSION}-{}.cdx.json",
-        image.architecture
-    ));
+    let path = work.join(format!("holdfast-{VERSION}-{}.cdx.json", image.architecture));
     let text = sbom::describe(&subject, &server, &provisioner).json();
     fs::write(&path, text).map_err(file_error("write", &path))?;
     Ok(path)
 }
 
-pub(super) fn write_sums<'a>(
-    files: impl Iterator<Item = &'a Path>,
-    work: &Path,
-) -> Result<PathBuf, ImageError> {
+pub(super) fn write_sums<'a>(files: impl Iterator<Item = &'a Path>, work: &Path) -> Result<PathBuf, ImageError> {
     let lines = files.map(|file| Ok(sum_line(file, &digest::of_file(file)?)));
     let text = lines.collect::<Result<String, ImageError>>()?;
     let path = work.join(SUMS);

@@ -23,9 +23,7 @@ pub(super) fn build(request: &PackageRequest, work: &Path) -> Result<PathBuf, Im
     let name = format!("holdfast-{VERSION}-linux-{architecture}");
     let root = work.join(TREE);
     for program in &programs {
-        if let Some((major, minor)) =
-            elf::libc_version(&program.content).filter(|it| *it > LIBC_MAX)
-        {
+        if let Some((major, minor)) = elf::libc_version(&program.content).filter(|it| *it > LIBC_MAX) {
             let message = format!(
                 "needs glibc {major}.{minor}, but the tarball must run with 2.34; build it on Debian 12 or Ubuntu 22.04"
             );

@@ -25,8 +25,12 @@ pub(super) struct Program<'a> {
 impl<'a> Program<'a> {
     pub(super) fn read(path: &'static str, source: &'a Path) -> Result<Program<'a>, ImageError> {
         let content = std::fs::read(source).map_err(file_error("read", source))?;
-        let architecture = elf::architecture(&content)
-            .ok_or_else(|| ImageError::invalid(source, "not a program for amd64 or arm64; name one with --holdfast, --provision or --provision-image"))?;
+        let architecture = elf::architecture(&content).ok_or_else(|| {
+            ImageError::invalid(
+                source,
+                "not a program for amd64 or arm64; name one with --holdfast, --provision or --provision-image",
+            )
+        })?;
         Ok(Program {
             path,
             source,
@@ -69,12 +73,7 @@ pub(super) fn install_program(root: &Path, program: &Program<'_>) -> Result<(), 
     Ok(())
 }
 
-pub(super) fn write_file(
-    root: &Path,
-    path: &str,
-    content: &[u8],
-    mode: u32,
-) -> Result<PathBuf, ImageError> {
+pub(super) fn write_file(root: &Path, path: &str, content: &[u8], mode: u32) -> Result<PathBuf, ImageError> {
     let target = root.join(path);
     make_parent(&target)?;
     std::fs::write(&target, content).map_err(file_error("write", &target))?;
@@ -84,9 +83,7 @@ pub(super) fn write_file(
 
 /// Creates the parent directories with mode 0755, regardless of the umask.
 pub(super) fn make_parent(path: &Path) -> Result<(), ImageError> {
-    let parent = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty());
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let Some(parent) = parent.filter(|parent| !parent.is_dir()) else {
         return Ok(());
     };
@@ -96,8 +93,7 @@ pub(super) fn make_parent(path: &Path) -> Result<(), ImageError> {
 }
 
 pub(super) fn set_mode(path: &Path, mode: u32) -> Result<(), ImageError> {
-    std::fs::set_permissions(path, PermissionsExt::from_mode(mode))
-        .map_err(file_error("set the mode of", path))
+    std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).map_err(file_error("set the mode of", path))
 }
 
 /// Writes `file` at `path` below `root`.

@@ -71,16 +71,12 @@ pub(super) fn run(
         contested: 0,
     };
     let mut writer = match SegmentChain::all(&storage.list()?).pop() {
-        Some(chain) if chain.diverged_at().is_none() => {
-            SegmentWriter::after(&storage, chain.head())
-        }
+        Some(chain) if chain.diverged_at().is_none() => SegmentWriter::after(&storage, chain.head()),
         diverged => session.start_chain(diverged.map_or(0, |chain| chain.head().end()))?,
     };
     let local = MemberAddress::local(spec);
     let log_error = match session.follow(&local, &mut writer) {
-        Err(CommandError::Maintenance(MaintenanceError::Member(error))) if error.is_other_log() => {
-            error
-        }
+        Err(CommandError::Maintenance(MaintenanceError::Member(error))) if error.is_other_log() => error,
         result => return result,
     };
     // A member that has received a snapshot lacks entries that other members still have, so try to fetch the entries
@@ -106,47 +102,30 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
         let (index, time, base) = match self.continued_backup(end)? {
             Some((index, meta)) => (index, meta.usable_from() - 1, meta.name),
-            None => (
-                position.applied_index,
-                position.now,
-                "a new backup".to_owned(),
-            ),
+            None => (position.applied_index, position.now, "a new backup".to_owned()),
         };
-        let writer = SegmentWriter::start_chain(
-            self.storage,
-            index,
-            time.saturating_sub(COMMIT_MARGIN_SECONDS),
-        )?;
+        let writer = SegmentWriter::start_chain(self.storage, index, time.saturating_sub(COMMIT_MARGIN_SECONDS))?;
         let text = format!("the archive begins after entry {index}, with {base}");
-        self.archiver
-            .output
-            .log(StepStatus::Changed, PHASE, &text, json!({}));
+        self.archiver.output.log(StepStatus::Changed, PHASE, &text, json!({}));
         self.upkeep_due = clock::now();
         Ok(writer)
     }
 
-    fn continued_backup(
-        &mut self,
-        end: u64,
-    ) -> Result<Option<(u64, BackupMeta)>, MaintenanceError> {
+    fn continued_backup(&mut self, end: u64) -> Result<Option<(u64, BackupMeta)>, MaintenanceError> {
         let spec = &self.archiver.configuration.spec;
         let directory = self.archiver.arguments.backup_dir.dir(spec);
-        let repository =
-            BackupRepository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
+        let repository = BackupRepository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
         let keep = spec.backup.archive.keep.as_duration().as_secs();
         let after = end.max(self.position.now.saturating_sub(keep));
         for base in repository.incarnation(&self.position.storage_key())?.bases {
             let BaseBackup { meta, remote } = base;
-            let is_candidate =
-                remote.is_some() == spec.backup.remote.is_some() && meta.usable_from() > after + 1;
+            let is_candidate = remote.is_some() == spec.backup.remote.is_some() && meta.usable_from() > after + 1;
             let Some(index @ 1..) = meta.log_index.filter(|_| is_candidate) else {
                 continue;
             };
             // Detect whether the data directory was rolled back after the backup was taken. In that case, the log entry
             // at the backup's last index is newer than the backup.
-            let is_newer = |it: &PastMoment| {
-                it.after_index < index && it.second.cast_unsigned() >= meta.usable_from()
-            };
+            let is_newer = |it: &PastMoment| it.after_index < index && it.second.cast_unsigned() >= meta.usable_from();
             match self
                 .member
                 .log(index - 1, 0)
@@ -172,15 +151,9 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
 
     /// Archives entries from another member, up to the applied index of this host's member. Returns whether any other
     /// member had the entries.
-    fn fill_from_others(
-        &mut self,
-        writer: &mut SegmentWriter<'_>,
-    ) -> Result<bool, MaintenanceError> {
+    fn fill_from_others(&mut self, writer: &mut SegmentWriter<'_>) -> Result<bool, MaintenanceError> {
         let spec = &self.archiver.configuration.spec;
-        let (own, applied) = (
-            self.member.status()?.member_id,
-            self.member.position()?.applied_index,
-        );
+        let (own, applied) = (self.member.status()?.member_id, self.member.position()?.applied_index);
         let others = self.member.members()?.into_iter().filter(|it| it.id != own);
         for url in others
             .flat_map(|other| other.client_urls)
@@ -211,11 +184,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         Ok(false)
     }
 
-    fn follow(
-        &mut self,
-        address: &MemberAddress,
-        writer: &mut SegmentWriter<'_>,
-    ) -> Result<(), CommandError> {
+    fn follow(&mut self, address: &MemberAddress, writer: &mut SegmentWriter<'_>) -> Result<(), CommandError> {
         let spec = &self.archiver.configuration.spec;
         let interval = spec.backup.archive.interval.as_duration();
         let mut source = maintenance::connect(address).map_err(MaintenanceError::from)?;
@@ -241,15 +210,9 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             }
             writer.push(message)?;
             let is_idle = now - changed > IDLE_INTERVAL && !writer.has_entries();
-            let due = if is_idle {
-                interval.max(IDLE_INTERVAL)
-            } else {
-                interval
-            };
+            let due = if is_idle { interval.max(IDLE_INTERVAL) } else { interval };
             // Allow for jitter: messages arrive about once a second.
-            if now - stored + Duration::from_millis(500) >= due
-                || writer.buffered_bytes() >= BUFFERED_BYTES_MAX
-            {
+            if now - stored + Duration::from_millis(500) >= due || writer.buffered_bytes() >= BUFFERED_BYTES_MAX {
                 writer.flush()?;
                 stored = now;
             }
@@ -263,8 +226,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                 last_run = self.member.position().ok().map(|it| (it, clock::now()));
             }
             if let Some((end, since)) = &last_run {
-                let is_confirmed =
-                    complete_until > end.now || since.elapsed() > CONFIRMATION_TIMEOUT;
+                let is_confirmed = complete_until > end.now || since.elapsed() > CONFIRMATION_TIMEOUT;
                 if last_index >= end.applied_index && is_confirmed {
                     return self.finish(writer);
                 }
@@ -287,10 +249,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             self.remove_obsolete();
         }
         let last = writer.head().last;
-        let text = format!(
-            "entries up to {last} are in {}",
-            self.storage.display_location()
-        );
+        let text = format!("entries up to {last} are in {}", self.storage.display_location());
         let output = self.archiver.output;
         output.log(StepStatus::Ok, PHASE, &text, json!({ "last": last }));
         output.result(json!({ "last": last }));
@@ -307,28 +266,20 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         } else if self.contested >= CONTESTED_CHECKS {
             Some("another host keeps writing to this archive; if it runs a copy of this cluster's data, start it once with --force-new-cluster, and restart this archiver".to_owned())
         } else {
-            self.archiver
-                .backup_failed
-                .as_ref()
-                .map(|(_, why)| why.clone())
+            self.archiver.backup_failed.as_ref().map(|(_, why)| why.clone())
         };
         self.archiver.record(behind, problem);
     }
 
     /// Whether another host is now the active archiver. `since` is the segment that was the chain's head at the
     /// previous call.
-    fn has_other_archiver(
-        &mut self,
-        since: Segment,
-        writer: &mut SegmentWriter<'_>,
-    ) -> Result<bool, MaintenanceError> {
+    fn has_other_archiver(&mut self, since: Segment, writer: &mut SegmentWriter<'_>) -> Result<bool, MaintenanceError> {
         let own = writer.take_stored();
         if self.role == ArchiverRole::Alone {
             return Ok(false);
         }
         let recent = clock::unix_seconds().saturating_sub(2 * CHECK_INTERVAL.as_secs());
-        let is_other =
-            |it: &Segment| !own.contains(&it.checksum) && it.end() >= recent.max(self.position.now);
+        let is_other = |it: &Segment| !own.contains(&it.checksum) && it.end() >= recent.max(self.position.now);
         let has_other = self.storage.list_after(since)?.iter().any(is_other);
         self.contested = if has_other { self.contested + 1 } else { 0 };
         if self.role == ArchiverRole::Fallback {
@@ -369,14 +320,10 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.obsolete.clear();
         for incarnation in &lineage.incarnations {
             // A predecessor cluster that is still running, such as the source of a clone, prunes its own archive.
-            if incarnation
-                .replaced_at
-                .is_none_or(|at| incarnation.has_ended_by(at))
-            {
+            if incarnation.replaced_at.is_none_or(|at| incarnation.has_ended_by(at)) {
                 let all = repository.storage(&incarnation.id)?.list()?;
                 let obsolete = incarnation.obsolete_segments(&all, since).into_iter();
-                self.obsolete
-                    .extend(obsolete.map(|it| (incarnation.id.clone(), it)));
+                self.obsolete.extend(obsolete.map(|it| (incarnation.id.clone(), it)));
             }
         }
         self.obsolete.reverse();
@@ -388,16 +335,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             return Ok(());
         }
         let failed = &mut self.archiver.backup_failed;
-        if failed
-            .as_ref()
-            .is_none_or(|(at, _)| at.elapsed() >= BACKUP_RETRY)
-        {
-            *failed = match base_for_archive(
-                configuration,
-                &arguments.backup_dir,
-                &arguments.test_paths,
-                output,
-            ) {
+        if failed.as_ref().is_none_or(|(at, _)| at.elapsed() >= BACKUP_RETRY) {
+            *failed = match base_for_archive(configuration, &arguments.backup_dir, &arguments.test_paths, output) {
                 Ok(()) => None,
                 // A member error may be transient, so do not delay the next attempt.
                 Err(
@@ -427,9 +366,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         } else {
             100 * REMOVALS_MAX
         };
-        let now = self
-            .obsolete
-            .split_off(self.obsolete.len().saturating_sub(count));
+        let now = self.obsolete.split_off(self.obsolete.len().saturating_sub(count));
         let removed = now.iter().rev().try_for_each(|(id, segment)| {
             if *id == self.position.storage_key() {
                 self.storage.remove(*segment)

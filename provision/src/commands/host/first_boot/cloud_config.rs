@@ -38,30 +38,19 @@ impl UserData {
     /// # Errors
     /// When the text is not valid YAML.
     pub(crate) fn parse(text: &str) -> Result<Option<UserData>, String> {
-        if text
-            .lines()
-            .next()
-            .is_none_or(|line| line.trim_end() != HEADER)
-        {
+        if text.lines().next().is_none_or(|line| line.trim_end() != HEADER) {
             return Ok(None);
         }
         let document = yaml(text)?;
-        let name = ["hostname", "fqdn"]
-            .iter()
-            .find_map(|key| document[key].as_str());
+        let name = ["hostname", "fqdn"].iter().find_map(|key| document[key].as_str());
         let host = name.and_then(|name| name.split('.').next());
         let users = std::iter::once(&document).chain(items(&document["users"]));
         let names = ["ssh_authorized_keys", "ssh-authorized-keys"];
         let keys = users.flat_map(|user| names.map(|name| &user[name]));
-        let mut ssh_keys: Vec<String> = keys
-            .flat_map(strings)
-            .filter(|key| is_single_line(key))
-            .collect();
+        let mut ssh_keys: Vec<String> = keys.flat_map(strings).filter(|key| is_single_line(key)).collect();
         ssh_keys.dedup();
         let files = items(&document["write_files"]).filter_map(|file| {
-            let is_plain = file["encoding"]
-                .as_str()
-                .is_none_or(|it| it == "text/plain");
+            let is_plain = file["encoding"].as_str().is_none_or(|it| it == "text/plain");
             let content = file["content"].as_str().map(str::to_owned);
             let content = content.filter(|_| is_plain && file["append"] != true);
             Some((file["path"].as_str()?.to_owned(), content))
@@ -100,10 +89,7 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
 /// The strings in a value that is either a single string or a list of strings.
 fn strings(value: &Value) -> Vec<String> {
     let values = std::iter::once(value).chain(items(value));
-    values
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect()
+    values.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 fn is_single_line(text: &str) -> bool {
@@ -135,9 +121,6 @@ mod tests {
         let text = "#cloud-config\nhostname: a\nruncmd: []\nwrite_file: []\nssh_pwauth: true\n";
         let document = UserData::parse(text).expect("YAML").expect("the format");
         assert_eq!(document.unused_keys(true), ["ssh_pwauth", "write_file"]);
-        assert_eq!(
-            document.unused_keys(false),
-            ["runcmd", "ssh_pwauth", "write_file"]
-        );
+        assert_eq!(document.unused_keys(false), ["runcmd", "ssh_pwauth", "write_file"]);
     }
 }

@@ -73,8 +73,7 @@ fn warnings(log: &str) -> Vec<String> {
     let lines = latest.unwrap_or_default().lines();
     let messages = lines.filter_map(|line| Some(line.split_once("[WARNING]: ")?.1));
     // cloud-init does not know our format, and applies deprecated keys.
-    let messages =
-        messages.filter(|it| !it.contains("#provision") && !it.starts_with("DEPRECATED"));
+    let messages = messages.filter(|it| !it.contains("#provision") && !it.starts_with("DEPRECATED"));
     messages.map(shorten).collect()
 }
 

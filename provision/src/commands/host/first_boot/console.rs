@@ -49,10 +49,7 @@ pub(super) fn unconfigured(why: &str, output: &Output) -> Result<Exit, CommandEr
 }
 
 /// Names the parts of the seed that were not applied. The message stays until the next boot.
-pub(super) fn announce_seed_problems(
-    problems: &[String],
-    output: &Output,
-) -> Result<(), HostError> {
+pub(super) fn announce_seed_problems(problems: &[String], output: &Output) -> Result<(), HostError> {
     if problems.is_empty() {
         return Ok(());
     }

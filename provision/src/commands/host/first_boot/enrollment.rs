@@ -69,9 +69,7 @@ pub(super) fn enroll(
     };
     let enrolled = match enrollment {
         Enrollment::CreateCa { tokens } => enroller.create_ca(tokens)?,
-        Enrollment::Join { signer, token } => {
-            enroller.join(&signer.parse().map_err(CommandError::Usage)?, token)?
-        }
+        Enrollment::Join { signer, token } => enroller.join(&signer.parse().map_err(CommandError::Usage)?, token)?,
     };
     clear_announcement();
     Ok(enrolled)
@@ -111,11 +109,7 @@ impl Enroller<'_> {
     /// hosts with the data are down.
     fn wait_for_all_hosts(&self) -> Result<(), CommandError> {
         let listener = listen()?;
-        let mut missing: Vec<&str> = self
-            .others()
-            .iter()
-            .map(|other| other.name.as_str())
-            .collect();
+        let mut missing: Vec<&str> = self.others().iter().map(|other| other.name.as_str()).collect();
         let mut shown = 0;
         loop {
             let waiting = pki::waiting_hosts(&listener);
@@ -148,9 +142,7 @@ impl Enroller<'_> {
             SeedJoin::prepare(&self.dir, self.spec, &self.host, (signer, token))?
         };
         let address = signer.authority();
-        self.show(&format!(
-            "This host waits for its certificates from {address}."
-        ))?;
+        self.show(&format!("This host waits for its certificates from {address}."))?;
         let mut last_cause = String::new();
         let response = loop {
             let result = join.send();
@@ -160,8 +152,7 @@ impl Enroller<'_> {
             match result {
                 Err(PkiError::SignerUnreachable { cause, .. }) if cause == last_cause => {}
                 Err(PkiError::SignerUnreachable { cause, .. }) => {
-                    self.output
-                        .progress(&format!("{address} does not sign yet: {cause}"));
+                    self.output.progress(&format!("{address} does not sign yet: {cause}"));
                     last_cause = cause;
                 }
                 Err(PkiError::Refused(why)) => {
@@ -180,9 +171,8 @@ impl Enroller<'_> {
                 return Ok(Enrolled::ByAnotherCommand);
             }
             let count = join.install(&response, clock::unix_seconds())?.len();
-            self.output.progress(&format!(
-                "Received {count} certificates with the seed's token"
-            ));
+            self.output
+                .progress(&format!("Received {count} certificates with the seed's token"));
         }
         Ok(Enrolled::Done)
     }
@@ -208,9 +198,7 @@ impl Enroller<'_> {
 
     /// A host listens on its peer port only once it has certificates, so if one does, the cluster has a CA already.
     fn refuse_running_cluster(&self) -> Result<(), CommandError> {
-        let running = parallel_map(self.others(), |member| {
-            is_listening(&member.peer).then_some(member)
-        });
+        let running = parallel_map(self.others(), |member| is_listening(&member.peer).then_some(member));
         match running.into_iter().flatten().next() {
             None => Ok(()),
             Some(ListedMember { name, peer }) => Err(refusal(format!(
@@ -236,8 +224,8 @@ fn listen() -> Result<TcpListener, CommandError> {
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, SIGNER_PORT)),
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, SIGNER_PORT)),
     ];
-    let listener = TcpListener::bind(&addresses[..])
-        .and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
+    let listener =
+        TcpListener::bind(&addresses[..]).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
     Ok(listener.map_err(file_error("listen on port", SIGNER_PORT))?)
 }
 

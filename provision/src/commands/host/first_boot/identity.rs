@@ -27,8 +27,7 @@ pub(super) fn identify(inputs: &BootInputs) -> Result<Identity, String> {
     let mut layers = Vec::new();
     let mut source = LOCAL_FILES;
     let name_layer = |name: &str, from: &str| {
-        let name = MemberName::try_from(name.trim().to_owned())
-            .map_err(|error| format!("{from}: {error}"))?;
+        let name = MemberName::try_from(name.trim().to_owned()).map_err(|error| format!("{from}: {error}"))?;
         Ok::<_, String>(format!("[node]\nname = \"{name}\"\n"))
     };
     let on_command_line = inputs
@@ -136,18 +135,12 @@ mod tests {
         );
         inputs.has_user_data = true;
         let user_data = Some("[node]\nname = \"from-user-data\"\n");
-        assert_eq!(
-            name_of(&inputs, user_data),
-            named("from-user-data", "user data")
-        );
+        assert_eq!(name_of(&inputs, user_data), named("from-user-data", "user data"));
         inputs.credential_config = Some("[node]\nname = \"from-config\"\n".to_owned());
         let source = "the credential provision.config";
         assert_eq!(name_of(&inputs, user_data), named("from-config", source));
         inputs.credential_name = Some("from-credential\n".to_owned());
-        assert_eq!(
-            name_of(&inputs, user_data),
-            named("from-credential", source)
-        );
+        assert_eq!(name_of(&inputs, user_data), named("from-credential", source));
         assert_eq!(name_of(&BootInputs::default(), None), (None, LOCAL_FILES));
     }
 
@@ -178,10 +171,7 @@ mod tests {
             seeded("#cloud-config\nhostname: from-cloud\n", None),
             named("from-cloud", "the seed's user-data")
         );
-        assert_eq!(
-            seeded("", None),
-            named("from-kernel", "the kernel's command line")
-        );
+        assert_eq!(seeded("", None), named("from-kernel", "the kernel's command line"));
     }
 
     #[test]
@@ -192,10 +182,7 @@ mod tests {
                 ..BootInputs::default()
             };
             let error = identify(&inputs).expect_err(bad);
-            assert!(
-                error.starts_with("the credential provision.name"),
-                "{error}"
-            );
+            assert!(error.starts_with("the credential provision.name"), "{error}");
         }
     }
 }

@@ -53,8 +53,7 @@ pub(super) fn read_boot_inputs() -> Result<BootInputs, HostError> {
             }
             _ => {}
         }
-        let text = std::fs::read_to_string(&path)
-            .map_err(file_error("read the credential", path.display()))?;
+        let text = std::fs::read_to_string(&path).map_err(file_error("read the credential", path.display()))?;
         Ok(Some(text))
     };
     let seed = find_seed()?;

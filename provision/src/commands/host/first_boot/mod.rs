@@ -31,9 +31,7 @@ mod tuning;
 use super::bootstrap;
 use crate::commands::CommandError;
 use crate::commands::cluster::join;
-use crate::commands::shared::arguments::{
-    BootstrapArguments, GlobalArguments, JoinArguments, MembershipArguments,
-};
+use crate::commands::shared::arguments::{BootstrapArguments, GlobalArguments, JoinArguments, MembershipArguments};
 use crate::commands::shared::first_boot::{clear_announcement, mark_done, write};
 use crate::commands::shared::prepare::{WhenMissing, configuration, lock_host, prepare};
 use crate::commands::shared::{check, plan};
@@ -83,12 +81,11 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     output.progress(&format!("This host is configured by {}", identity.source));
     // This image contains the complete configuration of one host. Everything is installed; it only remains to tune and
     // check the host, and start the server.
-    let result =
-        if identity.source == LOCAL_FILES && is_baked_config && spec.cluster == Cluster::Single {
-            start_as_baked(global, output)
-        } else {
-            become_member(global, &inputs, cluster_seed.as_ref(), &spec, output)
-        };
+    let result = if identity.source == LOCAL_FILES && is_baked_config && spec.cluster == Cluster::Single {
+        start_as_baked(global, output)
+    } else {
+        become_member(global, &inputs, cluster_seed.as_ref(), &spec, output)
+    };
     match &result {
         Ok(Exit::Done) => {
             // Again, because the signing host may have been restarting.
@@ -124,9 +121,7 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let _lock = lock_host(global)?;
     let mut prepared = prepare(global, WhenMissing::Refuse)?;
     // An operator may have started the server since a failed attempt.
-    if !prepared.facts.unit(SERVER_UNIT).active
-        && !check::passes(&prepared.configuration.spec, output)?
-    {
+    if !prepared.facts.unit(SERVER_UNIT).active && !check::passes(&prepared.configuration.spec, output)? {
         return Ok(Exit::CheckFailed);
     }
     let plan = plan::make(&prepared, Goal::Configured, false);
@@ -134,7 +129,8 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         plan::execute_plan(&mut prepared, &plan, output)?;
     } else {
         forget_quota()?;
-        output.progress("The image has files that were edited by hand, so its quota stays as it is; see: provision plan");
+        output
+            .progress("The image has files that were edited by hand, so its quota stays as it is; see: provision plan");
         prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;
         prepared.host.reload_manager()?;
     }

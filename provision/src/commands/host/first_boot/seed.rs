@@ -27,10 +27,7 @@ pub(super) fn apply_seed(
     let has_cloud_init = cloud_init::has_run();
     let mut problems = Vec::new();
     let seed = &inputs.seed;
-    for (name, text) in [
-        ("vendor-data", &seed.vendor_data),
-        ("user-data", &seed.user_data),
-    ] {
+    for (name, text) in [("vendor-data", &seed.vendor_data), ("user-data", &seed.user_data)] {
         let Some(text) = text.as_deref().filter(|text| !text.trim().is_empty()) else {
             continue;
         };
@@ -44,10 +41,7 @@ pub(super) fn apply_seed(
             }
             Err(why) => {
                 // The further lines quote the text, which may have secrets.
-                report(format!(
-                    "not YAML: {}",
-                    why.lines().next().unwrap_or_default()
-                ));
+                report(format!("not YAML: {}", why.lines().next().unwrap_or_default()));
                 continue;
             }
         };
@@ -72,9 +66,7 @@ pub(super) fn apply_seed(
                     write(path, content, 0o640)?;
                     inputs.has_user_data = true;
                 }
-                _ if has_cloud_init => report(format!(
-                    "{path} is not written yet; later, run: provision apply"
-                )),
+                _ if has_cloud_init => report(format!("{path} is not written yet; later, run: provision apply")),
                 _ => report(format!("writing {path} needs cloud-init")),
             }
         }

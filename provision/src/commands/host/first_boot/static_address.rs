@@ -12,10 +12,7 @@ pub(super) const FILE_NAME: &str = "05-seed.network";
 
 /// `network` is [`crate::seed::SeedDocument::network_config`].
 pub(super) fn apply(network: &Value) -> Result<(), HostError> {
-    let (path, text) = (
-        format!("{}/{FILE_NAME}", paths::NETWORK_DIR),
-        render(network),
-    );
+    let (path, text) = (format!("{}/{FILE_NAME}", paths::NETWORK_DIR), render(network));
     if std::fs::read_to_string(&path).ok().as_ref() != Some(&text) {
         write(&path, &text, 0o644)?;
     }

@@ -55,8 +55,7 @@ pub(super) fn forget_quota() -> Result<(), HostError> {
 
 /// Whether this host may choose its quota. A member of a cluster may not: the smallest quota stops writes on all members.
 fn is_quota_open(configuration: &Configuration) -> bool {
-    configuration.spec.cluster == Cluster::Single
-        && !configuration.origins.contains_key("storage.quota")
+    configuration.spec.cluster == Cluster::Single && !configuration.origins.contains_key("storage.quota")
 }
 
 fn quota_path() -> String {

@@ -45,8 +45,7 @@ impl Follower {
 
     fn is_catching_up(&self, progress: &Progress, election_ticks: usize) -> bool {
         progress.state == ProgressState::Snapshot
-            || progress.matched < self.catch_up_target
-                && self.silent_ticks < CATCH_UP_TIMEOUTS * election_ticks
+            || progress.matched < self.catch_up_target && self.silent_ticks < CATCH_UP_TIMEOUTS * election_ticks
     }
 }
 
@@ -145,13 +144,8 @@ impl Followers {
             }
         });
         assert!(replicated <= expected && expected <= last_index);
-        let is_stalled =
-            replicated < last_index && expected == replicated && replicated == self.replicated;
-        self.stalled_ticks = if is_stalled {
-            self.stalled_ticks + 1
-        } else {
-            0
-        };
+        let is_stalled = replicated < last_index && expected == replicated && replicated == self.replicated;
+        self.stalled_ticks = if is_stalled { self.stalled_ticks + 1 } else { 0 };
         self.replicated = replicated;
     }
 
@@ -164,9 +158,9 @@ impl Followers {
     /// Whether the followers that respond could elect a leader. This member would not vote for their shorter logs.
     pub(super) fn form_quorum(&self, raft: &Raft<Log>) -> bool {
         let voters = raft.prs().conf().voters().ids();
-        let active = self.with_progress(raft).filter(|(id, follower, _)| {
-            voters.contains(*id) && follower.is_active(raft.election_timeout())
-        });
+        let active = self
+            .with_progress(raft)
+            .filter(|(id, follower, _)| voters.contains(*id) && follower.is_active(raft.election_timeout()));
         active.count() >= raft::majority(voters.len())
     }
 
@@ -186,10 +180,7 @@ impl Followers {
             .unwrap_or(0)
     }
 
-    fn with_progress<'a>(
-        &'a self,
-        raft: &'a Raft<Log>,
-    ) -> impl Iterator<Item = (u64, &'a Follower, &'a Progress)> {
+    fn with_progress<'a>(&'a self, raft: &'a Raft<Log>) -> impl Iterator<Item = (u64, &'a Follower, &'a Progress)> {
         self.known
             .iter()
             .filter_map(|(id, follower)| Some((*id, follower, raft.prs().get(*id)?)))
@@ -199,9 +190,8 @@ impl Followers {
 /// Sends entries until the window is full, as the raft crate does only after an acknowledgement.
 fn fill_window(raft: &mut Raft<Log>, to: u64) {
     let available = raft.raft_log.first_index()..=raft.raft_log.last_index();
-    let can_send = |it: &Progress| {
-        it.state == ProgressState::Replicate && !it.is_paused() && available.contains(&it.next_idx)
-    };
+    let can_send =
+        |it: &Progress| it.state == ProgressState::Replicate && !it.is_paused() && available.contains(&it.next_idx);
     while raft.prs().get(to).is_some_and(can_send) {
         raft.send_append(to);
     }

@@ -158,11 +158,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`Node::new`].
-    pub fn resume(
-        options: &Options,
-        initial: InitialState,
-        members: &ConfState,
-    ) -> Result<Node, ConsensusError> {
+    pub fn resume(options: &Options, initial: InitialState, members: &ConfState) -> Result<Node, ConsensusError> {
         check_options(options)?;
         check_initial(options, &initial)?;
         check_members(options.applied, members)?;
@@ -170,11 +166,7 @@ impl Node {
     }
 
     /// Starts from a validated state.
-    fn start(
-        options: &Options,
-        initial: InitialState,
-        members: &ConfState,
-    ) -> Result<Node, ConsensusError> {
+    fn start(options: &Options, initial: InitialState, members: &ConfState) -> Result<Node, ConsensusError> {
         let InitialState {
             mut hard_state,
             snapshot,
@@ -187,12 +179,7 @@ impl Node {
             hard_state.vote = INVALID_ID;
         }
         let state = raft::RaftState::new(hard_state.to_raft(), members.to_raft());
-        let log = Log::new(
-            (snapshot.index, snapshot.term),
-            entries,
-            state,
-            options.applied,
-        );
+        let log = Log::new((snapshot.index, snapshot.term), entries, state, options.applied);
         let null_logger = Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config(options), log, &null_logger)
             .map_err(|error| ConsensusError::Raft(error.to_string()))?;
@@ -290,10 +277,7 @@ impl Node {
     ///
     /// # Errors
     /// If the proposal will certainly not be committed.
-    pub fn propose_configuration(
-        &mut self,
-        change: &ConfigurationChange,
-    ) -> Result<(), ProposeError> {
+    pub fn propose_configuration(&mut self, change: &ConfigurationChange) -> Result<(), ProposeError> {
         if !change.node_id.is_valid() {
             return Err(ProposeError::ReservedId(change.node_id));
         }
@@ -308,10 +292,7 @@ impl Node {
     ///
     /// # Errors
     /// If the change would leave no voter. The configuration does not change then.
-    pub fn apply_configuration(
-        &mut self,
-        change: Option<&ConfigurationChange>,
-    ) -> Result<ConfState, ConsensusError> {
+    pub fn apply_configuration(&mut self, change: Option<&ConfigurationChange>) -> Result<ConfState, ConsensusError> {
         let change = change.filter(|change| change.node_id.is_valid());
         if let Some(change) = change.filter(|_| self.has_pending_snapshot()) {
             // The pending snapshot already includes this change, and maybe later ones, so the raft crate's
@@ -407,12 +388,8 @@ impl Node {
         let raft = &self.raw.raft;
         let is_leader = self.leader_term().is_some();
         match message.msg_type {
-            MessageType::MsgPropose if is_leader => {
-                raft.lead_transferee.is_some() || self.is_disk_backlogged()
-            }
-            MessageType::MsgPropose => {
-                raft.leader_id == INVALID_ID && raft.term == self.transfer_term.0
-            }
+            MessageType::MsgPropose if is_leader => raft.lead_transferee.is_some() || self.is_disk_backlogged(),
+            MessageType::MsgPropose => raft.leader_id == INVALID_ID && raft.term == self.transfer_term.0,
             MessageType::MsgReadIndex => is_leader && !raft.commit_to_current_term(),
             _ => false,
         }
@@ -461,8 +438,7 @@ impl Node {
         self.followers.observe(&mut self.raw.raft, &message);
         // Only a heartbeat response starts a snapshot, because only then is it known which entries the follower has.
         // After a lost message, the raft crate assumes that it has just the acknowledged ones.
-        self.raw.mut_store().offers_snapshot =
-            message.msg_type == MessageType::MsgHeartbeatResponse;
+        self.raw.mut_store().offers_snapshot = message.msg_type == MessageType::MsgHeartbeatResponse;
         let stepped = self.raw.step(message);
         self.raw.mut_store().offers_snapshot = false;
         if is_proposal && self.leader_term().is_some() {
@@ -632,8 +608,7 @@ impl Node {
             has_vote: std::mem::replace(&mut self.vote, vote) != vote,
             has_snapshot: snapshot.is_some(),
         };
-        self.unsynced
-            .add(number, ready.must_sync().then_some(parts));
+        self.unsynced.add(number, ready.must_sync().then_some(parts));
         let mut work = Work {
             number,
             messages: Vec::new(),
@@ -653,11 +628,7 @@ impl Node {
             work.snapshot.is_none() || work.committed.is_empty(),
             "a snapshot is applied first"
         );
-        assert!(
-            work.committed
-                .last()
-                .is_none_or(|last| last.index <= self.committed())
-        );
+        assert!(work.committed.last().is_none_or(|last| last.index <= self.committed()));
         // The raft crate makes every message of a follower wait for the disk, and none of a leader.
         let messages = ready.take_messages().into_iter();
         for message in messages.chain(ready.take_persisted_messages()) {
@@ -762,9 +733,7 @@ impl Node {
     pub fn compact_log(&mut self, upto: Index) -> Index {
         let needed = self.followers.retention(&self.raw.raft, &self.limits);
         let persisted = Index(self.raw.raft.raft_log.persisted);
-        self.raw
-            .mut_store()
-            .compact(upto.min(persisted).min(needed.after))
+        self.raw.mut_store().compact(upto.min(persisted).min(needed.after))
     }
 
     /// The status of the node.
@@ -795,8 +764,7 @@ impl Node {
             voters,
             learners,
             transferee: raft.lead_transferee.and_then(NodeId::from_raft),
-            is_replication_stalled: self.campaign_pause > 0
-                || self.followers.is_replication_stalled(raft),
+            is_replication_stalled: self.campaign_pause > 0 || self.followers.is_replication_stalled(raft),
         }
     }
 
@@ -815,10 +783,7 @@ impl Node {
             ..Default::default()
         };
         self.append_suffix(&mut message);
-        self.raw
-            .raft
-            .step(message)
-            .map_err(|_| ProposeError::Dropped)?;
+        self.raw.raft.step(message).map_err(|_| ProposeError::Dropped)?;
         if self.leader_term().is_some() {
             // The message with the new entry also carries the commit index, so no separate broadcast is needed.
             self.broadcast_commit_index = self.committed();
@@ -860,36 +825,29 @@ impl Node {
     /// because an incoming append message may replace them.
     fn is_apply_backlogged(&self) -> bool {
         let log = self.raw.store();
-        log.unapplied_bytes() > UNAPPLIED_BYTES_MAX
-            && log.unapplied_bytes_up_to(self.committed()) > UNAPPLIED_BYTES_MAX
+        log.unapplied_bytes() > UNAPPLIED_BYTES_MAX && log.unapplied_bytes_up_to(self.committed()) > UNAPPLIED_BYTES_MAX
     }
 
     fn is_disk_backlogged(&self) -> bool {
-        self.unsynced.bytes() + self.raw.raft.raft_log.unstable.entries_size
-            >= self.limits.unsynced_bytes
+        self.unsynced.bytes() + self.raw.raft.raft_log.unstable.entries_size >= self.limits.unsynced_bytes
     }
 
     /// Whether this member is the only voter and has entries that are not durable yet. It would win an election at
     /// once, so it must wait for its disk first.
     fn is_sole_voter_with_unsynced_log(&self) -> bool {
         let raft = &self.raw.raft;
-        raft.promotable()
-            && raft.prs().is_singleton()
-            && raft.raft_log.persisted < raft.raft_log.last_index()
+        raft.promotable() && raft.prs().is_singleton() && raft.raft_log.persisted < raft.raft_log.last_index()
     }
 
     /// Whether a leader's snapshot was accepted but is not applied yet. In an election the raft crate would then search
     /// entries covered by the snapshot for configuration changes, and fail because they are not in the log.
     fn has_pending_snapshot(&self) -> bool {
         let log = &self.raw.raft.raft_log;
-        log.unstable.snapshot.is_some()
-            || self.raw.store().first_retained_index().0 > log.applied + 1
+        log.unstable.snapshot.is_some() || self.raw.store().first_retained_index().0 > log.applied + 1
     }
 
     fn must_not_campaign(&self) -> bool {
-        self.campaign_pause > 0
-            || self.is_sole_voter_with_unsynced_log()
-            || self.has_pending_snapshot()
+        self.campaign_pause > 0 || self.is_sole_voter_with_unsynced_log() || self.has_pending_snapshot()
     }
 
     /// Whether this member is the leader and the only member. Leadership is required because only a leader knows that
@@ -904,8 +862,7 @@ impl Node {
     /// it and act on it before this one does.
     pub fn sole_leader_commit(&self) -> Option<Index> {
         let raft = &self.raw.raft;
-        let is_sole =
-            self.is_sole_leader() && !raft.has_pending_conf() && raft.commit_to_current_term();
+        let is_sole = self.is_sole_leader() && !raft.has_pending_conf() && raft.commit_to_current_term();
         is_sole.then(|| self.committed())
     }
 
@@ -984,9 +941,7 @@ impl Node {
         let raft = &mut self.raw.raft;
         let random = [raft.id, raft.term, raft.state as u64]
             .into_iter()
-            .fold(self.seed, |state, word| {
-                splitmix64(state ^ splitmix64(word))
-            });
+            .fold(self.seed, |state, word| splitmix64(state ^ splitmix64(word)));
         let extra = (random % self.election_ticks as u64) as usize;
         raft.set_randomized_election_timeout(self.election_ticks + extra);
     }

@@ -11,18 +11,12 @@ pub(super) fn check_options(options: &Options) -> Result<(), ConsensusError> {
     }
     let (election, heartbeat) = (options.election_ticks, options.heartbeat_ticks);
     if heartbeat == 0 || election <= heartbeat || election > u32::MAX as usize {
-        return Err(ConsensusError::InvalidTicks {
-            election,
-            heartbeat,
-        });
+        return Err(ConsensusError::InvalidTicks { election, heartbeat });
     }
     Ok(())
 }
 
-pub(super) fn check_initial(
-    options: &Options,
-    initial: &InitialState,
-) -> Result<(), ConsensusError> {
+pub(super) fn check_initial(options: &Options, initial: &InitialState) -> Result<(), ConsensusError> {
     let InitialState {
         hard_state,
         snapshot,
@@ -84,15 +78,9 @@ pub(super) fn check_members(index: Index, members: &ConfState) -> Result<(), Con
 
 /// Checks that there is no configuration change between the snapshot and the applied index. Entries in that range are
 /// not delivered again, so the node would miss such a change and start with the wrong configuration.
-pub(super) fn check_skipped(
-    options: &Options,
-    initial: &InitialState,
-) -> Result<(), ConsensusError> {
+pub(super) fn check_skipped(options: &Options, initial: &InitialState) -> Result<(), ConsensusError> {
     let applied = options.applied;
-    let mut skipped = initial
-        .entries
-        .iter()
-        .take_while(|entry| entry.index <= applied);
+    let mut skipped = initial.entries.iter().take_while(|entry| entry.index <= applied);
     match skipped.find(|entry| entry.kind != EntryKind::Normal) {
         Some(entry) => Err(ConsensusError::SkippedConfiguration {
             index: entry.index,

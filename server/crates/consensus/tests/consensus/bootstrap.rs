@@ -1,12 +1,11 @@
 //! Starting a new cluster, and starting from invalid states.
 
 use consensus::ConsensusError::{
-    AppliedOutOfRange, CommitOutOfRange, EntryTerm, Gap, InvalidMembers, InvalidTicks, OutOfRange,
-    ReservedId, SkippedConfiguration,
+    AppliedOutOfRange, CommitOutOfRange, EntryTerm, Gap, InvalidMembers, InvalidTicks, OutOfRange, ReservedId,
+    SkippedConfiguration,
 };
 use consensus::{
-    ConfState, Entry, EntryKind, HardState, Index, InitialState, Node, NodeId, Options, Role,
-    SnapshotMark, Term,
+    ConfState, Entry, EntryKind, HardState, Index, InitialState, Node, NodeId, Options, Role, SnapshotMark, Term,
 };
 
 use crate::member::{Disk, Member, options, text};
@@ -23,23 +22,14 @@ fn new_single_node_cluster_leads_in_term_2() {
     member.run_until_idle();
     let status = member.node.status();
     assert_eq!((status.role, status.term), (Role::Leader, Term(2)));
-    assert_eq!(
-        (status.leader, status.vote),
-        (Some(NodeId(1)), Some(NodeId(1)))
-    );
+    assert_eq!((status.leader, status.vote), (Some(NodeId(1)), Some(NodeId(1))));
     assert_eq!((status.commit, status.applied), (Index(2), Index(2)));
-    assert!(
-        member.applied[1].data.is_empty(),
-        "the first entry of a term is empty"
-    );
+    assert!(member.applied[1].data.is_empty(), "the first entry of a term is empty");
 
     member.node.propose(text("first")).unwrap();
     member.run_until_idle();
     let last = member.applied.last().unwrap();
-    assert_eq!(
-        (last.index, last.term, &last.data),
-        (Index(3), Term(2), &text("first"))
-    );
+    assert_eq!((last.index, last.term, &last.data), (Index(3), Term(2), &text("first")));
 }
 
 #[test]
@@ -123,20 +113,14 @@ fn inconsistent_initial_state_is_rejected() {
 fn an_applied_index_outside_the_log_is_refused() {
     for applied in [1, 5, u64::MAX] {
         let found = Node::new(&applied_at(applied), valid_state()).err();
-        assert!(
-            matches!(found, Some(AppliedOutOfRange { .. })),
-            "{applied}: {found:?}"
-        );
+        assert!(matches!(found, Some(AppliedOutOfRange { .. })), "{applied}: {found:?}");
     }
 }
 
 #[test]
 fn startup_fails_if_applied_index_skips_a_conf_change() {
     let found = Node::new(&applied_at(1), Disk::bootstrapped(&[1]).initial()).err();
-    assert!(
-        matches!(found, Some(SkippedConfiguration { .. })),
-        "{found:?}"
-    );
+    assert!(matches!(found, Some(SkippedConfiguration { .. })), "{found:?}");
 }
 
 #[test]
@@ -149,10 +133,7 @@ fn reserved_node_ids_and_invalid_tick_settings_are_rejected() {
         let mut start = options(1, 0);
         (start.election_ticks, start.heartbeat_ticks) = (election, heartbeat);
         let found = Node::new(&start, InitialState::default()).err();
-        assert!(
-            matches!(found, Some(InvalidTicks { .. })),
-            "{election}/{heartbeat}"
-        );
+        assert!(matches!(found, Some(InvalidTicks { .. })), "{election}/{heartbeat}");
     }
 }
 

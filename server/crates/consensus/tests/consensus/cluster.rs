@@ -23,10 +23,7 @@ fn members_agree_despite_loss_delay_and_crashes() {
         elections += cluster.leaders.len();
         delivered += cluster.agreed.len();
     }
-    assert!(
-        elections > SEEDS as usize,
-        "too few changes of leader: {elections}"
-    );
+    assert!(elections > SEEDS as usize, "too few changes of leader: {elections}");
     assert!(
         delivered > 50 * SEEDS as usize,
         "too few entries were committed: {delivered}"
@@ -86,10 +83,7 @@ fn last_voter_leads_only_after_its_log_is_durable() {
     remaining.node.campaign();
     remaining.run_until_idle();
     assert_eq!(remaining.node.status().role, Role::Leader);
-    assert_eq!(
-        remaining.applied[remaining.applied.len() - 2].data,
-        text("y")
-    );
+    assert_eq!(remaining.applied[remaining.applied.len() - 2].data, text("y"));
 }
 
 fn exchange(from: &mut Member, to: &mut Member) {

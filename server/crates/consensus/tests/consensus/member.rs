@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use consensus::{
-    ConfState, ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, Envelope, HardState,
-    Index, InitialState, Node, NodeId, Options, ReadContext, ReadReady, SnapshotMark, Term, Work,
-    WorkNumber,
+    ConfState, ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, Envelope, HardState, Index,
+    InitialState, Node, NodeId, Options, ReadContext, ReadReady, SnapshotMark, Term, Work, WorkNumber,
 };
 
 #[derive(Clone)]
@@ -197,14 +196,12 @@ impl Member {
         let records = &mut self.disk.records;
         records.extend(work.entries.into_iter().map(Record::Entry));
         records.extend(work.hard_state.map(Record::HardState));
-        self.writing
-            .push_back((work.number, work.messages_after_sync));
+        self.writing.push_back((work.number, work.messages_after_sync));
     }
 
     fn apply(&mut self, entry: Entry) {
         if entry.kind == EntryKind::ConfigurationChange {
-            let change = ConfigurationChange::decode(&entry.data)
-                .expect("the change was proposed by a test");
+            let change = ConfigurationChange::decode(&entry.data).expect("the change was proposed by a test");
             self.members = self
                 .node
                 .apply_configuration(Some(&change))

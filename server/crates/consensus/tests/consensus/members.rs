@@ -12,12 +12,7 @@ fn conf_change_encoding_matches_etcd_byte_for_byte() {
         br#"{"id":17163953333949424206,"peerURLs":["http://127.0.0.1:31002"],"name":"n1"}"#,
     ]
     .concat();
-    check(
-        &first,
-        0,
-        ConfigurationChangeKind::AddNode,
-        0xee32_9c9e_636f_e24e,
-    );
+    check(&first, 0, ConfigurationChangeKind::AddNode, 0xee32_9c9e_636f_e24e);
     let learner = [
         &b"\x08\x83\xb8\xd9\xd6\xce\xc2\xa8\xa7\xe2\x01\x10\x03"[..],
         b"\x18\xbc\xc1\xa2\xee\xe5\xc1\xdd\x9e\xea\x01\x22\x52",
@@ -73,15 +68,12 @@ fn truncated_conf_change_never_decodes_to_a_partial_context() {
 fn any_change() -> impl Strategy<Value = ConfigurationChange> {
     use ConfigurationChangeKind::{AddLearnerNode, AddNode, RemoveNode, UpdateNode};
     let kind = prop::sample::select(vec![AddNode, RemoveNode, UpdateNode, AddLearnerNode]);
-    let context =
-        prop::option::of(prop::collection::vec(any::<u8>(), 0..300).prop_map(Bytes::from));
-    (any::<u64>(), kind, any::<u64>(), context).prop_map(|(id, kind, node_id, context)| {
-        ConfigurationChange {
-            id,
-            kind,
-            node_id: NodeId(node_id),
-            context,
-        }
+    let context = prop::option::of(prop::collection::vec(any::<u8>(), 0..300).prop_map(Bytes::from));
+    (any::<u64>(), kind, any::<u64>(), context).prop_map(|(id, kind, node_id, context)| ConfigurationChange {
+        id,
+        kind,
+        node_id: NodeId(node_id),
+        context,
     })
 }
 

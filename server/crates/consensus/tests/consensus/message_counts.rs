@@ -20,19 +20,14 @@ fn deliver(members: &mut [Member], passes: impl Fn(&Envelope) -> bool) -> Vec<En
     let mut delivered = Vec::new();
     loop {
         members.iter_mut().for_each(Member::run_until_idle);
-        let sent = members
-            .iter_mut()
-            .flat_map(|it| std::mem::take(&mut it.outbox));
+        let sent = members.iter_mut().flat_map(|it| std::mem::take(&mut it.outbox));
         let sent: Vec<Envelope> = sent.filter(&passes).collect();
         if sent.is_empty() {
             return delivered;
         }
         for envelope in sent {
             let receiver = &mut members[envelope.to().0 as usize - 1];
-            receiver
-                .node
-                .step(envelope.clone())
-                .expect("a valid message");
+            receiver.node.step(envelope.clone()).expect("a valid message");
             delivered.push(envelope);
         }
     }
@@ -56,11 +51,7 @@ fn leader_and_one_follower_confirm_a_read_only_if_they_are_a_quorum() {
         let mut members = cluster(voters);
         members[1].read_index(ReadContext(9));
         deliver(&mut members, among(&[1, 2]));
-        assert_eq!(
-            !members[1].reads.is_empty(),
-            is_confirmed,
-            "{voters} voters"
-        );
+        assert_eq!(!members[1].reads.is_empty(), is_confirmed, "{voters} voters");
     }
 }
 
@@ -68,10 +59,7 @@ fn leader_and_one_follower_confirm_a_read_only_if_they_are_a_quorum() {
 fn only_another_voter_in_the_leaders_term_confirms_the_commit_index() {
     let members = cluster(3);
     let (leader, status) = (&members[0].node, members[0].node.status());
-    assert_eq!(
-        leader.commit_confirmed_by(NodeId(2), status.term),
-        Some(status.commit)
-    );
+    assert_eq!(leader.commit_confirmed_by(NodeId(2), status.term), Some(status.commit));
     for (id, term) in [
         (1, status.term.0),
         (4, status.term.0),
@@ -84,10 +72,7 @@ fn only_another_voter_in_the_leaders_term_confirms_the_commit_index() {
             "member {id} in term {term}"
         );
     }
-    assert_eq!(
-        members[1].node.commit_confirmed_by(NodeId(3), status.term),
-        None
-    );
+    assert_eq!(members[1].node.commit_confirmed_by(NodeId(3), status.term), None);
 }
 
 #[test]
@@ -100,11 +85,5 @@ fn lost_acknowledgement_is_repeated_after_a_heartbeat() {
     members[0].node.tick();
     deliver(&mut members, |_| true);
     let last = members[0].node.status().last_index;
-    assert!(
-        members[0]
-            .node
-            .progress()
-            .iter()
-            .all(|it| it.matched == last)
-    );
+    assert!(members[0].node.progress().iter().all(|it| it.matched == last));
 }

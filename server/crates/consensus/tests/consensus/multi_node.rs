@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use consensus::{
-    ConfState, ConfigurationChangeKind, Envelope, EnvelopeKind, Index, Limits, NodeId, ReadContext,
-    ReadReady, Role, SnapshotMark, Term, UNAPPLIED_BYTES_MAX,
+    ConfState, ConfigurationChangeKind, Envelope, EnvelopeKind, Index, Limits, NodeId, ReadContext, ReadReady, Role,
+    SnapshotMark, Term, UNAPPLIED_BYTES_MAX,
 };
 
 use crate::member::{Disk, Member, change, text};
@@ -208,10 +208,7 @@ fn lagging_follower_catches_up_from_snapshot() {
     let (leader, laggard) = (members[0].node.status(), members[2].node.status());
     assert_eq!(laggard.applied, leader.applied);
     assert!(leader.applied > applied);
-    assert_eq!(
-        members[2].applied.last().map(|entry| &entry.data),
-        Some(&text("later"))
-    );
+    assert_eq!(members[2].applied.last().map(|entry| &entry.data), Some(&text("later")));
 }
 
 /// Regression test for a bug found by simulation: in an election, the raft crate searched entries that the snapshot had
@@ -261,9 +258,7 @@ fn entries_after_in_flight_snapshot_are_kept() {
     // Member 3 still responds to heartbeats, so the leader sends it a snapshot, which takes a while to arrive.
     for _ in 0..5 {
         members[0].node.tick();
-        deliver(&mut members, |envelope| {
-            envelope.kind() == EnvelopeKind::Other
-        });
+        deliver(&mut members, |envelope| envelope.kind() == EnvelopeKind::Other);
     }
     let large = "x".repeat(1 << 20);
     for _ in 0..80 {
@@ -291,10 +286,7 @@ fn log_retention_for_slow_follower_is_bounded() {
     let now = members[0].node.status().applied;
     members[0].node.compact_log(now);
     let held = members[0].node.status().log_bytes;
-    assert!(
-        held <= Limits::DEFAULT.log_bytes_for_slow_follower,
-        "{held}"
-    );
+    assert!(held <= Limits::DEFAULT.log_bytes_for_slow_follower, "{held}");
 }
 
 /// The follower's database disk is slow, but its WAL disk is not.
@@ -418,10 +410,7 @@ fn stale_append_rejection_does_not_stall_replication() {
     assert_eq!(last, Some(&text("later")));
     let progress = members[0].node.progress();
     let last = members[0].node.status().last_index;
-    assert!(
-        progress.iter().all(|member| member.matched == last),
-        "{progress:?}"
-    );
+    assert!(progress.iter().all(|member| member.matched == last), "{progress:?}");
 }
 
 #[test]

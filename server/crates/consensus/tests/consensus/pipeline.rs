@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use consensus::{
-    ConfigurationChangeKind, ENTRY_BYTES_MAX, Index, Node, NodeId, ProposeError, ReadContext,
-    ReadError, ReadReady, Role, UNAPPLIED_ENTRIES_MAX,
+    ConfigurationChangeKind, ENTRY_BYTES_MAX, Index, Node, NodeId, ProposeError, ReadContext, ReadError, ReadReady,
+    Role, UNAPPLIED_ENTRIES_MAX,
 };
 
 use crate::member::{Disk, Member, change, options, text};
@@ -17,11 +17,7 @@ fn entries_are_not_committed_before_they_are_durable() {
     assert!(work.must_sync);
     assert_eq!(work.entries.len(), 2, "a work has all pending entries");
     assert_eq!(work.committed, []);
-    assert_eq!(
-        member.node.next_work(),
-        None,
-        "an unfinished write commits nothing"
-    );
+    assert_eq!(member.node.next_work(), None, "an unfinished write commits nothing");
 
     member.node.persisted(work.number);
     let next = member.node.next_work().unwrap();
@@ -43,10 +39,7 @@ fn pipelined_writes_commit_in_order() {
     // If the third work is durable, so is the second.
     member.node.persisted(works[2].number);
     let committed = member.node.next_work().unwrap().committed;
-    assert_eq!(
-        committed,
-        [works[1].entries.clone(), works[2].entries.clone()].concat()
-    );
+    assert_eq!(committed, [works[1].entries.clone(), works[2].entries.clone()].concat());
 }
 
 #[test]
@@ -72,10 +65,7 @@ fn invalid_proposals_are_rejected_immediately() {
     assert_eq!(member.node.propose(Bytes::new()), Err(ProposeError::Empty));
     let bytes = ENTRY_BYTES_MAX + 1;
     let large = Bytes::from(vec![0; bytes]);
-    assert_eq!(
-        member.node.propose(large),
-        Err(ProposeError::TooLarge { bytes })
-    );
+    assert_eq!(member.node.propose(large), Err(ProposeError::TooLarge { bytes }));
     let reserved = change(ConfigurationChangeKind::AddNode, u64::MAX);
     let refused = member.node.propose_configuration(&reserved);
     assert_eq!(refused, Err(ProposeError::ReservedId(NodeId(u64::MAX))));
@@ -141,10 +131,7 @@ fn single_member_keeps_no_applied_entries() {
     member.run_until_idle();
     let status = member.node.status();
     assert_eq!(status.applied, status.last_index);
-    assert_eq!(
-        (status.log_bytes, status.first_index.0),
-        (0, status.last_index.0 + 1)
-    );
+    assert_eq!((status.log_bytes, status.first_index.0), (0, status.last_index.0 + 1));
     member.node.propose(text("after")).unwrap();
     member.run_until_idle();
     assert_eq!(member.applied.last().unwrap().data, text("after"));
@@ -182,16 +169,10 @@ fn read_returns_commit_index_and_context() {
 fn new_leader_rejects_reads_until_first_commit() {
     let mut member = Member::start(1, 0, Disk::bootstrapped(&[1]));
     member.run_until_idle();
-    assert_eq!(
-        member.node.read_index(ReadContext(1)),
-        Err(ReadError::NoLeader)
-    );
+    assert_eq!(member.node.read_index(ReadContext(1)), Err(ReadError::NoLeader));
     member.node.campaign();
     assert_eq!(member.node.status().role, Role::Leader);
-    assert_eq!(
-        member.node.read_index(ReadContext(2)),
-        Err(ReadError::NothingCommitted)
-    );
+    assert_eq!(member.node.read_index(ReadContext(2)), Err(ReadError::NothingCommitted));
     member.run_until_idle();
     assert_eq!(member.node.read_index(ReadContext(3)), Ok(()));
 }
@@ -224,9 +205,6 @@ fn the_last_voter_cannot_be_removed_and_a_rejected_change_has_no_effect() {
     let members = member.node.apply_configuration(None).unwrap();
     assert_eq!(members.voters, [NodeId(1)]);
     let zero_id = change(ConfigurationChangeKind::AddNode, 0);
-    assert_eq!(
-        member.node.apply_configuration(Some(&zero_id)).unwrap(),
-        members
-    );
+    assert_eq!(member.node.apply_configuration(Some(&zero_id)).unwrap(), members);
     assert_eq!(member.node.propose(text("x")), Ok(()));
 }

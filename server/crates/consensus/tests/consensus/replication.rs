@@ -3,9 +3,7 @@
 use consensus::{Envelope, EnvelopeError, EnvelopeKind, Limits, NodeId, ReadContext, Role};
 
 use crate::member::Member;
-use crate::multi_node::{
-    compact_past_member_3, deliver, read_index_request, step, three_members, tick_all, without_3,
-};
+use crate::multi_node::{compact_past_member_3, deliver, read_index_request, step, three_members, tick_all, without_3};
 
 fn run_ticks(members: &mut [Member; 3], ticks: usize, passes: impl Fn(&Envelope) -> bool) {
     for _ in 0..ticks {
@@ -87,10 +85,7 @@ fn leader_whose_entries_reach_no_quorum_steps_down() {
     members[0].propose("large");
     run_ticks(&mut members, 55, without_entries_of_1);
     let status = members[0].node.status();
-    assert_eq!(
-        (status.role, status.is_replication_stalled),
-        (Role::Follower, true)
-    );
+    assert_eq!((status.role, status.is_replication_stalled), (Role::Follower, true));
     run_ticks(&mut members, 60, without_entries_of_1);
     members[1].propose("small");
     run_ticks(&mut members, 1, without_entries_of_1);
@@ -102,14 +97,9 @@ fn leader_whose_entries_reach_no_quorum_steps_down() {
 fn stalled_leader_stays_if_the_others_could_not_elect_one() {
     let mut members = three_members();
     members[0].propose("large");
-    run_ticks(&mut members, 200, |it| {
-        without_3(it) && without_entries_of_1(it)
-    });
+    run_ticks(&mut members, 200, |it| without_3(it) && without_entries_of_1(it));
     let status = members[0].node.status();
-    assert_eq!(
-        (status.role, status.is_replication_stalled),
-        (Role::Leader, true)
-    );
+    assert_eq!((status.role, status.is_replication_stalled), (Role::Leader, true));
     run_ticks(&mut members, 2, without_3);
     assert!(!members[0].node.status().is_replication_stalled);
 }

@@ -94,11 +94,7 @@ fn stalled_database_is_reported_and_only_then_stops_requests_if_it_blocks_apply(
         };
         member.run(member.ticks + 10, 0..0, |_| {});
         let health = member.monitor.health();
-        (
-            health.is_database_stalled,
-            health.is_refusing,
-            member.transfers.len(),
-        )
+        (health.is_database_stalled, health.is_refusing, member.transfers.len())
     };
     assert_eq!(check(4, true), (false, false, 0));
     assert_eq!(check(5, false), (true, false, 0));

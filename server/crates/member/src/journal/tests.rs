@@ -107,15 +107,10 @@ fn newer_snapshot_without_effect_does_not_displace_the_one_in_use() {
             index: wal::Index(index),
             ..snapshot()
         };
-        other
-            .save_with_progress(&disk, Path::new("/"), |_| {})
-            .unwrap();
+        other.save_with_progress(&disk, Path::new("/"), |_| {}).unwrap();
     }
     journal.save_snapshot(&snapshot(), |_| {}).unwrap();
     journal.purge_snapshots().unwrap();
     let kept = raft_snapshot::list(&disk, Path::new("/")).unwrap();
-    assert_eq!(
-        Vec::from_iter(kept.iter().map(|name| name.index.0)),
-        [LAST_INDEX, 100]
-    );
+    assert_eq!(Vec::from_iter(kept.iter().map(|name| name.index.0)), [LAST_INDEX, 100]);
 }

@@ -1,8 +1,6 @@
 use std::time::Duration;
 
-use consensus::{
-    ConfState, ConfigurationChangeKind, HardState, InitialState, Options, SnapshotMark,
-};
+use consensus::{ConfState, ConfigurationChangeKind, HardState, InitialState, Options, SnapshotMark};
 
 use super::*;
 
@@ -101,8 +99,7 @@ fn sole_voter_leads_and_proposes_held_requests() {
     raft.propose(proposal(7), &|_| true, &mut effects);
     assert!(effects.is_empty(), "there is no leader yet");
     let effects = drain_work(&mut raft);
-    let has_effect =
-        |predicate: fn(&Effect<u32, &'static str>) -> bool| effects.iter().any(predicate);
+    let has_effect = |predicate: fn(&Effect<u32, &'static str>) -> bool| effects.iter().any(predicate);
     assert!(has_effect(|it| matches!(it, Effect::Proposed("trace"))));
     assert!(has_effect(
         |it| matches!(it, Effect::Status { now, before: None } if now.leader == Some(LOCAL_ID))
@@ -157,11 +154,7 @@ fn sole_member_stops_skipping_read_index_once_a_conf_change_is_proposed() {
     };
     let mut index = 2;
     for (kind, on_proposal, on_apply) in [
-        (
-            ConfigurationChangeKind::AddLearnerNode,
-            &[None][..],
-            &[][..],
-        ),
+        (ConfigurationChangeKind::AddLearnerNode, &[None][..], &[][..]),
         (ConfigurationChangeKind::RemoveNode, &[], &[Some(Index(4))]),
     ] {
         let mut effects = Vec::new();

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use mvcc::{
-    BATCH_OPERATIONS, ChangePosition, CompactionState, KeyRange, LeaseId, ReadError, RecordKey,
-    Revision, RevisionError,
+    BATCH_OPERATIONS, ChangePosition, CompactionState, KeyRange, LeaseId, ReadError, RecordKey, Revision, RevisionError,
 };
 
 use crate::fixture::{Fixture, history_from, pairs_at, query_at, single};
@@ -56,15 +55,9 @@ fn compaction_deletes_nothing_until_its_scheduled_mark_is_durable() {
     member.put("a", "2");
     member.commit();
     member.store.schedule_compaction(Revision(3)).unwrap();
-    assert_eq!(
-        member.store.compaction_state(),
-        CompactionState::AwaitingCommit
-    );
+    assert_eq!(member.store.compaction_state(), CompactionState::AwaitingCommit);
     for _ in 0..3 {
-        assert_eq!(
-            member.store.compact_step(100).unwrap(),
-            CompactionState::AwaitingCommit
-        );
+        assert_eq!(member.store.compact_step(100).unwrap(), CompactionState::AwaitingCommit);
     }
     // The commit of a batch taken before the mark was added does not make the mark durable.
     let mut member = Fixture::new();
@@ -73,10 +66,7 @@ fn compaction_deletes_nothing_until_its_scheduled_mark_is_durable() {
     let early = member.store.take_batch();
     member.store.schedule_compaction(Revision(3)).unwrap();
     drop(early);
-    assert_eq!(
-        member.store.compact_step(100).unwrap(),
-        CompactionState::AwaitingCommit
-    );
+    assert_eq!(member.store.compact_step(100).unwrap(), CompactionState::AwaitingCommit);
 }
 
 #[test]
@@ -93,9 +83,7 @@ fn compaction_rejects_old_revisions_except_in_existing_views() {
     let refused = member.store.view().range(&query);
     assert!(matches!(
         refused,
-        Err(ReadError::Rejected(RevisionError::Compacted {
-            oldest: Revision(5)
-        }))
+        Err(ReadError::Rejected(RevisionError::Compacted { oldest: Revision(5) }))
     ));
     member.finish_compaction(1);
     member.commit();
@@ -103,10 +91,7 @@ fn compaction_rejects_old_revisions_except_in_existing_views() {
     assert_eq!(member.stored_positions(), ["5_0", "6_0"]);
     assert_eq!(reading.map(Result::unwrap).count(), 5);
     for (revision, value) in (2..7).zip(1..) {
-        assert_eq!(
-            pairs_at(&before, Revision(revision)),
-            [format!("a={value}")]
-        );
+        assert_eq!(pairs_at(&before, Revision(revision)), [format!("a={value}")]);
     }
 }
 
@@ -149,10 +134,7 @@ fn current_revision_never_falls_below_compacted_revision_after_a_crash() {
                 break;
             }
             assert_eq!(member.store.compact_revision(), Some(at));
-            assert_eq!(
-                member.mark("finishedCompactRev"),
-                member.mark("scheduledCompactRev")
-            );
+            assert_eq!(member.mark("finishedCompactRev"), member.mark("scheduledCompactRev"));
         }
         let revision = member.store.revision();
         assert_eq!(member.put("next", "x"), revision.next());
@@ -186,10 +168,7 @@ fn revision_is_restored_from_compact_revision_when_no_records_remain() {
         assert_eq!(member.store.compact_revision(), Some(Revision(3)));
         member.finish_compaction(10);
         let mut member = member.restart();
-        assert_eq!(
-            member.mark("finishedCompactRev"),
-            member.mark("scheduledCompactRev")
-        );
+        assert_eq!(member.mark("finishedCompactRev"), member.mark("scheduledCompactRev"));
         assert_eq!(member.put("a", "2"), Revision(4));
     }
 }
@@ -246,17 +225,8 @@ fn watch_at_compacted_revision_gets_delete_event() {
         let results = history_from(&member.store.view(), Revision(5));
         assert_eq!(results, ["delete k @5", "put k=new @6"]);
         let view = member.store.view();
-        let event = view
-            .history(Revision(5))
-            .unwrap()
-            .next()
-            .expect("two events")
-            .unwrap();
-        assert_eq!(
-            view.previous(&event).unwrap(),
-            None,
-            "revision 4 is compacted"
-        );
+        let event = view.history(Revision(5)).unwrap().next().expect("two events").unwrap();
+        assert_eq!(view.previous(&event).unwrap(), None, "revision 4 is compacted");
         member = member.restart();
     }
     assert_eq!(member.stored_positions(), ["5_0t", "6_0"]);
@@ -365,10 +335,7 @@ fn leased_keys_loaded_at_startup_do_not_block_page_reuse() {
         }
         sizes.push(member.store.committed().size());
     }
-    assert_eq!(
-        sizes[0], sizes[1],
-        "the file grows although its content does not"
-    );
+    assert_eq!(sizes[0], sizes[1], "the file grows although its content does not");
 }
 
 /// The compaction's scan may block on the disk, so writes and commits must not wait for the scan.
@@ -449,10 +416,7 @@ fn record_with_a_changed_key_is_neither_returned_nor_deleted() {
     fixture.store.schedule_compaction(at).unwrap();
     fixture.commit();
 
-    let (view, all) = (
-        fixture.store.view(),
-        mvcc::RangeQuery::new(mvcc::KeyRange::All),
-    );
+    let (view, all) = (fixture.store.view(), mvcc::RangeQuery::new(mvcc::KeyRange::All));
     let compaction = (0..10).find_map(|_| fixture.store.compact_step(100).err());
     for error in [
         view.get(b"tenant-a", None).unwrap_err().to_string(),

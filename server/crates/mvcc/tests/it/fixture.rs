@@ -5,10 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mvcc::{
-    Checkpoint, CompactionState, Event, EventKind, KeyRange, LeaseId, RangeQuery, Revision, Store,
-    View,
-};
+use mvcc::{Checkpoint, CompactionState, Event, EventKind, KeyRange, LeaseId, RangeQuery, Revision, Store, View};
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 
 pub(crate) struct Fixture {
@@ -30,14 +27,8 @@ impl Fixture {
         Fixture::open(disk, file, None)
     }
 
-    fn open(
-        disk: Arc<SimulatedDisk>,
-        file: storage::Store,
-        checkpoint: Option<Vec<u8>>,
-    ) -> Fixture {
-        let decoded = checkpoint
-            .as_deref()
-            .map(|bytes| Checkpoint::decode(bytes).unwrap());
+    fn open(disk: Arc<SimulatedDisk>, file: storage::Store, checkpoint: Option<Vec<u8>>) -> Fixture {
+        let decoded = checkpoint.as_deref().map(|bytes| Checkpoint::decode(bytes).unwrap());
         let decoded = decoded.filter(|it| it.fits(file.committed()).unwrap());
         let opened = Store::open_from(file.committed().clone(), decoded).unwrap();
         let mut attached = opened.attached;
@@ -53,10 +44,7 @@ impl Fixture {
     }
 
     /// Writes a checkpoint, which takes effect with the next commit.
-    pub(crate) fn write_checkpoint<'k>(
-        &mut self,
-        attached: impl Iterator<Item = (&'k [u8], LeaseId)>,
-    ) {
+    pub(crate) fn write_checkpoint<'k>(&mut self, attached: impl Iterator<Item = (&'k [u8], LeaseId)>) {
         let mut bytes = Vec::new();
         self.store
             .index_snapshot()

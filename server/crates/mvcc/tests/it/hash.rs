@@ -168,16 +168,11 @@ fn replica_hashes_match_across_many_compactions() {
         for _ in 0..steps {
             let member = &mut members[rng.below(2) as usize];
             let entries = 1 + rng.below(6) as usize;
-            if member.store.compact_step(entries).unwrap() == CompactionState::AwaitingCommit
-                || rng.below(8) == 0
-            {
+            if member.store.compact_step(entries).unwrap() == CompactionState::AwaitingCommit || rng.below(8) == 0 {
                 member.commit();
             }
             let running = members.iter().map(|member| member.store.compaction_state());
-            let is_running = running
-                .filter(|state| *state == CompactionState::Runnable)
-                .count()
-                == 1;
+            let is_running = running.filter(|state| *state == CompactionState::Runnable).count() == 1;
             while_running += u64::from(is_running);
         }
         let when = format!("compaction {round} at {at}");

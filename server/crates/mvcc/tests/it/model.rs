@@ -5,9 +5,8 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use mvcc::{
-    ChangePosition, CompactionState, Event, EventKind, KeyRange, KeyValue, LeaseId, RangeContent,
-    RangeOrder, RangeQuery, ReadError, RecordKey, Revision, RevisionError, RevisionFilters, SortBy,
-    View,
+    ChangePosition, CompactionState, Event, EventKind, KeyRange, KeyValue, LeaseId, RangeContent, RangeOrder,
+    RangeQuery, ReadError, RecordKey, Revision, RevisionError, RevisionFilters, SortBy, View,
 };
 use proptest::prelude::*;
 
@@ -40,11 +39,7 @@ struct Model {
 
 #[derive(Debug, Clone)]
 enum Operation {
-    Put {
-        key: Vec<u8>,
-        value: Vec<u8>,
-        lease: i64,
-    },
+    Put { key: Vec<u8>, value: Vec<u8>, lease: i64 },
     Delete(KeyRange),
 }
 
@@ -94,11 +89,7 @@ impl Model {
                     changes.push((key.clone(), Some(pair)));
                 }
                 Operation::Delete(range) => {
-                    let keys: Vec<_> = map
-                        .keys()
-                        .filter(|key| range.contains(key))
-                        .cloned()
-                        .collect();
+                    let keys: Vec<_> = map.keys().filter(|key| range.contains(key)).cloned().collect();
                     for key in keys {
                         map.remove(&key);
                         changes.push((key, None));
@@ -201,11 +192,7 @@ fn check_query(view: &View, model: &Model, query: &RangeQuery) {
     assert_eq!(result.revision.0, model.revision());
     let found: Vec<_> = result.pairs.iter().map(to_model).collect();
     // Pairs with equal sort keys may be in any order, and any of them may be cut off by the limit.
-    let keys = |list: &[_]| {
-        list.iter()
-            .map(|pair| sort_value(query, pair))
-            .collect::<Vec<_>>()
-    };
+    let keys = |list: &[_]| list.iter().map(|pair| sort_value(query, pair)).collect::<Vec<_>>();
     assert_eq!(keys(&found), keys(&pairs), "{query:?}");
     if query.limit.is_none() || query.sort_by == SortBy::Key {
         let sorted = |mut list: Vec<(Vec<u8>, Pair)>| {
@@ -219,10 +206,7 @@ fn check_query(view: &View, model: &Model, query: &RangeQuery) {
 /// Checks that everything readable equals the model.
 fn check_view(view: &View, model: &Model) {
     assert_eq!(view.revision().0, model.revision());
-    assert_eq!(
-        view.compact_revision().map(|revision| revision.0),
-        model.compacted
-    );
+    assert_eq!(view.compact_revision().map(|revision| revision.0), model.compacted);
     let oldest = model.compacted.unwrap_or(0).max(1);
     for at in oldest..=model.revision() {
         let query = query_at(KeyRange::All, at);
@@ -261,14 +245,11 @@ fn check_view(view: &View, model: &Model) {
 /// compacted revision. Queries for a single key, which use the index, must return the same versions.
 fn check_versions(view: &View, model: &Model, oldest: i64) {
     let versions = |keys: &KeyRange| -> Vec<_> {
-        let events = view
-            .versions(keys, ChangePosition::first(Revision(0)))
-            .unwrap();
+        let events = view.versions(keys, ChangePosition::first(Revision(0))).unwrap();
         let events = events.map(|event| event.unwrap());
         // The index may lack a tombstone at exactly the compacted revision.
-        let survives = |event: &Event| {
-            event.kind == EventKind::Put || Some(event.position.revision.0) != model.compacted
-        };
+        let survives =
+            |event: &Event| event.kind == EventKind::Put || Some(event.position.revision.0) != model.compacted;
         let events = events.filter(survives);
         events
             .map(|event| {
@@ -279,10 +260,7 @@ fn check_versions(view: &View, model: &Model, oldest: i64) {
     };
     let all = versions(&KeyRange::All);
     let current: Vec<_> = model.maps[oldest as usize].clone().into_iter().collect();
-    let (kept, changed): (Vec<_>, Vec<_>) = all
-        .iter()
-        .cloned()
-        .partition(|(at, ..)| at.revision.0 <= oldest);
+    let (kept, changed): (Vec<_>, Vec<_>) = all.iter().cloned().partition(|(at, ..)| at.revision.0 <= oldest);
     let mut kept: Vec<_> = kept.into_iter().map(|(_, _, pair)| pair).collect();
     kept.sort_by_key(|(key, _)| key.clone());
     assert_eq!(kept, current);
@@ -310,10 +288,7 @@ fn transact(member: &mut Fixture, model: &mut Model, operations: &[Operation]) {
                 let put = change.put(key, value, lease);
                 let previous = put.previous.map(|at| to_model(&change.pair(at).unwrap()).1);
                 assert_eq!(previous.as_ref(), map.get(key));
-                assert_eq!(
-                    change.get(key).unwrap().map(|pair| pair.version),
-                    Some(put.version)
-                );
+                assert_eq!(change.get(key).unwrap().map(|pair| pair.version), Some(put.version));
             }
             Operation::Delete(range) => {
                 let removed: Vec<_> = change
@@ -336,10 +311,7 @@ fn transact(member: &mut Fixture, model: &mut Model, operations: &[Operation]) {
         None => assert_eq!(member.store.revision().0, model.revision()),
         Some(changed) => {
             assert_eq!(changed.revision.0, model.revision());
-            assert_eq!(
-                changed.events.len(),
-                model.changes[changed.revision.0 as usize].len()
-            );
+            assert_eq!(changed.events.len(), model.changes[changed.revision.0 as usize].len());
         }
     }
 }
@@ -383,9 +355,7 @@ fn run(steps: Vec<Step>) {
             }
             Step::CompactSteps { count, entries } => {
                 for _ in 0..count {
-                    if member.store.compact_step(entries).unwrap()
-                        == CompactionState::AwaitingCommit
-                    {
+                    if member.store.compact_step(entries).unwrap() == CompactionState::AwaitingCommit {
                         member.commit();
                         durable = model.clone();
                     }
@@ -394,8 +364,7 @@ fn run(steps: Vec<Step>) {
             Step::Checkpoint => {
                 let pairs = model.maps[model.revision() as usize].iter();
                 let attached = pairs.filter(|(_, pair)| pair.lease != 0);
-                member
-                    .write_checkpoint(attached.map(|(key, pair)| (&key[..], LeaseId(pair.lease))));
+                member.write_checkpoint(attached.map(|(key, pair)| (&key[..], LeaseId(pair.lease))));
             }
             Step::Restart => {
                 member = member.restart();
@@ -430,11 +399,7 @@ fn check_hashes_and_restart(member: Fixture, model: &Model) {
     let before = hashes(&member);
     let member = member.restart();
     for hash in &before {
-        assert_eq!(
-            hash.hash,
-            expected_hash(&member, model, hash.revision.0),
-            "{hash:?}"
-        );
+        assert_eq!(hash.hash, expected_hash(&member, model, hash.revision.0), "{hash:?}");
     }
     assert_eq!(hashes(&member), before);
     check_view(&member.store.view(), model);
@@ -530,15 +495,12 @@ fn operation() -> impl Strategy<Value = Operation> {
 
 fn query() -> impl Strategy<Value = RangeQuery> {
     let bound = || prop::option::weighted(0.15, (-1..30_i64).prop_map(Revision));
-    let filters =
-        (bound(), bound(), bound(), bound()).prop_map(|(min, max, create_min, create_max)| {
-            RevisionFilters {
-                mod_revision_min: min,
-                mod_revision_max: max,
-                create_revision_min: create_min,
-                create_revision_max: create_max,
-            }
-        });
+    let filters = (bound(), bound(), bound(), bound()).prop_map(|(min, max, create_min, create_max)| RevisionFilters {
+        mod_revision_min: min,
+        mod_revision_max: max,
+        create_revision_min: create_min,
+        create_revision_max: create_max,
+    });
     let sort_by = prop_oneof![
         2 => Just(SortBy::Key),
         1 => Just(SortBy::Version),
@@ -558,8 +520,8 @@ fn query() -> impl Strategy<Value = RangeQuery> {
     ];
     let keys = prop_oneof![1 => range(), 1 => Just(KeyRange::All)];
     let limit = prop::option::of(1..6_usize);
-    (keys, limit, content, filters, sort_by, order).prop_map(
-        |(keys, limit, content, filters, sort_by, order)| RangeQuery {
+    (keys, limit, content, filters, sort_by, order).prop_map(|(keys, limit, content, filters, sort_by, order)| {
+        RangeQuery {
             keys,
             revision: None,
             limit: limit.and_then(NonZeroUsize::new),
@@ -567,8 +529,8 @@ fn query() -> impl Strategy<Value = RangeQuery> {
             filters,
             sort_by,
             order,
-        },
-    )
+        }
+    })
 }
 
 fn step() -> impl Strategy<Value = Step> {

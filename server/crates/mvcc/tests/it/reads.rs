@@ -4,8 +4,8 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use mvcc::{
-    EventKind, KeyRange, LeaseId, RangeContent, RangeOrder, RangeQuery, ReadError, Revision,
-    RevisionError, SortBy, Store, View,
+    EventKind, KeyRange, LeaseId, RangeContent, RangeOrder, RangeQuery, ReadError, Revision, RevisionError, SortBy,
+    Store, View,
 };
 use storage::Batch;
 
@@ -30,10 +30,7 @@ fn a_transaction_is_one_revision_and_sees_its_own_changes() {
     let mut change = member.store.write_txn();
     assert_eq!(change.revision(), Revision(2));
     let put = change.put(b"b", b"1", Some(LeaseId(7)));
-    assert_eq!(
-        (put.previous, put.create_revision, put.version),
-        (None, Revision(3), 1)
-    );
+    assert_eq!((put.previous, put.create_revision, put.version), (None, Revision(3), 1));
     let put = change.put(b"a", b"2", None);
     assert_eq!((put.create_revision, put.version), (Revision(2), 2));
     let previous = change.pair(put.previous.expect("a existed")).unwrap();
@@ -42,10 +39,7 @@ fn a_transaction_is_one_revision_and_sees_its_own_changes() {
     assert_eq!((result.count, result.revision), (2, Revision(3)));
     let removed = change.delete_range(&KeyRange::From("b".into()));
     assert_eq!(removed.len(), 1);
-    assert_eq!(
-        change.pair(removed[0].previous).unwrap().lease,
-        Some(LeaseId(7))
-    );
+    assert_eq!(change.pair(removed[0].previous).unwrap().lease, Some(LeaseId(7)));
     assert!(change.get(b"b").unwrap().is_none());
     // The state before the transaction can still be read at its revision.
     let before = query_at(KeyRange::All, 2);
@@ -59,22 +53,12 @@ fn a_transaction_is_one_revision_and_sees_its_own_changes() {
         .collect();
     assert_eq!(
         kinds,
-        [
-            (0, EventKind::Put),
-            (1, EventKind::Put),
-            (2, EventKind::Delete)
-        ]
+        [(0, EventKind::Put), (1, EventKind::Put), (2, EventKind::Delete)]
     );
     assert!(changed.events[0].is_creation() && !changed.events[1].is_creation());
     let view = member.store.view();
-    let previous = view
-        .previous(&changed.events[1])
-        .unwrap()
-        .expect("a existed");
-    assert_eq!(
-        (previous.value(), previous.mod_revision),
-        (&b"1"[..], Revision(2))
-    );
+    let previous = view.previous(&changed.events[1]).unwrap().expect("a existed");
+    assert_eq!((previous.value(), previous.mod_revision), (&b"1"[..], Revision(2)));
 }
 
 #[test]
@@ -119,10 +103,7 @@ fn an_inverted_range_selects_nothing() {
             to: to.into(),
         };
         let result = member.store.range(&RangeQuery::new(keys.clone())).unwrap();
-        assert_eq!(
-            (result.count, result.pairs.len(), result.more),
-            (0, 0, false)
-        );
+        assert_eq!((result.count, result.pairs.len(), result.more), (0, 0, false));
         let mut change = member.store.write_txn();
         assert!(change.delete_range(&keys).is_empty());
         assert!(change.finish().is_none());
@@ -174,10 +155,7 @@ fn a_view_taken_while_a_batch_is_committed_sees_one_state() {
     drop(batch);
     assert_eq!(pairs_at(&view, Revision(2)), ["a=1"]);
     assert_eq!(pairs_at(&view, Revision(3)), ["a=2"]);
-    assert_eq!(
-        history_from(&view, Revision(1)),
-        ["put a=1 @2", "put a=2 @3"]
-    );
+    assert_eq!(history_from(&view, Revision(1)), ["put a=1 @2", "put a=2 @3"]);
 }
 
 #[test]
@@ -242,10 +220,7 @@ fn empty_record_from_etcdutl_bump_revision_raises_revision_but_adds_no_key() {
     member.compact(Revision(1001));
     member.commit();
     assert_eq!(member.stored_positions(), ["2_0", "1000_0", "1001_0"]);
-    assert_eq!(
-        pairs_at(&member.restart().store.view(), Revision(1001)),
-        ["a=1", "b=1"]
-    );
+    assert_eq!(pairs_at(&member.restart().store.view(), Revision(1001)), ["a=1", "b=1"]);
 }
 
 #[test]
@@ -267,10 +242,7 @@ fn lease_attachments_are_restored_on_open() {
     let member = member.restart();
     assert_eq!(
         member.attached,
-        [
-            (Bytes::from("moves"), LeaseId(-6)),
-            (Bytes::from("stays"), LeaseId(5))
-        ]
+        [(Bytes::from("moves"), LeaseId(-6)), (Bytes::from("stays"), LeaseId(5))]
     );
 }
 
@@ -336,19 +308,10 @@ fn revision_errors_use_etcd_messages() {
     };
     assert_eq!(run_query(4).unwrap(), 1);
     let refused = run_query(3).unwrap_err();
-    assert!(matches!(
-        refused,
-        ReadError::Rejected(RevisionError::Compacted { .. })
-    ));
-    assert_eq!(
-        refused.to_string(),
-        "mvcc: required revision has been compacted"
-    );
+    assert!(matches!(refused, ReadError::Rejected(RevisionError::Compacted { .. })));
+    assert_eq!(refused.to_string(), "mvcc: required revision has been compacted");
     let refused = run_query(7).unwrap_err();
-    assert_eq!(
-        refused.to_string(),
-        "mvcc: required revision is a future revision"
-    );
+    assert_eq!(refused.to_string(), "mvcc: required revision is a future revision");
     assert!(view.history(Revision(3)).is_err());
     assert_eq!(view.history(Revision(99)).unwrap().count(), 0);
 }
@@ -367,10 +330,7 @@ fn index_rebuilt_in_several_chunks_keeps_every_key_history() {
     for revision in 0..3_000_usize {
         let mut change = member.store.write_txn();
         for sub in 0..50 {
-            let key = format!(
-                "/registry/{:05}",
-                (revision * 7919 + sub * 104_729) % 20_011
-            );
+            let key = format!("/registry/{:05}", (revision * 7919 + sub * 104_729) % 20_011);
             match (revision + sub) % 5 {
                 0 => drop(change.delete_range(&single(&key))),
                 _ => drop(change.put(key.as_bytes(), b"", None)),
@@ -384,10 +344,7 @@ fn index_rebuilt_in_several_chunks_keeps_every_key_history() {
     let view = restored.store.view();
     assert_eq!(view.revision(), live.revision());
     for revision in (2..=live.revision().0).step_by(211) {
-        assert_eq!(
-            pairs_at(&view, Revision(revision)),
-            pairs_at(&live, Revision(revision))
-        );
+        assert_eq!(pairs_at(&view, Revision(revision)), pairs_at(&live, Revision(revision)));
     }
     assert_eq!(view.hash(None).unwrap(), live.hash(None).unwrap());
 }

@@ -16,9 +16,7 @@ use prost::Message;
 use proto::authpb;
 use storage::{Batch, Committed};
 
-use crate::command::{
-    AuthRequest, Identity, Operation, Permission, PermissionKind, Put, PutLease, Txn,
-};
+use crate::command::{AuthRequest, Identity, Operation, Permission, PermissionKind, Put, PutLease, Txn};
 use crate::error::{RequestError, StateMachineError};
 use crate::lease::Leases;
 use crate::{non_utf8, schema};
@@ -135,9 +133,8 @@ impl Auth {
             for record in bucket.range(&[])? {
                 let (key, value) = record?;
                 // Decode from a slice, which copies the data, so that the role does not keep the database file mapped.
-                let role = authpb::Role::decode(&value[..]).map_err(|error| {
-                    StateMachineError::invalid_record(schema::AUTH_ROLES, &key, &error)
-                })?;
+                let role = authpb::Role::decode(&value[..])
+                    .map_err(|error| StateMachineError::invalid_record(schema::AUTH_ROLES, &key, &error))?;
                 let permissions = role.key_permission.into_iter().map(Permission::from);
                 let role = Role {
                     permissions: permissions.collect(),
@@ -148,9 +145,8 @@ impl Auth {
         if let Some(bucket) = committed.bucket(schema::AUTH_USERS)? {
             for record in bucket.range(&[])? {
                 let (key, value) = record?;
-                let user = decode_user(&value).map_err(|error| {
-                    StateMachineError::invalid_record(schema::AUTH_USERS, &key, &error)
-                })?;
+                let user = decode_user(&value)
+                    .map_err(|error| StateMachineError::invalid_record(schema::AUTH_USERS, &key, &error))?;
                 let user = auth.build_user(
                     user.password,
                     user.options.is_some_and(|options| options.no_password),
@@ -234,20 +230,12 @@ impl Auth {
     }
 
     /// Succeeds if the user may read all keys of a range.
-    pub fn check_read(
-        &self,
-        identity: Option<&Identity>,
-        keys: &KeyRange,
-    ) -> Result<(), RequestError> {
+    pub fn check_read(&self, identity: Option<&Identity>, keys: &KeyRange) -> Result<(), RequestError> {
         self.check_keys(identity, |user| user.reads.covers(keys))
     }
 
     /// Succeeds if the user may write all keys of a range.
-    pub fn check_write(
-        &self,
-        identity: Option<&Identity>,
-        keys: &KeyRange,
-    ) -> Result<(), RequestError> {
+    pub fn check_write(&self, identity: Option<&Identity>, keys: &KeyRange) -> Result<(), RequestError> {
         self.check_keys(identity, |user| user.writes.covers(keys))
     }
 
@@ -332,12 +320,7 @@ impl Auth {
     }
 
     /// Succeeds if the user may execute both branches of a transaction.
-    pub fn check_txn(
-        &self,
-        identity: Option<&Identity>,
-        leases: &Leases,
-        txn: &Txn,
-    ) -> Result<(), RequestError> {
+    pub fn check_txn(&self, identity: Option<&Identity>, leases: &Leases, txn: &Txn) -> Result<(), RequestError> {
         if !self.enabled {
             return Ok(());
         }
@@ -373,12 +356,7 @@ impl Auth {
     }
 
     /// Authenticates a user. `index` is the index of the request's entry and becomes part of the token.
-    pub(crate) fn authenticate(
-        &self,
-        user: String,
-        token: String,
-        index: u64,
-    ) -> Result<AuthChange, RequestError> {
+    pub(crate) fn authenticate(&self, user: String, token: String, index: u64) -> Result<AuthChange, RequestError> {
         if !self.enabled {
             return Err(RequestError::AuthNotEnabled);
         }
@@ -469,18 +447,11 @@ impl Auth {
                 Ok(())
             }
             AuthRequest::RoleDelete(name) => self.delete_role(&name, batch),
-            AuthRequest::RoleGrantPermission { role, permission } => {
-                self.grant_permission(&role, permission, batch)
-            }
-            AuthRequest::RoleRevokePermission {
-                role,
-                key,
-                range_end,
-            } => {
+            AuthRequest::RoleGrantPermission { role, permission } => self.grant_permission(&role, permission, batch),
+            AuthRequest::RoleRevokePermission { role, key, range_end } => {
                 let mut changed = self.clone_role(&role)?;
                 let before = changed.permissions.len();
-                let is_this =
-                    |granted: &Permission| granted.key == key && granted.range_end == range_end;
+                let is_this = |granted: &Permission| granted.key == key && granted.range_end == range_end;
                 changed.permissions.retain(|granted| !is_this(granted));
                 if changed.permissions.len() == before {
                     return Err(RequestError::PermissionNotGranted);
@@ -505,12 +476,7 @@ impl Auth {
         Ok(())
     }
 
-    fn grant_role(
-        &mut self,
-        name: String,
-        role: String,
-        batch: &mut Batch,
-    ) -> Result<(), RequestError> {
+    fn grant_role(&mut self, name: String, role: String, batch: &mut Batch) -> Result<(), RequestError> {
         let user = self.users.get(&name).ok_or(RequestError::UserNotFound)?;
         if role != ROOT && !self.roles.contains_key(&role) {
             return Err(RequestError::RoleNotFound);
@@ -526,12 +492,7 @@ impl Auth {
         Ok(())
     }
 
-    fn revoke_role(
-        &mut self,
-        name: String,
-        role: &str,
-        batch: &mut Batch,
-    ) -> Result<(), RequestError> {
+    fn revoke_role(&mut self, name: String, role: &str, batch: &mut Batch) -> Result<(), RequestError> {
         self.protect_root(name == ROOT && role == ROOT)?;
         let user = self.users.get(&name).ok_or(RequestError::UserNotFound)?;
         let mut roles = user.roles.clone();
@@ -580,17 +541,13 @@ impl Auth {
         let permissions = &mut changed.permissions;
         let index = permissions.partition_point(|granted| granted.key < permission.key);
         match permissions.get_mut(index) {
-            Some(granted)
-                if granted.key == permission.key && granted.range_end == permission.range_end =>
-            {
+            Some(granted) if granted.key == permission.key && granted.range_end == permission.range_end => {
                 granted.kind = permission.kind;
             }
             _ => {
                 // Insert after existing permissions of the same key.
                 let same = permissions[index..].iter();
-                let same = same
-                    .take_while(|granted| granted.key == permission.key)
-                    .count();
+                let same = same.take_while(|granted| granted.key == permission.key).count();
                 permissions.insert(index + same, permission);
             }
         }

@@ -5,18 +5,15 @@ use std::num::NonZeroUsize;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use mvcc::{
-    KeyRange, LeaseId, RangeContent, RangeOrder, RangeQuery, Revision, RevisionFilters, SortBy,
-};
+use mvcc::{KeyRange, LeaseId, RangeContent, RangeOrder, RangeQuery, Revision, RevisionFilters, SortBy};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use proto::authpb;
 use proto::etcdserverpb as wire;
 
 use super::{
-    AlarmRequest, AuthRequest, Command, CommandError, Compare, CompareOperand, CompareOperator,
-    DeleteRange, Identity, Operation, Permission, PermissionKind, Put, PutLease, Request,
-    RequestId, Txn, TxnRange,
+    AlarmRequest, AuthRequest, Command, CommandError, Compare, CompareOperand, CompareOperator, DeleteRange, Identity,
+    Operation, Permission, PermissionKind, Put, PutLease, Request, RequestId, Txn, TxnRange,
 };
 use crate::alarm::{Alarm, AlarmKind};
 use crate::auth::NewPassword;
@@ -53,14 +50,9 @@ impl Command {
             });
         }
         let (txn, others) = txn_decode::split_txn(data)?;
-        let message: wire::InternalRaftRequest =
-            non_utf8::decode(".etcdserverpb.InternalRaftRequest", &others)?;
+        let message: wire::InternalRaftRequest = non_utf8::decode(".etcdserverpb.InternalRaftRequest", &others)?;
         let header_id = message.header.as_ref().map_or(0, |header| header.id);
-        let id = RequestId(if message.id != 0 {
-            message.id
-        } else {
-            header_id
-        });
+        let id = RequestId(if message.id != 0 { message.id } else { header_id });
         Ok(Command {
             id,
             identity: message.header.clone().and_then(Identity::from_header),
@@ -125,9 +117,8 @@ fn request_from_v2(request: &wire::Request) -> Result<Request, CommandError> {
         #[serde(rename = "clientURLs", default)]
         client_urls: Vec<String>,
     }
-    let attributes: Attributes = serde_json::from_str(value).map_err(|error| {
-        CommandError::Malformed(format!("attributes of member {id:x}: {error}"))
-    })?;
+    let attributes: Attributes = serde_json::from_str(value)
+        .map_err(|error| CommandError::Malformed(format!("attributes of member {id:x}: {error}")))?;
     Ok(Request::SetMemberAttributes {
         id: MemberId(id),
         name: attributes.name,
@@ -329,9 +320,7 @@ pub fn range_query(range: wire::RangeRequest) -> RangeQuery {
     RangeQuery {
         keys: key_range(range.key, range.range_end),
         revision: (range.revision > 0).then_some(Revision(range.revision)),
-        limit: usize::try_from(range.limit)
-            .ok()
-            .and_then(NonZeroUsize::new),
+        limit: usize::try_from(range.limit).ok().and_then(NonZeroUsize::new),
         content,
         filters: RevisionFilters {
             mod_revision_min: bound(range.min_mod_revision),
@@ -358,11 +347,8 @@ impl TryFrom<wire::TxnRequest> for Txn {
     type Error = CommandError;
 
     fn try_from(txn: wire::TxnRequest) -> Result<Txn, CommandError> {
-        let operations = |list: Vec<wire::RequestOp>| {
-            list.into_iter()
-                .map(decode_operation)
-                .collect::<Result<Vec<_>, _>>()
-        };
+        let operations =
+            |list: Vec<wire::RequestOp>| list.into_iter().map(decode_operation).collect::<Result<Vec<_>, _>>();
         Ok(Txn {
             compares: txn.compare.into_iter().map(Compare::from).collect(),
             success: operations(txn.success)?,
@@ -441,11 +427,7 @@ impl From<wire::AlarmRequest> for AlarmRequest {
 
 /// Decodes a configuration change from the log. `kind` is etcd's number for the type of change: 0 adds or promotes a
 /// member, 1 removes a member, 2 updates a member, and 3 adds a learner.
-pub fn decode_member_change(
-    kind: i32,
-    node_id: u64,
-    context: &[u8],
-) -> Result<MemberChange, CommandError> {
+pub fn decode_member_change(kind: i32, node_id: u64, context: &[u8]) -> Result<MemberChange, CommandError> {
     #[derive(serde::Deserialize)]
     struct Context {
         #[serde(flatten)]
@@ -456,11 +438,8 @@ pub fn decode_member_change(
     if kind == 1 {
         return Ok(MemberChange::Remove(MemberId(node_id)));
     }
-    let context: Context = serde_json::from_slice(context).map_err(|error| {
-        CommandError::Malformed(format!(
-            "configuration change of member {node_id:x}: {error}"
-        ))
-    })?;
+    let context: Context = serde_json::from_slice(context)
+        .map_err(|error| CommandError::Malformed(format!("configuration change of member {node_id:x}: {error}")))?;
     if context.member.id.0 != node_id {
         let id = context.member.id;
         return Err(CommandError::Malformed(format!(
@@ -471,9 +450,7 @@ pub fn decode_member_change(
         0 if context.promote => Ok(MemberChange::Promote(context.member.id)),
         0 | 3 => Ok(MemberChange::Add(context.member)),
         2 => Ok(MemberChange::Update(context.member)),
-        _ => Err(CommandError::Malformed(format!(
-            "configuration change of kind {kind}"
-        ))),
+        _ => Err(CommandError::Malformed(format!("configuration change of kind {kind}"))),
     }
 }
 

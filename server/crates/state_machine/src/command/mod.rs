@@ -322,8 +322,6 @@ pub enum CommandError {
     #[error("it is not a valid etcd request: {0}")]
     Malformed(String),
     /// This version of Holdfast does not support the request.
-    #[error(
-        "this version of holdfast does not support requests of kind {0}; run etcd on this data directory"
-    )]
+    #[error("this version of holdfast does not support requests of kind {0}; run etcd on this data directory")]
     Unsupported(&'static str),
 }

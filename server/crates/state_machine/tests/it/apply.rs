@@ -6,29 +6,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mvcc::{KeyRange, KeyValue, LeaseId, RangeQuery, Revision};
 use prost::Message;
-use proto::etcdserverpb::compare::TargetUnion::{
-    self, CreateRevision, ModRevision, Value, Version,
-};
+use proto::etcdserverpb::compare::TargetUnion::{self, CreateRevision, ModRevision, Value, Version};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{
-    AlarmRequest, AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseCheckpoint,
-    LeaseCheckpointRequest, PutRequest, RangeRequest, RequestHeader, RequestOp, TxnRequest,
+    AlarmRequest, AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, Compare,
+    DeleteRangeRequest, InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, PutRequest, RangeRequest,
+    RequestHeader, RequestOp, TxnRequest,
 };
-use proto::membershippb::{
-    Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest,
-};
+use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use state_machine::{
-    AppliedEntry, Command, CommandError, CommandResult, LEASE_TTL_MAX, LeaseChange, LogPosition,
-    LogStart, LoggedEntry, Member, MemberChange, MemberId, PasswordCheck, Request, RequestError,
-    RequestId, StateMachine, StateMachineSettings, TxnResult, read_position, schema,
+    AppliedEntry, Command, CommandError, CommandResult, LEASE_TTL_MAX, LeaseChange, LogPosition, LogStart, LoggedEntry,
+    Member, MemberChange, MemberId, PasswordCheck, Request, RequestError, RequestId, StateMachine,
+    StateMachineSettings, TxnResult, read_position, schema,
 };
 use storage::disk::simulated::SimulatedDisk;
 use storage::{Committed, Store, check};
 
-use crate::common::{
-    compaction, delete_request, lease_grant, lease_revoke, member, op, put_request, txn_of,
-};
+use crate::common::{compaction, delete_request, lease_grant, lease_revoke, member, op, put_request, txn_of};
 
 const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 2,
@@ -62,12 +56,7 @@ impl Fixture {
     }
 
     /// Applies a request on behalf of a user who was authenticated at the given auth revision.
-    fn apply_as(
-        &mut self,
-        user: &str,
-        auth_revision: u64,
-        request: InternalRaftRequest,
-    ) -> AppliedEntry {
+    fn apply_as(&mut self, user: &str, auth_revision: u64, request: InternalRaftRequest) -> AppliedEntry {
         let header = Some(RequestHeader {
             id: 900 + self.next,
             username: user.to_owned(),
@@ -108,10 +97,7 @@ impl Fixture {
         let store = self.store.as_mut().expect("open");
         let committed = store.commit(self.machine.take_batch()).expect("committed");
         check(&committed).expect("valid");
-        self.machine
-            .store()
-            .batch_committed(committed)
-            .expect("readable");
+        self.machine.store().batch_committed(committed).expect("readable");
     }
 
     /// Reopens the database. Uncommitted changes are lost.
@@ -297,10 +283,7 @@ fn applied_index_commits_atomically_with_data() {
         fixture.put("key", &number.to_string());
         fixture.commit();
         let committed = fixture.committed().clone();
-        assert_eq!(
-            read_position(&committed).expect("readable").index,
-            number + 1
-        );
+        assert_eq!(read_position(&committed).expect("readable").index, number + 1);
         let reopened = StateMachine::open(committed, SETTINGS).expect("valid");
         let pairs = all_pairs(&reopened);
         assert_eq!(pairs[0].value(), number.to_string().as_bytes());
@@ -317,10 +300,7 @@ impl Fixture {
     }
 
     fn put_with_lease(&mut self, key: &str, lease: i64) -> Result<CommandResult, RequestError> {
-        let put = PutRequest {
-            lease,
-            ..put(key, "v")
-        };
+        let put = PutRequest { lease, ..put(key, "v") };
         self.apply(put_request(put)).result
     }
 
@@ -337,14 +317,8 @@ fn lease_revoke_deletes_keys_in_one_revision() {
     assert_eq!(fixture.grant(7, 60), Ok(CommandResult::LeaseGranted(60)));
     assert_eq!(fixture.grant(7, 60), Err(RequestError::LeaseExists));
     assert_eq!(fixture.grant(-8, 0), Ok(CommandResult::LeaseGranted(2)));
-    assert_eq!(
-        fixture.grant(9, LEASE_TTL_MAX + 1),
-        Err(RequestError::LeaseTtlTooLarge)
-    );
-    assert_eq!(
-        fixture.put_with_lease("x", 9),
-        Err(RequestError::LeaseNotFound)
-    );
+    assert_eq!(fixture.grant(9, LEASE_TTL_MAX + 1), Err(RequestError::LeaseTtlTooLarge));
+    assert_eq!(fixture.put_with_lease("x", 9), Err(RequestError::LeaseNotFound));
     for key in ["b", "a", "c", "d"] {
         fixture.put_with_lease(key, 7).expect("the lease exists");
     }
@@ -451,9 +425,7 @@ fn members_are_rebuilt_from_snapshot_and_log() {
         MemberChange::Add(member(5, true)),
         MemberChange::Add(member(6, true)),
     ];
-    let accepted = after_snapshot
-        .clone()
-        .map(|it| change(&mut fixture, it).is_ok());
+    let accepted = after_snapshot.clone().map(|it| change(&mut fixture, it).is_ok());
     assert_eq!(accepted, [true, true, false, true, true, false]);
     let attributes = set_attributes(2, "two", "http://2:2379");
     let named: Bytes = attributes.encode_to_vec().into();
@@ -470,10 +442,7 @@ fn members_are_rebuilt_from_snapshot_and_log() {
     assert!(!fixture.machine.rebuild_members(&log_start, log()));
     // Rebuild again, this time from the first log entry. An addition that conflicts with a member must be refused even
     // if that member is removed later in the log.
-    let all = first
-        .map(LoggedEntry::MemberChange)
-        .into_iter()
-        .chain(log());
+    let all = first.map(LoggedEntry::MemberChange).into_iter().chain(log());
     assert!(!fixture.machine.rebuild_members(&LogStart::default(), all));
     // Only the promotion has been applied so far.
     let promotion = changes().into_iter().take(1);
@@ -488,10 +457,7 @@ fn members_are_rebuilt_from_snapshot_and_log() {
     fixture.commit_and_reopen();
     assert_eq!(fixture.machine.members(), expected);
     // Without etcd's v2 store the names come from the database.
-    let bare = LogStart {
-        tree: b"",
-        ..log_start
-    };
+    let bare = LogStart { tree: b"", ..log_start };
     fixture.machine.rebuild_members(&bare, []);
     let members = fixture.machine.members();
     let second = members.get(MemberId(2)).expect("exists");
@@ -851,10 +817,7 @@ fn non_utf8_names_are_stored_unchanged() {
     assert_eq!(granted, Ok(CommandResult::Done));
     fixture.commit_and_reopen();
     let auth = fixture.machine.auth();
-    assert_eq!(
-        auth.get_user("u").expect("it exists").roles(),
-        auth.role_names()
-    );
+    assert_eq!(auth.get_user("u").expect("it exists").roles(), auth.role_names());
     let committed = fixture.committed();
     let roles = committed.bucket(schema::AUTH_ROLES).expect("readable");
     let stored = roles.expect("it exists").get(b"caf\xe9").expect("readable");
@@ -887,11 +850,7 @@ fn deeply_nested_transactions_are_applied() {
         assert_eq!(all_pairs(&fixture.machine).len(), 1);
     };
     let thread = std::thread::Builder::new().stack_size(state_machine::TXN_STACK_BYTES);
-    thread
-        .spawn(nested)
-        .expect("a thread")
-        .join()
-        .expect("no panic");
+    thread.spawn(nested).expect("a thread").join().expect("no panic");
 }
 
 #[test]

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
+    CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    RequestOp, TxnRequest,
 };
 use state_machine::{Member, MemberChange, MemberId};
 use storage::{Committed, check};
@@ -52,9 +52,7 @@ pub(crate) fn member(id: u64, learner: bool) -> Member {
 }
 
 pub(crate) fn op(request: Op) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
+    RequestOp { request: Some(request) }
 }
 
 /// A transaction without compares.

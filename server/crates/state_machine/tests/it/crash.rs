@@ -10,15 +10,13 @@ use mvcc::CompactionState;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use state_machine::{
-    LogPosition, Member, MemberChange, MemberId, StateMachine, StateMachineSettings, read_position,
-    schema,
+    LogPosition, Member, MemberChange, MemberId, StateMachine, StateMachineSettings, read_position, schema,
 };
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 use storage::{Batch, Committed, SizeSteps, StorageError, Store, Vacuum};
 
 use crate::common::{
-    Content, Entry, compaction, content, delete_request, lease_grant, lease_revoke, member, op,
-    put_request, txn_of,
+    Content, Entry, compaction, content, delete_request, lease_grant, lease_revoke, member, op, put_request, txn_of,
 };
 
 const DB: &str = "/db";
@@ -184,11 +182,7 @@ impl RecoveredContent {
 }
 
 /// Simulates a power loss at each disk call, with several timings. Calls `check_state` for each state after a crash.
-fn crash_at_every_call(
-    entries: &[Entry],
-    with_maintenance: bool,
-    check_state: impl Fn(&Committed, &str),
-) {
+fn crash_at_every_call(entries: &[Entry], with_maintenance: bool, check_state: impl Fn(&Committed, &str)) {
     // Determine the expected state after each entry, committed one by one, and the final state.
     let disk = SimulatedDisk::new();
     let mut fixture = Fixture::create(&disk).expect("the disk works");
@@ -224,25 +218,20 @@ fn crash_at_every_call(
                 };
                 let context = format!("{timing:?}, call {stop}, {loss:?}");
                 let disk = disk.crash(loss);
-                let mut fixture =
-                    Fixture::open(&disk).unwrap_or_else(|error| panic!("{context}: {error}"));
+                let mut fixture = Fixture::open(&disk).unwrap_or_else(|error| panic!("{context}: {error}"));
                 let committed = fixture.store.committed().clone();
                 let position = read_position(&committed).expect("readable");
                 assert!(position.index >= durable, "{context}: {position:?}");
                 let expected = &states[position.index as usize];
                 let recovered = RecoveredContent::from_disk(&disk);
                 if !with_maintenance {
-                    assert_eq!(
-                        recovered.on_open, expected.on_open,
-                        "{context}: {position:?}"
-                    );
+                    assert_eq!(recovered.on_open, expected.on_open, "{context}: {position:?}");
                 }
                 assert_eq!(
                     recovered.after_compaction, expected.after_compaction,
                     "{context}: {position:?}"
                 );
-                let is_midway =
-                    ![&expected.on_open, &expected.after_compaction].contains(&&recovered.on_open);
+                let is_midway = ![&expected.on_open, &expected.after_compaction].contains(&&recovered.on_open);
                 midway += usize::from(is_midway);
                 assert_eq!(fixture.machine.applied(), position);
                 check_state(&committed, &context);
@@ -259,11 +248,7 @@ fn crash_at_every_call(
     }
     let all = 0..=entries.len() as u64;
     assert!(positions.iter().copied().eq(all), "{positions:?}");
-    assert_eq!(
-        midway > 0,
-        with_maintenance,
-        "{midway} compactions in progress"
-    );
+    assert_eq!(midway > 0, with_maintenance, "{midway} compactions in progress");
 }
 
 fn put(key: &str, lease: i64) -> PutRequest {

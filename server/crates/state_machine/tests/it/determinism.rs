@@ -12,22 +12,18 @@ use proto::etcdserverpb::compare::TargetUnion;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{
     AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
-    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
-    AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, CompactionRequest,
-    Compare, DeleteRangeRequest, InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest,
-    PutRequest, RangeRequest, RequestHeader, TxnRequest,
+    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserDeleteRequest,
+    AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, CompactionRequest, Compare, DeleteRangeRequest,
+    InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, PutRequest, RangeRequest, RequestHeader, TxnRequest,
 };
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, DowngradeInfoSetRequest};
 use state_machine::{
-    CommandResult, LogPosition, MemberChange, MemberId, RequestError, StateMachine,
-    StateMachineSettings,
+    CommandResult, LogPosition, MemberChange, MemberId, RequestError, StateMachine, StateMachineSettings,
 };
 use storage::Store;
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 
-use crate::common::{
-    Content, Entry, compaction, content, lease_grant, lease_revoke, member, op, txn_of,
-};
+use crate::common::{Content, Entry, compaction, content, lease_grant, lease_revoke, member, op, txn_of};
 
 const DB: &str = "/db";
 const TERM: u64 = 2;
@@ -79,11 +75,7 @@ impl Replica {
 
     fn with(disk: SimulatedDisk, store: Store) -> Replica {
         let machine = StateMachine::open(store.committed().clone(), SETTINGS).expect("valid");
-        Replica {
-            disk,
-            store,
-            machine,
-        }
+        Replica { disk, store, machine }
     }
 
     /// Replaces this member's state with the state on the disk of `other`, as when a member receives a leader's
@@ -210,10 +202,7 @@ impl ReplicaSet {
     fn catch_up(&mut self, select: impl Fn(&mut ReplicaSet) -> &mut Replica) {
         let first = select(self).machine.applied().index;
         for index in first + 1..=self.log.len() as u64 {
-            let entry = std::mem::replace(
-                &mut self.log[index as usize - 1],
-                Entry::Command(Bytes::new()),
-            );
+            let entry = std::mem::replace(&mut self.log[index as usize - 1], Entry::Command(Bytes::new()));
             let outcome = select(self).apply(index, &entry);
             let expected = &self.outcomes[index as usize - 1];
             assert_eq!(&outcome, expected, "entry {index}: {}", describe(&entry));
@@ -325,12 +314,10 @@ fn edge_case_entries(number: i64) -> Vec<InternalRaftRequest> {
         name: "n".to_owned(),
         client_urls: vec!["http://a:1".to_owned()],
     };
-    entries.push(
-        entry!(cluster_member_attr_set: ClusterMemberAttrSetRequest {
-            member_id: unsigned,
-            member_attributes: Some(attributes),
-        }),
-    );
+    entries.push(entry!(cluster_member_attr_set: ClusterMemberAttrSetRequest {
+        member_id: unsigned,
+        member_attributes: Some(attributes),
+    }));
     entries.push(entry!(downgrade_info_set: DowngradeInfoSetRequest {
         enabled: number == 1,
         ver: "3.5.0".to_owned(),
@@ -417,9 +404,7 @@ fn edge_case_compares(number: i64, small: i32) -> Vec<Compare> {
 fn edge_case_numbers_apply_identically_on_all_members() {
     for seed in 0..10 {
         let mut replicas = ReplicaSet::new(seed);
-        let role = AuthRoleAddRequest {
-            name: "r".to_owned(),
-        };
+        let role = AuthRoleAddRequest { name: "r".to_owned() };
         replicas.commit(Entry::command(&entry!(auth_role_add: role)));
         for key in ["a", "b", "c", "d"] {
             replicas.commit(Entry::command(&entry!(put: put(key, 0))));
@@ -443,11 +428,7 @@ fn edge_case_numbers_apply_identically_on_all_members() {
             replicas.commit(Entry::command(&compaction(revision)));
         }
         // Most entries are accepted despite their boundary values.
-        assert!(
-            done > replicas.log.len() / 2,
-            "{done} of {}",
-            replicas.log.len()
-        );
+        assert!(done > replicas.log.len() / 2, "{done} of {}", replicas.log.len());
         replicas.compare_all();
     }
 }
@@ -473,10 +454,7 @@ fn txn_outcome_is_independent_of_compaction_progress() {
                     revision: distance + if is_old { compacted } else { newest },
                     ..every_key()
                 };
-                let txn = txn_of(vec![
-                    op(Op::RequestPut(put("d", 0))),
-                    op(Op::RequestRange(read)),
-                ]);
+                let txn = txn_of(vec![op(Op::RequestPut(put("d", 0))), op(Op::RequestRange(read))]);
                 match replicas.commit(Entry::command(&entry!(txn: txn))).0 {
                     Ok(_) => done += 1,
                     Err(_) => refused += 1,
@@ -580,10 +558,7 @@ fn lagging_members_make_same_permission_decisions() {
         for _ in 0..600 {
             let changes_auth = rng.one_in(3);
             let (request, user) = if changes_auth {
-                (
-                    any_auth_change(&mut rng),
-                    rng.pick(&["root", "root", "root", "u"]),
-                )
+                (any_auth_change(&mut rng), rng.pick(&["root", "root", "root", "u"]))
             } else {
                 (any_guarded_request(&mut rng), rng.pick(&USERS))
             };

@@ -28,27 +28,20 @@ pub fn parent_dir(path: &Path) -> &Path {
 // The following functions add the operation and the path to the operating system's error.
 
 pub(crate) fn path_exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
-    disk.exists(path)
-        .map_err(StorageError::io("check for", path))
+    disk.exists(path).map_err(StorageError::io("check for", path))
 }
 
-pub(crate) fn open_file(
-    disk: &dyn Disk,
-    path: &Path,
-    mode: OpenMode,
-) -> Result<Arc<dyn File>, StorageError> {
+pub(crate) fn open_file(disk: &dyn Disk, path: &Path, mode: OpenMode) -> Result<Arc<dyn File>, StorageError> {
     let action = match mode {
         OpenMode::Create => "create",
         OpenMode::Read | OpenMode::Write => "open",
     };
-    disk.open(path, mode)
-        .map_err(StorageError::io(action, path))
+    disk.open(path, mode).map_err(StorageError::io(action, path))
 }
 
 pub(crate) fn remove_if_exists(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
     if path_exists(disk, path)? {
-        disk.remove(path)
-            .map_err(StorageError::io("remove", path))?;
+        disk.remove(path).map_err(StorageError::io("remove", path))?;
     }
     Ok(())
 }
@@ -64,13 +57,11 @@ pub(crate) fn sync_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> 
 }
 
 pub(crate) fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StorageError> {
-    disk.rename(from, to)
-        .map_err(StorageError::io("rename", from))
+    disk.rename(from, to).map_err(StorageError::io("rename", from))
 }
 
 pub(crate) fn file_size(file: &dyn File, path: &Path) -> Result<u64, StorageError> {
-    file.size()
-        .map_err(StorageError::io("get the size of", path))
+    file.size().map_err(StorageError::io("get the size of", path))
 }
 
 /// Takes the lock, or fails with [`StorageError::Locked`] if another process holds it.

@@ -164,17 +164,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let inner = dir.path().join("inner");
         RealDisk.create_dir(&inner).unwrap();
-        RealDisk
-            .open(&inner.join("file"), OpenMode::Create)
-            .unwrap();
+        RealDisk.open(&inner.join("file"), OpenMode::Create).unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode(&inner) & 0o077, 0);
         assert_eq!(mode(&inner.join("file")) & 0o177, 0);
-        assert!(
-            RealDisk
-                .open(&inner.join("file"), OpenMode::Create)
-                .is_err()
-        );
+        assert!(RealDisk.open(&inner.join("file"), OpenMode::Create).is_err());
         assert!(RealDisk.create_dir(&inner).is_err());
     }
 
@@ -189,20 +183,12 @@ mod tests {
             (LockKind::Exclusive, LockKind::Shared, false),
             (LockKind::Shared, LockKind::Shared, true),
             (LockKind::Shared, LockKind::Exclusive, false),
-            (
-                LockKind::OpenFileDescription,
-                LockKind::OpenFileDescription,
-                false,
-            ),
+            (LockKind::OpenFileDescription, LockKind::OpenFileDescription, false),
             (LockKind::OpenFileDescription, LockKind::Exclusive, true),
         ] {
             let (first, second) = (open(), open());
             assert!(first.lock(held).unwrap());
-            assert_eq!(
-                second.lock(wanted).unwrap(),
-                free,
-                "{wanted:?} beside {held:?}"
-            );
+            assert_eq!(second.lock(wanted).unwrap(), free, "{wanted:?} beside {held:?}");
             drop(first);
             assert!(second.lock(wanted).unwrap(), "{wanted:?} after {held:?}");
         }
@@ -211,9 +197,7 @@ mod tests {
     #[test]
     fn allocate_zero_fills_and_never_truncates() {
         let dir = tempfile::tempdir().unwrap();
-        let file = RealDisk
-            .open(&dir.path().join("file"), OpenMode::Create)
-            .unwrap();
+        let file = RealDisk.open(&dir.path().join("file"), OpenMode::Create).unwrap();
         file.write_at(b"abc", 0).unwrap();
         file.allocate(10_000).unwrap();
         file.allocate(5_000).unwrap();

@@ -295,20 +295,13 @@ impl DiskState {
     }
 
     fn location(&self, path: &Path) -> io::Result<EntryLocation> {
-        let name = path
-            .components()
-            .next_back()
-            .and_then(name_of)
-            .ok_or(Errno::EINVAL)?;
+        let name = path.components().next_back().and_then(name_of).ok_or(Errno::EINVAL)?;
         let dir = self.find_dir(path.parent().ok_or(Errno::EINVAL)?)?;
         Ok(EntryLocation { dir, name })
     }
 
     fn add(&mut self, location: EntryLocation, node: Node) {
-        location
-            .names()
-            .volatile
-            .insert(location.name.clone(), node.clone());
+        location.names().volatile.insert(location.name.clone(), node.clone());
         self.name_changes.push(NameChange {
             node,
             removed: None,
@@ -387,12 +380,7 @@ impl NameChange {
 
     /// Applies the change to `names`, the entries of the directory that contains `location`. A name that now refers to
     /// another node is not removed.
-    fn change(
-        &self,
-        names: &mut BTreeMap<String, Node>,
-        location: &EntryLocation,
-        node: Option<Node>,
-    ) {
+    fn change(&self, names: &mut BTreeMap<String, Node>, location: &EntryLocation, node: Option<Node>) {
         let is_same_node = |found: &Node| found.id() == self.node.id();
         if let Some(node) = node {
             names.insert(location.name.clone(), node);
@@ -452,9 +440,7 @@ impl Disk for SimulatedDisk {
         match (&node, disk_state.find(to)) {
             (Node::File(_), Ok(Node::Dir(_))) => return Err(Errno::EISDIR.into()),
             (Node::Dir(_), Ok(Node::File(_))) => return Err(Errno::ENOTDIR.into()),
-            (Node::Dir(_), Ok(Node::Dir(old)))
-                if !lock_unpoisoned(&old.names).volatile.is_empty() =>
-            {
+            (Node::Dir(_), Ok(Node::Dir(old))) if !lock_unpoisoned(&old.names).volatile.is_empty() => {
                 return Err(Errno::ENOTEMPTY.into());
             }
             _ => {}
@@ -462,10 +448,7 @@ impl Disk for SimulatedDisk {
         let (removed, added) = (disk_state.location(from)?, disk_state.location(to)?);
         let outcome = disk_state.begin_change()?;
         removed.names().volatile.remove(&removed.name);
-        added
-            .names()
-            .volatile
-            .insert(added.name.clone(), node.clone());
+        added.names().volatile.insert(added.name.clone(), node.clone());
         let change = NameChange {
             node,
             removed: Some(removed),
@@ -510,10 +493,7 @@ impl Disk for SimulatedDisk {
         {
             return Err(Errno::EIO.into());
         }
-        for change in disk_state
-            .name_changes
-            .extract_if(.., |change| change.affects(&dir))
-        {
+        for change in disk_state.name_changes.extract_if(.., |change| change.affects(&dir)) {
             change.apply(|location, node| {
                 change.change(&mut location.names().durable, location, node);
             });
@@ -636,8 +616,7 @@ impl File for SimulatedFile {
     fn lock(&self, lock: LockKind) -> io::Result<bool> {
         lock_unpoisoned(&self.disk_state).check_power()?;
         let mut state = lock_unpoisoned(&self.content.state);
-        let taken =
-            |(handle, held): &(u64, LockKind)| *handle != self.handle && conflict(*held, lock);
+        let taken = |(handle, held): &(u64, LockKind)| *handle != self.handle && conflict(*held, lock);
         if state.locks.iter().any(taken) {
             return Ok(false);
         }
@@ -700,11 +679,7 @@ impl Inode {
             offset,
             bytes: bytes.to_vec(),
         };
-        state.unsynced.push(Change {
-            call,
-            kind,
-            size_after,
-        });
+        state.unsynced.push(Change { call, kind, size_after });
         Ok(())
     }
 
@@ -757,11 +732,7 @@ impl InodeState {
             None => self.durable_size,
         };
         let found_at = self.newest_surviving_writes(policy);
-        let found = |sector: u64, change: usize| {
-            found_at
-                .get(&sector)
-                .is_some_and(|newest| *newest >= change)
-        };
+        let found = |sector: u64, change: usize| found_at.get(&sector).is_some_and(|newest| *newest >= change);
         let mut pages = self.durable.clone();
         for (number, change) in self.unsynced.iter().enumerate() {
             match &change.kind {
@@ -773,9 +744,9 @@ impl InodeState {
                         pages.write(part, start);
                     }
                 }
-                ChangeKind::Resize => pages.zero_from(change.size_after, |sector| {
-                    number < sizes_kept || found(sector, number)
-                }),
+                ChangeKind::Resize => {
+                    pages.zero_from(change.size_after, |sector| number < sizes_kept || found(sector, number))
+                }
             }
         }
         pages.zero_from(size, |_| true);
@@ -813,10 +784,7 @@ impl Pages {
             if now.len() == PAGE_SIZE && now.iter().all(|byte| *byte == 0) {
                 self.pages.remove(&number);
             } else {
-                let page = self
-                    .pages
-                    .entry(number)
-                    .or_insert_with(|| Arc::new([0; PAGE_SIZE]));
+                let page = self.pages.entry(number).or_insert_with(|| Arc::new([0; PAGE_SIZE]));
                 Arc::make_mut(page)[start..start + now.len()].copy_from_slice(now);
             }
             offset += now.len() as u64;
@@ -919,10 +887,7 @@ impl Rng {
 }
 
 /// The names after a power loss in each directory that has unsynced changes.
-fn names_after_crash(
-    changes: &[NameChange],
-    policy: &mut LossPolicy,
-) -> BTreeMap<u64, BTreeMap<String, Node>> {
+fn names_after_crash(changes: &[NameChange], policy: &mut LossPolicy) -> BTreeMap<u64, BTreeMap<String, Node>> {
     let mut of_node: BTreeMap<u64, usize> = BTreeMap::new();
     for change in changes {
         *of_node.entry(change.node.id()).or_default() += 1;
@@ -980,8 +945,7 @@ impl CrashBuilder {
             return Arc::clone(done);
         }
         let (pages, size) = lock_unpoisoned(&content.state).after_crash(&mut self.policy);
-        let file = Inode::new(content.id, pages, size)
-            .expect("memory for the simulated file after the crash");
+        let file = Inode::new(content.id, pages, size).expect("memory for the simulated file after the crash");
         self.files.insert(content.id, Arc::clone(&file));
         file
     }

@@ -1,8 +1,8 @@
 //! Encoding of leaf and branch pages.
 
 use super::{
-    BUCKET_FLAG, ELEMENT_COUNT_MAX, ELEMENT_SIZE, HEADER_SIZE, KEY_SIZE_MAX, PageHeader, PageKind,
-    PageNumber, VALUE_SIZE_MAX,
+    BUCKET_FLAG, ELEMENT_COUNT_MAX, ELEMENT_SIZE, HEADER_SIZE, KEY_SIZE_MAX, PageHeader, PageKind, PageNumber,
+    VALUE_SIZE_MAX,
 };
 
 /// An element of a leaf to encode: a key-value pair or a bucket.
@@ -49,13 +49,7 @@ pub(crate) fn branch_size(items: &[BranchItem<'_>]) -> usize {
 }
 
 /// Appends a leaf page of `items` to `out`, padded with zeros to `size` bytes.
-pub(crate) fn encode_leaf(
-    out: &mut Vec<u8>,
-    number: PageNumber,
-    overflow: u32,
-    size: usize,
-    items: &[LeafItem<'_>],
-) {
+pub(crate) fn encode_leaf(out: &mut Vec<u8>, number: PageNumber, overflow: u32, size: usize, items: &[LeafItem<'_>]) {
     let start = start_page(out, number, overflow, PageKind::Leaf, items.len());
     let mut position = items.len() * ELEMENT_SIZE;
     for item in items {
@@ -96,13 +90,7 @@ pub(crate) fn encode_branch(
     pad_page(out, start, size);
 }
 
-fn start_page(
-    out: &mut Vec<u8>,
-    number: PageNumber,
-    overflow: u32,
-    kind: PageKind,
-    count: usize,
-) -> usize {
+fn start_page(out: &mut Vec<u8>, number: PageNumber, overflow: u32, kind: PageKind, count: usize) -> usize {
     assert!(count <= ELEMENT_COUNT_MAX, "{count} elements in one page");
     let start = out.len();
     out.resize(start + HEADER_SIZE, 0);
@@ -132,11 +120,7 @@ fn check_sizes(key: &[u8], value: &[u8]) {
         "a key of {} bytes",
         key.len()
     );
-    assert!(
-        value.len() <= VALUE_SIZE_MAX,
-        "a value of {} bytes",
-        value.len()
-    );
+    assert!(value.len() <= VALUE_SIZE_MAX, "a value of {} bytes", value.len());
 }
 
 fn to_u32(value: usize) -> u32 {

@@ -12,10 +12,7 @@
 
 use std::cmp::Ordering;
 
-use super::{
-    BUCKET_FLAG, ELEMENT_SIZE, HEADER_SIZE, KEY_SIZE_MAX, PageHeader, PageKind, PageNumber, u32_at,
-    u64_at,
-};
+use super::{BUCKET_FLAG, ELEMENT_SIZE, HEADER_SIZE, KEY_SIZE_MAX, PageHeader, PageKind, PageNumber, u32_at, u64_at};
 
 /// Interpolation search is no faster than binary search in a node with fewer elements than this.
 const INTERPOLATION_MIN: usize = 16;
@@ -96,18 +93,12 @@ impl<'a> Node<'a> {
             Some(PageKind::Leaf) => NodeKind::Leaf,
             Some(PageKind::Branch) => NodeKind::Branch,
             _ => {
-                return Err(format!(
-                    "flags {:#x} mark neither a leaf nor a branch",
-                    header.flags
-                ));
+                return Err(format!("flags {:#x} mark neither a leaf nor a branch", header.flags));
             }
         };
         let count = usize::from(header.count);
         if HEADER_SIZE + count * ELEMENT_SIZE > bytes.len() {
-            return Err(format!(
-                "{count} elements do not fit in {} bytes",
-                bytes.len()
-            ));
+            return Err(format!("{count} elements do not fit in {} bytes", bytes.len()));
         }
         if kind == NodeKind::Branch && count == 0 {
             return Err("a branch without elements".to_owned());
@@ -155,8 +146,7 @@ impl<'a> Node<'a> {
         let at = self.element(index);
         let element = self.bytes[at..].first_chunk::<ELEMENT_SIZE>();
         let element = element.expect("the elements are in the page");
-        let [position, key_size, value_size] =
-            [4, 8, 12].map(|field| u32_at(element, field) as usize);
+        let [position, key_size, value_size] = [4, 8, 12].map(|field| u32_at(element, field) as usize);
         if key_size > KEY_SIZE_MAX {
             return Err(format!("element {index} has a key of {key_size} bytes"));
         }
@@ -179,9 +169,7 @@ impl<'a> Node<'a> {
                 return Ok(Some(element));
             }
         }
-        let at = self.partition_point(guess, |at| {
-            self.compare_at(at, search_key).map(Ordering::is_lt)
-        })?;
+        let at = self.partition_point(guess, |at| self.compare_at(at, search_key).map(Ordering::is_lt))?;
         if at < self.count && self.compare_at(at, search_key)?.is_eq() {
             self.leaf(at).map(Some)
         } else {

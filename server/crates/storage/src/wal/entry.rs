@@ -135,9 +135,7 @@ impl EntryKind {
             0 => Ok(EntryKind::Normal),
             1 => Ok(EntryKind::ConfChange),
             2 => Ok(EntryKind::ConfChangeV2),
-            _ => Err(Malformed(
-                "an entry of an unknown type, written by a newer version",
-            )),
+            _ => Err(Malformed("an entry of an unknown type, written by a newer version")),
         }
     }
 }
@@ -165,12 +163,7 @@ impl HardState {
 
 impl ConfState {
     pub(crate) fn encode(&self, buffer: &mut Vec<u8>) {
-        let lists = [
-            &self.voters,
-            &self.learners,
-            &self.voters_outgoing,
-            &self.learners_next,
-        ];
+        let lists = [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next];
         for (field, list) in (1..).zip(lists) {
             for member in list {
                 put_number(buffer, field, member.0);

@@ -13,9 +13,7 @@ use super::repair::{self, Tail, UNSYNCED_BYTES_MAX};
 use super::segment::{Segment, SegmentName, list_segments, lock};
 use super::zero_fill::{ZeroFillMode, ZeroFillOptions, ZeroFiller, tmp_name};
 use crate::StorageError;
-use crate::disk::{
-    Disk, parent_dir, path_exists, recreate_file, remove_if_exists, rename, sync_dir,
-};
+use crate::disk::{Disk, parent_dir, path_exists, recreate_file, remove_if_exists, rename, sync_dir};
 
 /// Maximum memory that the write buffer keeps between batches. A larger buffer is freed after its batch.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
@@ -166,12 +164,7 @@ impl Log {
             metadata,
             segments,
         };
-        let mut log = opened.start(
-            created.crc,
-            created.position,
-            created.hard_state,
-            created.last_index,
-        )?;
+        let mut log = opened.start(created.crc, created.position, created.hard_state, created.last_index)?;
         log.bytes_written = created.position;
         Ok(log)
     }
@@ -204,11 +197,7 @@ impl Log {
     /// # Errors
     /// [`StorageError::Locked`] when another process has the log open; [`StorageError::Damaged`] when the log is
     /// damaged or committed entries are missing.
-    pub fn read(
-        disk: Arc<dyn Disk>,
-        dir: &Path,
-        start: SnapshotPoint,
-    ) -> Result<LockedLog, StorageError> {
+    pub fn read(disk: Arc<dyn Disk>, dir: &Path, start: SnapshotPoint) -> Result<LockedLog, StorageError> {
         let names = segments_for(&*disk, dir, start.index)?;
         let open = |name: &SegmentName| Segment::open_to_write(&*disk, dir, *name);
         let segments = names.iter().map(open).collect::<Result<Vec<_>, _>>()?;
@@ -233,11 +222,7 @@ impl Log {
     ///
     /// # Panics
     /// When an entry would leave a gap after the last one.
-    pub fn append(
-        &mut self,
-        entries: &[Entry],
-        hard_state: Option<&HardState>,
-    ) -> Result<(), StorageError> {
+    pub fn append(&mut self, entries: &[Entry], hard_state: Option<&HardState>) -> Result<(), StorageError> {
         let changed = |state: &&HardState| !state.is_empty() && **state != self.hard_state;
         let hard_state = hard_state.filter(changed);
         if entries.is_empty() && hard_state.is_none() {
@@ -321,20 +306,14 @@ impl Log {
         let names = list_segments(&*self.disk, &self.dir)?;
         let first_held = self.segments[0].name;
         let too_many = names.len().saturating_sub(keep);
-        for name in names
-            .into_iter()
-            .take(too_many)
-            .take_while(|name| *name < first_held)
-        {
+        for name in names.into_iter().take(too_many).take_while(|name| *name < first_held) {
             match Segment::open_to_write(&*self.disk, &self.dir, name) {
                 Ok(_) => {}
                 Err(StorageError::Locked { .. }) => break,
                 Err(error) => return Err(error),
             }
             let path = self.dir.join(name.file_name());
-            self.disk
-                .remove(&path)
-                .map_err(StorageError::io("remove", &path))?;
+            self.disk.remove(&path).map_err(StorageError::io("remove", &path))?;
             // Sync the directory after each removal, so that a power loss cannot leave a gap between segments.
             sync_dir(&*self.disk, &self.dir)?;
             removed.push(path);
@@ -449,9 +428,7 @@ impl Log {
         let head = self.encoder.frames.len() as u64;
         let written = next.file.write_at(&self.encoder.frames, 0);
         written.map_err(StorageError::io("write", &next.path))?;
-        next.file
-            .sync()
-            .map_err(StorageError::io("sync", &next.path))?;
+        next.file.sync().map_err(StorageError::io("sync", &next.path))?;
         self.encoder.frames.clear();
 
         // 3. Rename the next segment to its final name.
@@ -478,16 +455,11 @@ impl Log {
     }
 
     fn newest(&self) -> &Segment {
-        self.segments
-            .back()
-            .expect("a log has at least one segment")
+        self.segments.back().expect("a log has at least one segment")
     }
 
     /// Runs `work`. If `work` returns an error, marks the log as failed.
-    fn guarded(
-        &mut self,
-        work: impl FnOnce(&mut Log) -> Result<(), StorageError>,
-    ) -> Result<(), StorageError> {
+    fn guarded(&mut self, work: impl FnOnce(&mut Log) -> Result<(), StorageError>) -> Result<(), StorageError> {
         self.check_usable()?;
         let result = work(self);
         self.failed = result.is_err();
@@ -527,8 +499,7 @@ impl CreatedLog {
         if exists {
             require_empty_dir(disk, dir)?;
         } else {
-            disk.create_dir(dir)
-                .map_err(StorageError::io("create", dir))?;
+            disk.create_dir(dir).map_err(StorageError::io("create", dir))?;
         }
         sync_parent_dir(disk, dir, exists)?;
 
@@ -589,13 +560,7 @@ struct OpenedLog {
 }
 
 impl OpenedLog {
-    fn start(
-        self,
-        crc: u32,
-        position: u64,
-        hard_state: HardState,
-        last_index: Index,
-    ) -> Result<Log, StorageError> {
+    fn start(self, crc: u32, position: u64, hard_state: HardState, last_index: Index) -> Result<Log, StorageError> {
         let OpenedLog {
             disk,
             dir,
@@ -637,13 +602,11 @@ fn require_empty_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
     // Ignore names that belong to a new file system, to a member that uses `dir` as its data directory, or to an
     // interrupted attempt to create the log.
-    let is_ignorable =
-        |name: &str| ["lost+found", "member"].contains(&name) || name.ends_with(".tmp");
+    let is_ignorable = |name: &str| ["lost+found", "member"].contains(&name) || name.ends_with(".tmp");
     match names.iter().find(|name| !is_ignorable(name)) {
         None => Ok(()),
         Some(name) => {
-            let what =
-                format!("a new log needs an empty directory, but {name} is in it; move it away");
+            let what = format!("a new log needs an empty directory, but {name} is in it; move it away");
             Err(StorageError::damaged(dir, what))
         }
     }
@@ -652,8 +615,7 @@ fn require_empty_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
 /// Makes the name of the directory `dir` durable by syncing its parent. If `dir` existed before, the parent may belong
 /// to another user, so a permission error is ignored in that case.
 fn sync_parent_dir(disk: &dyn Disk, dir: &Path, existed: bool) -> Result<(), StorageError> {
-    const NOT_OURS: [io::ErrorKind; 2] =
-        [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
+    const NOT_OURS: [io::ErrorKind; 2] = [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
     let parent = parent_dir(dir);
     match disk.sync_dir(parent) {
         Err(error) if existed && NOT_OURS.contains(&error.kind()) => Ok(()),

@@ -14,9 +14,7 @@ mod segment;
 mod tailer;
 mod zero_fill;
 
-pub use entry::{
-    ClusterId, ConfState, Entry, EntryKind, HardState, Index, Metadata, NodeId, SnapshotMark, Term,
-};
+pub use entry::{ClusterId, ConfState, Entry, EntryKind, HardState, Index, Metadata, NodeId, SnapshotMark, Term};
 pub use log::{LockedLog, Log, Options};
 pub use record::Record;
 pub use records::{LocatedItem, LogItem, Records, valid_snapshots, valid_snapshots_from};

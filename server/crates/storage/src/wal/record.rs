@@ -125,10 +125,7 @@ impl FrameHead {
     /// rejected: otherwise the following frames would be read at the wrong offset and mistaken for torn writes.
     pub(crate) fn decode(field: [u8; 8]) -> Option<FrameHead> {
         let [low @ .., _top] = field;
-        let length = low
-            .iter()
-            .rev()
-            .fold(0, |length, byte| length << 8 | u64::from(*byte));
+        let length = low.iter().rev().fold(0, |length, byte| length << 8 | u64::from(*byte));
         let head = FrameHead::for_record(length);
         (length > 0 && head.encode() == field).then_some(head)
     }
@@ -230,7 +227,6 @@ impl Encoder {
         self.frames.extend_from_slice(&head.encode());
         self.frames.extend_from_slice(message);
         self.frames.extend_from_slice(tail);
-        self.frames
-            .resize(self.frames.len() + head.padding as usize, 0);
+        self.frames.resize(self.frames.len() + head.padding as usize, 0);
     }
 }

@@ -115,11 +115,7 @@ pub fn valid_snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<SnapshotMark>,
 
 /// Like [`valid_snapshots`], but skips segments that end before the index `oldest`. The result may therefore lack marks
 /// older than `oldest`.
-pub fn valid_snapshots_from(
-    disk: &dyn Disk,
-    dir: &Path,
-    oldest: Index,
-) -> Result<Vec<SnapshotMark>, StorageError> {
+pub fn valid_snapshots_from(disk: &dyn Disk, dir: &Path, oldest: Index) -> Result<Vec<SnapshotMark>, StorageError> {
     let names = list_segments(disk, dir)?;
     let names = newest_contiguous(&names);
     // The mark of a snapshot is written after the entry at the snapshot's index, so the scan can start at the segment
@@ -190,11 +186,7 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    fn open_to_read(
-        disk: &dyn Disk,
-        dir: &Path,
-        names: &[SegmentName],
-    ) -> Result<Scan, StorageError> {
+    fn open_to_read(disk: &dyn Disk, dir: &Path, names: &[SegmentName]) -> Result<Scan, StorageError> {
         let open = |name: &SegmentName| Segment::open_to_read(disk, dir, *name);
         Scan::new(dir, names.iter().map(open).collect::<Result<_, _>>()?)
     }
@@ -202,10 +194,7 @@ impl Scan {
     /// Reads `segments`, which must be consecutive, from the start of the first one.
     pub(crate) fn new(dir: &Path, segments: Vec<Segment>) -> Result<Scan, StorageError> {
         if segments.is_empty() {
-            return Err(StorageError::damaged(
-                dir,
-                "there is no log segment (*.wal) in it",
-            ));
+            return Err(StorageError::damaged(dir, "there is no log segment (*.wal) in it"));
         }
         for pair in segments.windows(2) {
             let (older, newer) = (pair[0].name, pair[1].name);
@@ -217,14 +206,8 @@ impl Scan {
                 return Err(StorageError::damaged(dir, what));
             }
         }
-        let readers = segments
-            .into_iter()
-            .map(SegmentReader::new)
-            .collect::<Result<_, _>>()?;
-        let frame = FrameHead {
-            length: 0,
-            padding: 0,
-        };
+        let readers = segments.into_iter().map(SegmentReader::new).collect::<Result<_, _>>()?;
+        let frame = FrameHead { length: 0, padding: 0 };
         Ok(Scan {
             readers,
             current: 0,
@@ -339,8 +322,6 @@ impl Scan {
 
     /// The reader of the newest segment, which callers use to examine the data after the last record.
     pub(crate) fn newest(&mut self) -> &mut SegmentReader {
-        self.readers
-            .last_mut()
-            .expect("a scan has at least one segment")
+        self.readers.last_mut().expect("a scan has at least one segment")
     }
 }

@@ -45,18 +45,11 @@ pub fn read(disk: &dyn Disk, dir: &Path, start: SnapshotPoint) -> Result<Recover
 }
 
 /// The segments that may contain entries after `index`.
-pub(super) fn segments_for(
-    disk: &dyn Disk,
-    dir: &Path,
-    index: Index,
-) -> Result<Vec<SegmentName>, StorageError> {
+pub(super) fn segments_for(disk: &dyn Disk, dir: &Path, index: Index) -> Result<Vec<SegmentName>, StorageError> {
     let mut names = list_segments(disk, dir)?;
     match names.iter().rposition(|name| name.index <= index) {
         Some(first) => Ok(names.split_off(first)),
-        None if names.is_empty() => Err(StorageError::damaged(
-            dir,
-            "there is no log segment (*.wal) in it",
-        )),
+        None if names.is_empty() => Err(StorageError::damaged(dir, "there is no log segment (*.wal) in it")),
         None => {
             let what = format!(
                 "the log starts at entry {}, so entries after snapshot {} are missing",

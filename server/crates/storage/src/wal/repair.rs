@@ -43,11 +43,7 @@ pub(super) enum Tail {
 
 /// Examines the data after `end`, the offset at which the valid records end. If a torn record was found at `end`,
 /// `torn` describes it.
-pub(super) fn examine_tail(
-    reader: &mut SegmentReader,
-    end: u64,
-    torn: Option<String>,
-) -> Result<Tail, StorageError> {
+pub(super) fn examine_tail(reader: &mut SegmentReader, end: u64, torn: Option<String>) -> Result<Tail, StorageError> {
     let reason = match torn {
         Some(reason) => reason,
         None if is_zero(reader, end)? => return Ok(Tail::Clean),
@@ -194,13 +190,11 @@ pub(super) fn keep_copy(disk: &dyn Disk, segment: &Segment) -> Result<PathBuf, S
         let bytes = reader.bytes(offset, length)?;
         // Most of a segment consists of zeros. Skip those parts, so that the copy is a sparse file.
         if !all_zero(bytes) {
-            copy.write_at(bytes, offset)
-                .map_err(StorageError::io("write", &path))?;
+            copy.write_at(bytes, offset).map_err(StorageError::io("write", &path))?;
         }
         offset += length;
     }
-    copy.set_size(reader.size)
-        .map_err(StorageError::io("resize", &path))?;
+    copy.set_size(reader.size).map_err(StorageError::io("resize", &path))?;
     copy.sync().map_err(StorageError::io("sync", &path))?;
     sync_dir(disk, parent_dir(&path))?;
     Ok(path)
@@ -212,11 +206,7 @@ pub(super) fn keep_copy(disk: &dyn Disk, segment: &Segment) -> Result<PathBuf, S
 ///    only, and a later sync would not write them.
 /// 2. Zeros everything after the records, so that old bytes are never taken for records.
 /// 3. Syncs both before the data read is used.
-pub(super) fn prepare_for_append(
-    segment: &Segment,
-    end: u64,
-    segment_size: u64,
-) -> Result<(), StorageError> {
+pub(super) fn prepare_for_append(segment: &Segment, end: u64, segment_size: u64) -> Result<(), StorageError> {
     let Segment { path, file, .. } = segment;
     let mut offset = end.saturating_sub(UNSYNCED_BYTES_MAX);
     let mut bytes = Vec::new();
@@ -224,12 +214,10 @@ pub(super) fn prepare_for_append(
         bytes.resize(COPY_BYTES.min(end - offset) as usize, 0);
         file.read_at(&mut bytes, offset)
             .map_err(StorageError::io("read", path))?;
-        file.write_at(&bytes, offset)
-            .map_err(StorageError::io("write", path))?;
+        file.write_at(&bytes, offset).map_err(StorageError::io("write", path))?;
         offset += bytes.len() as u64;
     }
-    file.set_size(end)
-        .map_err(StorageError::io("truncate", path))?;
+    file.set_size(end).map_err(StorageError::io("truncate", path))?;
     file.allocate(segment_size.max(end))
         .map_err(StorageError::io("allocate", path))?;
     file.sync().map_err(StorageError::io("sync", path))

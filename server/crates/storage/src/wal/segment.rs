@@ -51,10 +51,7 @@ pub(crate) fn parse_hex(digits: &str) -> Option<u64> {
 /// The segments in the directory `dir`, oldest first. Names with impossibly high numbers are refused.
 pub(crate) fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, StorageError> {
     let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
-    let mut segments: Vec<_> = names
-        .iter()
-        .filter_map(|name| SegmentName::parse(name))
-        .collect();
+    let mut segments: Vec<_> = names.iter().filter_map(|name| SegmentName::parse(name)).collect();
     segments.sort_unstable();
     let is_impossible = |name: &&SegmentName| name.sequence.max(name.index.0) > COUNTER_MAX;
     if let Some(name) = segments.iter().find(is_impossible) {
@@ -73,22 +70,14 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    pub(crate) fn open_to_read(
-        disk: &dyn Disk,
-        dir: &Path,
-        name: SegmentName,
-    ) -> Result<Segment, StorageError> {
+    pub(crate) fn open_to_read(disk: &dyn Disk, dir: &Path, name: SegmentName) -> Result<Segment, StorageError> {
         let path = dir.join(name.file_name());
         let file = open_file(disk, &path, OpenMode::Read)?;
         Ok(Segment { name, path, file })
     }
 
     /// Opens the segment for writing and takes its lock.
-    pub(crate) fn open_to_write(
-        disk: &dyn Disk,
-        dir: &Path,
-        name: SegmentName,
-    ) -> Result<Segment, StorageError> {
+    pub(crate) fn open_to_write(disk: &dyn Disk, dir: &Path, name: SegmentName) -> Result<Segment, StorageError> {
         let path = dir.join(name.file_name());
         let file = open_file(disk, &path, OpenMode::Write)?;
         lock(&*file, &path)?;
@@ -107,10 +96,7 @@ pub(crate) enum FrameAt<'a> {
     /// Nothing: the end of the file, or a length of zero.
     End,
     /// A complete frame whose record continues the running CRC.
-    Frame {
-        head: FrameHead,
-        record: RawRecord<'a>,
-    },
+    Frame { head: FrameHead, record: RawRecord<'a> },
     /// A frame that a power loss could have torn: it extends beyond the end of the file, or one of its sectors is still
     /// zero.
     Torn(String),
@@ -188,28 +174,20 @@ impl SegmentReader {
 
     /// The `length` bytes at `offset`, which must be inside the file.
     pub(crate) fn bytes(&mut self, offset: u64, length: u64) -> Result<&[u8], StorageError> {
-        assert!(
-            offset + length <= self.size,
-            "read beyond the end of a segment"
-        );
+        assert!(offset + length <= self.size, "read beyond the end of a segment");
         let window_end = self.window_start + self.window.len() as u64;
         if offset < self.window_start || offset + length > window_end {
             let wanted = length.max(READ_BYTES).min(self.size - offset);
             self.window.resize(wanted as usize, 0);
             self.window_start = offset;
             let path = &self.segment.path;
-            self.segment
-                .file
-                .read_at(&mut self.window, offset)
-                .map_err(|error| {
-                    let error = match error.kind() {
-                        io::ErrorKind::UnexpectedEof => {
-                            io::Error::other("the file was truncated while being read")
-                        }
-                        _ => error,
-                    };
-                    StorageError::io("read", path)(error)
-                })?;
+            self.segment.file.read_at(&mut self.window, offset).map_err(|error| {
+                let error = match error.kind() {
+                    io::ErrorKind::UnexpectedEof => io::Error::other("the file was truncated while being read"),
+                    _ => error,
+                };
+                StorageError::io("read", path)(error)
+            })?;
         }
         let start = (offset - self.window_start) as usize;
         Ok(&self.window[start..start + length as usize])

@@ -64,11 +64,7 @@ impl WalTailer {
     ///
     /// # Errors
     /// When the log lacks the next entry or cannot be read.
-    pub fn open(
-        disk: Arc<dyn Disk>,
-        dir: &Path,
-        after: SnapshotPoint,
-    ) -> Result<WalTailer, TailError> {
+    pub fn open(disk: Arc<dyn Disk>, dir: &Path, after: SnapshotPoint) -> Result<WalTailer, TailError> {
         let next = Index(after.index.0.saturating_add(1));
         let names = list_segments(&*disk, dir)?;
         let first = names.iter().rposition(|name| name.index <= next);
@@ -153,15 +149,8 @@ impl WalTailer {
     }
 
     /// Moves the committed entries from `pending` to `entries`.
-    fn drain_committed(
-        &mut self,
-        entries: &mut Vec<Entry>,
-        bytes: &mut usize,
-    ) -> Result<(), TailError> {
-        while let Some(entry) = self
-            .pending
-            .pop_front_if(|entry| entry.index <= self.commit)
-        {
+    fn drain_committed(&mut self, entries: &mut Vec<Entry>, bytes: &mut usize) -> Result<(), TailError> {
+        while let Some(entry) = self.pending.pop_front_if(|entry| entry.index <= self.commit) {
             let SnapshotPoint { index, term } = self.last;
             if let Some(found) = self.found_term.take()
                 && term != Term(0)

@@ -60,11 +60,7 @@ fn open(disk: &SimulatedDisk, options: Options) -> Result<(Log, Recovered), Stor
     open_after(disk, SnapshotPoint::default(), options)
 }
 
-fn open_after(
-    disk: &SimulatedDisk,
-    start: SnapshotPoint,
-    options: Options,
-) -> Result<(Log, Recovered), StorageError> {
+fn open_after(disk: &SimulatedDisk, start: SnapshotPoint, options: Options) -> Result<(Log, Recovered), StorageError> {
     let calls = disk.calls();
     let opened = Log::open(Arc::new(disk.clone()), dir(), start, options);
     if let Err(StorageError::Damaged { .. }) = opened {
@@ -161,8 +157,5 @@ fn segments_of(disk: &SimulatedDisk) -> Vec<(String, Vec<u8>)> {
 }
 
 fn all_records(disk: &SimulatedDisk) -> Vec<LocatedItem> {
-    Records::open(disk, dir())
-        .unwrap()
-        .collect::<Result<_, _>>()
-        .unwrap()
+    Records::open(disk, dir()).unwrap().collect::<Result<_, _>>().unwrap()
 }

@@ -110,11 +110,7 @@ enum FillJob {
 
 impl ZeroFiller {
     /// Starts with the active segment `path`, which has records up to `used`.
-    pub(super) fn start(
-        options: ZeroFillOptions,
-        path: &Path,
-        used: u64,
-    ) -> Result<ZeroFiller, StorageError> {
+    pub(super) fn start(options: ZeroFillOptions, path: &Path, used: u64) -> Result<ZeroFiller, StorageError> {
         let active = ActiveSegment::open(&*options.disk, path, used, used)?;
         let fill_mode = options.fill_mode;
         let state = FillState {
@@ -129,16 +125,12 @@ impl ZeroFiller {
             state: Mutex::new(state),
             changed: Condvar::new(),
         });
-        let mut filler = ZeroFiller {
-            shared,
-            thread: None,
-        };
+        let mut filler = ZeroFiller { shared, thread: None };
         if fill_mode == ZeroFillMode::Background {
             let shared = Arc::clone(&filler.shared);
             let thread = thread::Builder::new().name("wal-filling".to_owned());
             let thread = thread.spawn(move || shared.run_until_stopped());
-            filler.thread =
-                Some(thread.map_err(StorageError::io("start the zero-fill thread for", path))?);
+            filler.thread = Some(thread.map_err(StorageError::io("start the zero-fill thread for", path))?);
         }
         filler.run_inline()?;
         Ok(filler)
@@ -148,12 +140,7 @@ impl ZeroFiller {
     /// before it writes up to `end`.
     pub(super) fn reserve(&self, end: u64) -> Result<(), StorageError> {
         let mut state = self.shared.lock();
-        while state
-            .active
-            .in_flight
-            .as_ref()
-            .is_some_and(|zeros| zeros.start < end)
-        {
+        while state.active.in_flight.as_ref().is_some_and(|zeros| zeros.start < end) {
             state = self.shared.wait(state);
         }
         state.active.used = state.active.used.max(end);
@@ -226,12 +213,7 @@ impl Drop for ZeroFiller {
 }
 
 impl ActiveSegment {
-    fn open(
-        disk: &dyn Disk,
-        path: &Path,
-        used: u64,
-        zeroed: u64,
-    ) -> Result<ActiveSegment, StorageError> {
+    fn open(disk: &dyn Disk, path: &Path, used: u64, zeroed: u64) -> Result<ActiveSegment, StorageError> {
         Ok(ActiveSegment {
             file: open_file(disk, path, OpenMode::Write)?,
             path: path.to_owned(),
@@ -280,13 +262,9 @@ impl FillState {
         match std::mem::replace(&mut self.next, NextSegment::InProgress) {
             NextSegment::Missing => {
                 self.prepared += 1;
-                Some(FillJob::Prepare {
-                    number: self.prepared,
-                })
+                Some(FillJob::Prepare { number: self.prepared })
             }
-            NextSegment::Ready(prepared)
-                if prepared.zeroed < options.ahead.min(options.segment_size) =>
-            {
+            NextSegment::Ready(prepared) if prepared.zeroed < options.ahead.min(options.segment_size) => {
                 Some(FillJob::FillNext(prepared))
             }
             other => {
@@ -309,9 +287,7 @@ impl Shared {
     }
 
     fn wait<'a>(&self, state: MutexGuard<'a, FillState>) -> MutexGuard<'a, FillState> {
-        self.changed
-            .wait(state)
-            .unwrap_or_else(PoisonError::into_inner)
+        self.changed.wait(state).unwrap_or_else(PoisonError::into_inner)
     }
 
     fn run_until_stopped(&self) {
@@ -392,11 +368,7 @@ impl Shared {
         lock(&*file, &path)?;
         file.allocate(self.options.segment_size)
             .map_err(StorageError::io("allocate", &path))?;
-        Ok(PreparedSegment {
-            file,
-            path,
-            zeroed: 0,
-        })
+        Ok(PreparedSegment { file, path, zeroed: 0 })
     }
 }
 

@@ -40,11 +40,7 @@ fn random_batch(rng: &mut Rng, model: &mut Model) -> Batch {
             batch.delete("key", key.clone());
             model.remove(&key);
         } else {
-            let size = if rng.usize(..10) == 0 {
-                9000
-            } else {
-                rng.usize(..600)
-            };
+            let size = if rng.usize(..10) == 0 { 9000 } else { rng.usize(..600) };
             let value = vec![rng.u8(..); size];
             batch.put("key", key.clone(), value.clone().into());
             model.insert(key, value.into());
@@ -139,11 +135,7 @@ fn content(committed: &Committed) -> Model {
     check(committed).expect("a valid file");
     match committed.bucket("key").expect("readable") {
         None => Model::new(),
-        Some(bucket) => bucket
-            .range(&[])
-            .expect("readable")
-            .map(Result::unwrap)
-            .collect(),
+        Some(bucket) => bucket.range(&[]).expect("readable").map(Result::unwrap).collect(),
     }
 }
 
@@ -176,11 +168,7 @@ fn recover(found: &SimulatedDisk, run: &RunResult, context: &str) {
     expected.insert("after".into(), "crash".into());
     for _ in 0..3 {
         let committed = store.commit(batch.clone()).expect("the disk works again");
-        assert_eq!(
-            content(&committed),
-            expected,
-            "{context}: after further commits"
-        );
+        assert_eq!(content(&committed), expected, "{context}: after further commits");
     }
 }
 
@@ -192,11 +180,7 @@ fn recover(found: &SimulatedDisk, run: &RunResult, context: &str) {
 )]
 #[expect(clippy::print_stdout, reason = "reports the number of crash points")]
 fn a_crash_at_any_call_leaves_a_committed_state() {
-    let number = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|text| text.parse().expect("a number"))
-    };
+    let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let first: u64 = number("SOAK_SEED").unwrap_or(1);
     let seconds: Option<u64> = number("SOAK_SECONDS");
     let started = Instant::now();
@@ -215,13 +199,8 @@ fn a_crash_at_any_call_leaves_a_committed_state() {
             return;
         }
         let whole = SimulatedDisk::new();
-        let RunResult {
-            grown, truncated, ..
-        } = run(&whole, seed);
-        assert!(
-            grown > 1 && truncated > 0,
-            "seed {seed}: {grown} and {truncated}"
-        );
+        let RunResult { grown, truncated, .. } = run(&whole, seed);
+        assert!(grown > 1 && truncated > 0, "seed {seed}: {grown} and {truncated}");
         let calls = whole.calls();
         for stop in 0..=calls {
             let disk = SimulatedDisk::new();
@@ -249,17 +228,11 @@ fn a_crash_at_any_call_leaves_a_committed_state() {
 fn failed_sync_is_reported_and_stops_acknowledgements() {
     let whole = SimulatedDisk::new();
     run(&whole, 7);
-    for (number, outcome) in
-        (1..40).flat_map(|n| [(n, FailedSync::DataPending), (n, FailedSync::DataLost)])
-    {
+    for (number, outcome) in (1..40).flat_map(|n| [(n, FailedSync::DataPending), (n, FailedSync::DataLost)]) {
         let disk = SimulatedDisk::new();
         disk.fail_sync(number, outcome);
         let left = run(&disk, 7);
-        for loss in [
-            PowerLoss::NothingKept,
-            PowerLoss::AllKept,
-            PowerLoss::Random(number),
-        ] {
+        for loss in [PowerLoss::NothingKept, PowerLoss::AllKept, PowerLoss::Random(number)] {
             let context = format!("sync {number} failed, {outcome:?}, {loss:?}");
             recover(&disk.crash(loss), &left, &context);
         }
@@ -281,10 +254,7 @@ fn full_disk_at_any_write_is_reported_without_loss() {
             let left = run(&disk, seed);
             let context = format!("seed {seed}, full from write {write} of {}", whole.writes());
             let error = left.error.as_deref().unwrap_or("none");
-            assert!(
-                error.contains("No space left on device"),
-                "{context}: {error}"
-            );
+            assert!(error.contains("No space left on device"), "{context}: {error}");
             for loss in [
                 PowerLoss::NothingKept,
                 PowerLoss::Random(write),
@@ -310,8 +280,5 @@ fn read_while_full(disk: &SimulatedDisk, run: &RunResult, context: &str) {
     let store = store.unwrap_or_else(|error| panic!("{context}: {error}"));
     let possible = &run.states[run.acknowledged..];
     let state = content(store.committed());
-    assert!(
-        possible.contains(&state),
-        "{context}, while the disk is full"
-    );
+    assert!(possible.contains(&state), "{context}, while the disk is full");
 }

@@ -7,9 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use storage::disk::real::RealDisk;
-use storage::{
-    BackupReader, Batch, Committed, PAGE_SIZE, StorageError, Store, Vacuum, check, open_read_only,
-};
+use storage::{BackupReader, Batch, Committed, PAGE_SIZE, StorageError, Store, Vacuum, check, open_read_only};
 
 const BUCKETS: [&str; 3] = ["key", "lease", "meta"];
 
@@ -42,10 +40,7 @@ impl Fixture {
 }
 
 /// Commits `pairs` to bucket `key`.
-fn put_all<K: AsRef<[u8]>>(
-    store: &mut Store,
-    pairs: impl Iterator<Item = (K, Vec<u8>)>,
-) -> Committed {
+fn put_all<K: AsRef<[u8]>>(store: &mut Store, pairs: impl Iterator<Item = (K, Vec<u8>)>) -> Committed {
     let mut batch = Batch::new();
     for (key, value) in pairs {
         batch.put("key", Bytes::copy_from_slice(key.as_ref()), value.into());
@@ -66,8 +61,7 @@ fn compare(committed: &Committed, model: &Model) {
     check(committed).expect("a valid file");
     for (name, pairs) in model {
         let bucket = committed.bucket(name).expect("readable").expect("exists");
-        let pairs_from =
-            |key: &[u8]| Vec::from_iter(bucket.range(key).unwrap().map(Result::unwrap));
+        let pairs_from = |key: &[u8]| Vec::from_iter(bucket.range(key).unwrap().map(Result::unwrap));
         let expected: Vec<_> = pairs.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
         assert_eq!(pairs_from(&[]), expected, "bucket {name}");
         assert_eq!(bucket.last().expect("readable"), expected.last().cloned());
@@ -99,28 +93,15 @@ fn compare(committed: &Committed, model: &Model) {
 
 #[derive(Debug, Clone)]
 enum Step {
-    Put {
-        bucket: usize,
-        key: u16,
-        size: usize,
-    },
-    Delete {
-        bucket: usize,
-        key: u16,
-    },
-    DeleteBelow {
-        bucket: usize,
-        key: u16,
-    },
+    Put { bucket: usize, key: u16, size: usize },
+    Delete { bucket: usize, key: u16 },
+    DeleteBelow { bucket: usize, key: u16 },
     Commit,
     HoldReader,
     DropReader,
     Reopen,
     Rewrite,
-    Vacuum {
-        dense: bool,
-        pages: u64,
-    },
+    Vacuum { dense: bool, pages: u64 },
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -230,11 +211,7 @@ fn freed_pages_are_reused() {
         let pairs = (0..200u16).map(|key| (key.to_be_bytes(), vec![round; 500]));
         sizes.push(put_all(&mut store, pairs).size());
     }
-    assert_eq!(
-        sizes[5..].iter().max(),
-        sizes[5..].iter().min(),
-        "{sizes:?}"
-    );
+    assert_eq!(sizes[5..].iter().max(), sizes[5..].iter().min(), "{sizes:?}");
 }
 
 #[test]
@@ -296,11 +273,7 @@ fn damaged_file_is_refused_and_not_modified() {
             .unwrap_or_else(|| panic!("{what} of {pages} pages"));
         let text = refused.to_string();
         assert!(text.contains("db is damaged: page 5"), "{what}: {text}");
-        assert_eq!(
-            std::fs::read(fixture.path()).expect("read"),
-            damaged,
-            "{what}"
-        );
+        assert_eq!(std::fs::read(fixture.path()).expect("read"), damaged, "{what}");
     }
     let mut no_meta = intact.clone();
     no_meta[20] ^= 1;
@@ -318,11 +291,7 @@ fn damaged_file_is_refused_and_not_modified() {
 /// compactions do.
 fn file_with_holes(store: &mut Store, sizes: &[usize], keep: u32) -> Model {
     let mut pairs = BTreeMap::new();
-    let keys = if sizes.iter().max() > Some(&10_000) {
-        500
-    } else {
-        2_000
-    };
+    let keys = if sizes.iter().max() > Some(&10_000) { 500 } else { 2_000 };
     for round in 0..6u32 {
         let mut batch = Batch::new();
         for number in 0..keys {
@@ -378,20 +347,11 @@ fn vacuum_shrinks_file_to_size_in_use() {
         let used = store.committed().size_in_use();
         vacuum(&mut store, false, &model);
         let after = store.committed().size();
-        assert!(
-            before > used * 3 / 2,
-            "there is no space to free: {before}, {used}"
-        );
+        assert!(before > used * 3 / 2, "there is no space to free: {before}, {used}");
         let limit = used + used / 20 + (1 << 20);
-        assert!(
-            after <= limit,
-            "{sizes:?}: {before} became {after}, {used} are in use"
-        );
+        assert!(after <= limit, "{sizes:?}: {before} became {after}, {used} are in use");
         let on_disk = std::fs::metadata(fixture.path()).expect("exists").len();
-        assert!(
-            on_disk <= after + (33 << 20),
-            "{on_disk} bytes of file for {after}"
-        );
+        assert!(on_disk <= after + (33 << 20), "{on_disk} bytes of file for {after}");
         drop(store);
         let reopened = fixture.open().expect("valid");
         compare(reopened.committed(), &model);
@@ -535,17 +495,13 @@ fn recording_free_pages_lets_backup_skip_the_tree_walk_and_yield_the_same_bytes(
         };
         store.record_free_pages();
         assert!(store.committed().size() > store.committed().size_in_use());
-        assert!(
-            read_copy(store.committed()) == read_copy(&opened),
-            "{round}"
-        );
+        assert!(read_copy(store.committed()) == read_copy(&opened), "{round}");
     }
     // Damage is found when a page is read, not before.
     let root = store.committed().meta().root.0;
     let file = std::fs::OpenOptions::new().write(true).open(fixture.path());
     let header = [0xff; 16];
-    std::os::unix::fs::FileExt::write_all_at(&file.expect("open"), &header, root * 4096)
-        .expect("written");
+    std::os::unix::fs::FileExt::write_all_at(&file.expect("open"), &header, root * 4096).expect("written");
     assert!(BackupReader::new(store.committed()).is_ok());
 }
 

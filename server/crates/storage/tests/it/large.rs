@@ -8,9 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use storage::disk::real::RealDisk;
-use storage::page::{
-    BUCKET_FLAG, ELEMENT_SIZE, HEADER_SIZE, Meta, PageHeader, PageKind, PageNumber,
-};
+use storage::page::{BUCKET_FLAG, ELEMENT_SIZE, HEADER_SIZE, Meta, PageHeader, PageKind, PageNumber};
 use storage::{Batch, PAGE_SIZE, Store, Vacuum, check};
 
 const PAGE_BYTES: u64 = PAGE_SIZE as u64;
@@ -35,10 +33,7 @@ fn sparse_50_gib_file_opens_and_shrinks() {
     }
     compare(&store, &pairs);
     let (size, used) = (store.committed().size(), store.committed().size_in_use());
-    assert!(
-        size < used + used / 10 + (1 << 20),
-        "{size} of {used} in use"
-    );
+    assert!(size < used + used / 10 + (1 << 20), "{size} of {used} in use");
     let on_disk = std::fs::metadata(&path).expect("exists").len();
     assert!(on_disk < 64 << 20, "{on_disk} bytes remain on disk");
 }

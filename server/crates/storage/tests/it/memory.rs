@@ -32,10 +32,7 @@ fn reader_workload_passes_memcheck() {
 fn under_memcheck(test: &str) -> Output {
     let this = env::current_exe().expect("a test is a program");
     let output = Command::new("valgrind")
-        .args([
-            "--quiet",
-            &format!("--error-exitcode={MEMCHECK_ERROR_CODE}"),
-        ])
+        .args(["--quiet", &format!("--error-exitcode={MEMCHECK_ERROR_CODE}")])
         .args(["--leak-check=full", "--show-leak-kinds=definite"])
         .arg("--errors-for-leak-kinds=definite")
         .arg(this)
@@ -64,8 +61,7 @@ fn reader_slices_stay_valid_across_file_changes() {
     // The channel is unbuffered, because states queued for a slow reader would keep the file from shrinking.
     let (states, received) = sync_channel(0);
     let reader = thread::spawn(|| read_all(received));
-    let send_to_reader =
-        |committed: Committed| states.send(committed).expect("the reader is running");
+    let send_to_reader = |committed: Committed| states.send(committed).expect("the reader is running");
 
     for round in 0..ROUNDS {
         send_to_reader(store.commit(fill_batch(round)).expect("committed"));

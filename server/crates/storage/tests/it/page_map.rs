@@ -54,10 +54,7 @@ fn page_map_follows_commits_vacuums_readers_and_restarts() {
         match vacuum.as_mut().filter(|it| !it.is_done() && rng.bool()) {
             Some(vacuum) => store.vacuum(vacuum, 50).unwrap(),
             None => store
-                .commit(random_batch(
-                    &mut rng,
-                    if step % 50 == 0 { 3000 } else { 20 },
-                ))
+                .commit(random_batch(&mut rng, if step % 50 == 0 { 3000 } else { 20 }))
                 .unwrap(),
         };
         // This compares the page map with the trees.
@@ -71,11 +68,7 @@ fn page_map_follows_commits_vacuums_readers_and_restarts() {
                 disk = disk.crash(PowerLoss::NothingKept);
                 store = Store::resume(Arc::new(disk.clone()), Path::new(DB)).unwrap();
                 assert_eq!(store.checkpoint(), Some(ID));
-                assert_eq!(
-                    sizes(store.committed()),
-                    sizes(walked.committed()),
-                    "step {step}"
-                );
+                assert_eq!(sizes(store.committed()), sizes(walked.committed()), "step {step}");
             }
             _ => {}
         }
@@ -85,15 +78,8 @@ fn page_map_follows_commits_vacuums_readers_and_restarts() {
 #[test]
 fn resuming_reads_no_leaf_and_a_rescan_does() {
     let (disk, mut store) = create();
-    let committed = store
-        .commit(random_batch(&mut Rng::with_seed(2), 500))
-        .unwrap();
-    let leaf = committed
-        .bucket("key")
-        .unwrap()
-        .unwrap()
-        .page_of(b"02000")
-        .unwrap();
+    let committed = store.commit(random_batch(&mut Rng::with_seed(2), 500)).unwrap();
+    let leaf = committed.bucket("key").unwrap().unwrap().page_of(b"02000").unwrap();
     let disk = after_power_loss(&disk);
     overwrite(&disk, leaf.0 * PAGE);
     let mut store = Store::resume(disk, Path::new(DB)).unwrap();
@@ -103,27 +89,15 @@ fn resuming_reads_no_leaf_and_a_rescan_does() {
 #[test]
 fn damaged_page_map_or_trailer_is_ignored() {
     let (disk, mut store) = create();
-    let committed = store
-        .commit(random_batch(&mut Rng::with_seed(3), 500))
-        .unwrap();
-    let expected = sizes(
-        Store::open(after_power_loss(&disk), Path::new(DB))
-            .unwrap()
-            .committed(),
-    );
+    let committed = store.commit(random_batch(&mut Rng::with_seed(3), 500)).unwrap();
+    let expected = sizes(Store::open(after_power_loss(&disk), Path::new(DB)).unwrap().committed());
     let meta_page = committed.transaction() % 2 * PAGE;
     // The page map was allocated last.
-    for (offset, checkpoint) in [
-        (committed.size() - PAGE + 16, Some(ID)),
-        (meta_page + 92, None),
-    ] {
+    for (offset, checkpoint) in [(committed.size() - PAGE + 16, Some(ID)), (meta_page + 92, None)] {
         let disk = after_power_loss(&disk);
         overwrite(&disk, offset);
         let store = Store::resume(disk, Path::new(DB)).unwrap();
-        assert_eq!(
-            (sizes(store.committed()), store.checkpoint()),
-            (expected, checkpoint)
-        );
+        assert_eq!((sizes(store.committed()), store.checkpoint()), (expected, checkpoint));
     }
 }
 
@@ -136,18 +110,13 @@ fn commit_of_a_tool_removes_the_checkpoint_id() {
         .unwrap()
         .commit(Batch::new())
         .unwrap();
-    assert_eq!(
-        Store::resume(disk, Path::new(DB)).unwrap().checkpoint(),
-        None
-    );
+    assert_eq!(Store::resume(disk, Path::new(DB)).unwrap().checkpoint(), None);
 }
 
 #[test]
 fn page_map_does_not_keep_the_file_large() {
     let (_, mut store) = create();
-    store
-        .commit(random_batch(&mut Rng::with_seed(4), 3000))
-        .unwrap();
+    store.commit(random_batch(&mut Rng::with_seed(4), 3000)).unwrap();
     let mut batch = Batch::new();
     (0..4000).for_each(|key| batch.delete("key", format!("{key:05}").into()));
     store.commit(batch).unwrap();
@@ -155,9 +124,5 @@ fn page_map_does_not_keep_the_file_large() {
     while !vacuum.is_done() {
         store.vacuum(&mut vacuum, 50).unwrap();
     }
-    assert!(
-        store.committed().size() < 64 * PAGE,
-        "{}",
-        store.committed().size()
-    );
+    assert!(store.committed().size() < 64 * PAGE, "{}", store.committed().size());
 }

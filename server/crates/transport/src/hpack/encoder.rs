@@ -70,9 +70,7 @@ impl Encoder {
             encode_integer(block, 0x80, 7, index);
             return;
         }
-        let known_name = STATIC_TABLE
-            .iter()
-            .position(|(known, _)| known.as_bytes() == name);
+        let known_name = STATIC_TABLE.iter().position(|(known, _)| known.as_bytes() == name);
         let name_index = known_name.map_or(0, |at| at + 1);
         if INDEXED_NAMES.contains(&name) {
             encode_integer(block, 0x40, 6, name_index);

@@ -173,13 +173,7 @@ mod tests {
     #[test]
     fn all_bytes_round_trip() {
         let all: Vec<u8> = (0..=255).collect();
-        for text in [
-            &all[..],
-            b"",
-            b"a",
-            b"/etcdserverpb.KV/Range",
-            b"www.example.com",
-        ] {
+        for text in [&all[..], b"", b"a", b"/etcdserverpb.KV/Range", b"www.example.com"] {
             let mut read = Vec::new();
             assert_eq!(decode(&encode(text), &mut read), Some(()));
             assert_eq!(read, text);
@@ -187,9 +181,7 @@ mod tests {
         // RFC 7541, C.4.1.
         assert_eq!(
             encode(b"www.example.com"),
-            [
-                0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff
-            ]
+            [0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff]
         );
     }
 

@@ -38,10 +38,7 @@ fn far_future() -> Instant {
 }
 
 pub(crate) fn key(number: u64) -> String {
-    format!(
-        "/registry/pods/namespace-{:03}/pod-{number:010}",
-        number % 500
-    )
+    format!("/registry/pods/namespace-{:03}/pod-{number:010}", number % 500)
 }
 
 struct Writer<'a> {
@@ -54,10 +51,7 @@ struct Writer<'a> {
 impl Caller for Writer<'_> {
     fn next(&mut self) -> (&'static str, Vec<u8>) {
         let number = self.next.fetch_add(1, Ordering::Relaxed) % self.keys * STRIDE % self.keys;
-        (
-            PUT,
-            requests::put(key(number), self.value.clone()).encode_to_vec(),
-        )
+        (PUT, requests::put(key(number), self.value.clone()).encode_to_vec())
     }
 
     fn on_response(&mut self, _response: &[u8]) -> bool {

@@ -9,9 +9,8 @@ use prost::Message;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseRevokeRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    TxnRequest, TxnResponse,
+    Compare, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
 
 use crate::connection::{self, Caller, ServerAddress};
@@ -115,16 +114,11 @@ impl Call {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let write = |key, bytes| Write { key, number, bytes };
-        let get = |number, serializable| Step::Get {
-            number,
-            serializable,
-        };
+        let get = |number, serializable| Step::Get { number, serializable };
         match self {
             Call::Put { bytes } => Step::Put(write(("put/", number % KEYS_PUT), bytes)),
             Call::SerializableGet => get(number % KEYS_READ, true),
-            Call::Mixed if number.is_multiple_of(5) => {
-                Step::Put(write((READ, number / 5 % KEYS_READ), 256))
-            }
+            Call::Mixed if number.is_multiple_of(5) => Step::Put(write((READ, number / 5 % KEYS_READ), 256)),
             Call::Get | Call::Mixed => get(number % KEYS_READ, false),
             Call::List { keys } => Step::List {
                 prefix: LISTED,
@@ -142,9 +136,7 @@ impl Call {
                 }
             }
             Call::Create => Step::Swap(write(("create/", number), LISTED_BYTES), 0),
-            Call::Update => {
-                Step::ReadForUpdate(write((LISTED, number % KEYS_LISTED), LISTED_BYTES))
-            }
+            Call::Update => Step::ReadForUpdate(write((LISTED, number % KEYS_LISTED), LISTED_BYTES)),
             Call::Lease | Call::Renew => Step::Grant(number),
         }
     }
@@ -190,8 +182,7 @@ impl RepeatingCaller {
         match self.step {
             Step::Put(write) => {
                 let header = PutResponse::decode(response).expect("a put").header;
-                self.written
-                    .push((header.expect("a header").revision, write));
+                self.written.push((header.expect("a header").revision, write));
             }
             // Only the size is checked, because decoding each response would cost more than making the calls.
             Step::Get { .. } => assert!(response.len() > READ_BYTES, "the key exists"),
@@ -206,8 +197,7 @@ impl RepeatingCaller {
                     assert_ne!(revision, 0, "no created key exists before");
                     return Some(Step::ReadForUpdate(write));
                 }
-                self.written
-                    .push((response.header.expect("a header").revision, write));
+                self.written.push((response.header.expect("a header").revision, write));
             }
             Step::Grant(number) => {
                 let id = LeaseGrantResponse::decode(response).expect("a lease").id;
@@ -232,10 +222,7 @@ impl Caller for RepeatingCaller {
     fn next(&mut self) -> (&'static str, Vec<u8>) {
         match self.step {
             Step::Put(write) => (PUT, put(&write).encode_to_vec()),
-            Step::Get {
-                number,
-                serializable,
-            } => {
+            Step::Get { number, serializable } => {
                 let request = RangeRequest {
                     serializable,
                     ..get((READ, number))

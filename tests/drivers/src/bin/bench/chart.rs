@@ -9,10 +9,7 @@ const BAR_WIDTH_MAX: f64 = WIDTH - LABEL_WIDTH - 50.0;
 const TOP: f64 = 62.0;
 const ROW_HEIGHT: f64 = 34.0;
 const BAR_HEIGHT: f64 = 13.0;
-const SERIES: [(&str, &str); 2] = [
-    ("mutual TLS", "#1f5fa8"),
-    ("with authentication", "#86b3e0"),
-];
+const SERIES: [(&str, &str); 2] = [("mutual TLS", "#1f5fa8"), ("with authentication", "#86b3e0")];
 
 /// Each series has a load's name and the ratio of etcd's CPU time to Holdfast's.
 pub(crate) fn render(plain: &[(&str, f64)], authenticated: &[(&str, f64)]) -> String {
@@ -30,8 +27,7 @@ pub(crate) fn render(plain: &[(&str, f64)], authenticated: &[(&str, f64)]) -> St
     ));
     line(r#"<rect width="100%" height="100%" fill="white"/>"#.to_owned());
     line(r#"<text x="10" y="22" font-size="14" font-weight="bold">CPU time of a call on three members: etcd 3.7 ÷ Holdfast</text>"#.to_owned());
-    for (number, ((name, colour), ratios)) in SERIES.iter().zip([plain, authenticated]).enumerate()
-    {
+    for (number, ((name, colour), ratios)) in SERIES.iter().zip([plain, authenticated]).enumerate() {
         let legend = LABEL_WIDTH + number as f64 * 110.0;
         line(format!(
             r#"<rect x="{legend}" y="36" width="12" height="12" fill="{colour}"/><text x="{}" y="46">{name}</text>"#,

@@ -70,11 +70,7 @@ impl<S: Read + Write> Socket for S {}
 /// # Panics
 /// If a call fails.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-pub(crate) fn run<C: Caller>(
-    address: &ServerAddress,
-    callers: &mut [C],
-    end: Instant,
-) -> Vec<Duration> {
+pub(crate) fn run<C: Caller>(address: &ServerAddress, callers: &mut [C], end: Instant) -> Vec<Duration> {
     let mut connection = Connection::open(address);
     let mut latencies = Vec::new();
     let mut open: Calls<'_, C> = HashMap::default();
@@ -137,8 +133,7 @@ pub(crate) fn listen(
             let responses = responses.entry(frame.stream).or_default();
             responses.extend_from_slice(frame.payload);
             while keep_reading && let Some(length) = complete_message_len(responses) {
-                keep_reading =
-                    on_message(responses.split_to(length).freeze().slice(PREFIX_BYTES..));
+                keep_reading = on_message(responses.split_to(length).freeze().slice(PREFIX_BYTES..));
             }
         });
     }
@@ -149,11 +144,7 @@ pub(crate) fn listen(
 ///
 /// # Panics
 /// If a call fails.
-pub(crate) fn run_all<C: Caller>(
-    addresses: &[ServerAddress],
-    mut callers: &mut [C],
-    end: Instant,
-) -> Vec<Duration> {
+pub(crate) fn run_all<C: Caller>(addresses: &[ServerAddress], mut callers: &mut [C], end: Instant) -> Vec<Duration> {
     std::thread::scope(|scope| {
         let running = addresses.iter().enumerate().map(|(number, address)| {
             let share = callers.len() / (addresses.len() - number);
@@ -162,9 +153,7 @@ pub(crate) fn run_all<C: Caller>(
         });
         let running: Vec<_> = running.collect();
         let ended = running.into_iter().map(|thread| thread.join());
-        ended
-            .flat_map(|latencies| latencies.expect("no call fails"))
-            .collect()
+        ended.flat_map(|latencies| latencies.expect("no call fails")).collect()
     })
 }
 
@@ -272,8 +261,7 @@ impl Connection {
                     DATA => {
                         if let Some(call) = open.get_mut(&frame.stream) {
                             call.response.extend_from_slice(frame.payload);
-                            has_ended |= call.stream.is_some()
-                                && complete_message_len(&call.response).is_some();
+                            has_ended |= call.stream.is_some() && complete_message_len(&call.response).is_some();
                         }
                     }
                     HEADERS => {}
@@ -290,14 +278,9 @@ impl Connection {
 
     /// Flushes the output, reads once, and passes each stream frame to `on_frame`.
     fn receive(&mut self, mut on_frame: impl FnMut(&Frame<'_>)) {
-        self.socket
-            .write_all(&self.output)
-            .expect("the server reads");
+        self.socket.write_all(&self.output).expect("the server reads");
         self.output.clear();
-        let read = self
-            .socket
-            .read(&mut self.input[self.buffered..])
-            .expect("an answer");
+        let read = self.socket.read(&mut self.input[self.buffered..]).expect("an answer");
         assert!(read > 0, "the server has closed the connection");
         let end = self.buffered + read;
         let mut taken = 0;

@@ -48,18 +48,8 @@ const MAIN_LOADS: [Load; 8] = [
     ("put, 64 in flight", 64, All, PUT),
     ("update (get, txn), 64", 64, All, Work::Calls(Call::Update)),
     ("linearizable get, 64", 64, All, GET),
-    (
-        "80 % gets, 20 % puts, 64",
-        64,
-        All,
-        Work::Calls(Call::Mixed),
-    ),
-    (
-        "puts to 200 watched prefixes, 64",
-        64,
-        All,
-        Work::WatchedPuts,
-    ),
+    ("80 % gets, 20 % puts, 64", 64, All, Work::Calls(Call::Mixed)),
+    ("puts to 200 watched prefixes, 64", 64, All, Work::WatchedPuts),
     ("renewal of a lease, 64", 64, All, Work::Calls(Call::Renew)),
     ("put, one client", 1, Follower, PUT),
     ("linearizable get, one client", 1, Follower, GET),
@@ -70,12 +60,7 @@ const OTHER_LOADS: [Load; 5] = [
     ("put 1 KiB, 1000", 1000, All, PUT_1_KIB),
     ("get, leader, 64", 64, Leader, GET),
     ("get, followers, 64", 64, Followers, GET),
-    (
-        "serializable get, 64",
-        64,
-        All,
-        Work::Calls(Call::SerializableGet),
-    ),
+    ("serializable get, 64", 64, All, Work::Calls(Call::SerializableGet)),
 ];
 
 const PLAIN_TITLE: &str = "3 members";
@@ -129,9 +114,7 @@ pub(crate) async fn run_pgo_training(seconds: u64) {
     let mut deployment = Deployment::start(Product::subject(), &certificates).await;
     deployment.enable_authentication().await;
     for load in MAIN_LOADS.into_iter().chain(OTHER_LOADS) {
-        deployment
-            .measure(load, seconds, &mut Measurement::default())
-            .await;
+        deployment.measure(load, seconds, &mut Measurement::default()).await;
     }
     for member in deployment.cluster.members {
         member.stop();
@@ -139,12 +122,7 @@ pub(crate) async fn run_pgo_training(seconds: u64) {
 }
 
 /// Prints a table, and returns the ratio of CPU times for each load.
-async fn compare(
-    title: &str,
-    loads: &[Load],
-    both: &[Deployment],
-    options: &Options,
-) -> Vec<(&'static str, f64)> {
+async fn compare(title: &str, loads: &[Load], both: &[Deployment], options: &Options) -> Vec<(&'static str, f64)> {
     if !loads.is_empty() {
         measurement::print_header(title);
     }
@@ -154,9 +132,7 @@ async fn compare(
         for round in 0..options.rounds {
             for turn in 0..both.len() {
                 let which = (turn + round) % both.len();
-                both[which]
-                    .measure(*load, options.seconds, &mut measured[which])
-                    .await;
+                both[which].measure(*load, options.seconds, &mut measured[which]).await;
             }
         }
         ratios.push((load.0, measurement::print_load(load.0, &mut measured)));
@@ -175,34 +151,21 @@ async fn compare_memory(both: &[Deployment]) {
         for client in clients.clone() {
             calls.spawn(async move {
                 let key = format!("steady/{}", number % 1000);
-                client
-                    .put(key.clone(), vec![b'v'; 1024])
-                    .await
-                    .expect("a put");
+                client.put(key.clone(), vec![b'v'; 1024]).await.expect("a put");
                 for _ in 0..4 {
-                    client
-                        .range(requests::get(key.clone()))
-                        .await
-                        .expect("a get");
+                    client.range(requests::get(key.clone())).await.expect("a get");
                 }
             });
         }
     }
     calls.join_all().await;
-    println!(
-        "\n| a member after 30 s of 600 puts and 2,400 gets a second | Holdfast | etcd 3.7 |\n|---|--:|--:|"
-    );
+    println!("\n| a member after 30 s of 600 puts and 2,400 gets a second | Holdfast | etcd 3.7 |\n|---|--:|--:|");
     for (name, bytes) in [
         ("heap", Member::anonymous_bytes as fn(&Member) -> u64),
         ("resident, with mapped files", Member::resident_bytes),
     ] {
-        let largest =
-            |it: &Deployment| it.cluster.members.iter().map(bytes).max().unwrap_or(0) >> 20;
-        println!(
-            "| {name} | {} MiB | {} MiB |",
-            largest(&both[0]),
-            largest(&both[1])
-        );
+        let largest = |it: &Deployment| it.cluster.members.iter().map(bytes).max().unwrap_or(0) >> 20;
+        println!("| {name} | {} MiB | {} MiB |", largest(&both[0]), largest(&both[1]));
     }
 }
 
@@ -258,50 +221,30 @@ impl Deployment {
             perm,
         };
         auth.role_grant_permission(grant).await.expect("granted");
-        auth.auth_enable(AuthEnableRequest {})
-            .await
-            .expect("enabled");
+        auth.auth_enable(AuthEnableRequest {}).await.expect("enabled");
         let login = AuthenticateRequest {
             name: "root".into(),
             password: "root".into(),
         };
-        self.cluster.token = auth
-            .authenticate(login)
-            .await
-            .expect("a token")
-            .into_inner()
-            .token;
+        self.cluster.token = auth.authenticate(login).await.expect("a token").into_inner().token;
     }
 
-    async fn measure(
-        &self,
-        (_, in_flight, target, work): Load,
-        seconds: u64,
-        measured: &mut Measurement,
-    ) {
+    async fn measure(&self, (_, in_flight, target, work): Load, seconds: u64, measured: &mut Measurement) {
         let members = &self.cluster.members;
         let leader = self.cluster.leader_index().await;
         let follower = (leader + 1) % members.len();
-        let targets = self
-            .addresses
-            .iter()
-            .enumerate()
-            .filter(|(index, _)| match target {
-                Leader => *index == leader,
-                Follower => *index == follower,
-                Followers => *index != leader,
-                All => true,
-            });
-        let connections = |(_, address): (_, &ServerAddress)| {
-            vec![address.clone(); in_flight.min(CONNECTIONS_MAX)]
-        };
+        let targets = self.addresses.iter().enumerate().filter(|(index, _)| match target {
+            Leader => *index == leader,
+            Follower => *index == follower,
+            Followers => *index != leader,
+            All => true,
+        });
+        let connections = |(_, address): (_, &ServerAddress)| vec![address.clone(); in_flight.min(CONNECTIONS_MAX)];
         let addresses: Vec<_> = targets.flat_map(connections).collect();
         let mut written = Vec::new();
         let load = async |end| match work {
             Work::Calls(call) => call.repeat(&addresses, in_flight, end, &mut written),
-            Work::WatchedPuts => {
-                prefixes::run(&addresses, in_flight, WatchLayout::ONE_PREFIX_EACH, end)
-            }
+            Work::WatchedPuts => prefixes::run(&addresses, in_flight, WatchLayout::ONE_PREFIX_EACH, end),
         };
         measured.add(members, seconds, load).await;
         verify_writes::check(&members[follower].client(), &self.cluster.token, written).await;

@@ -11,8 +11,7 @@ use holdfast_tests::tools::EtcdVersion;
 use crate::SINGLE;
 use crate::calls::txn_of_puts;
 use crate::housekeeping::{
-    BASELINE_DURATION, FLAGS, compact_at, fill, newest_revision, print_header, print_phase,
-    with_background_load,
+    BASELINE_DURATION, FLAGS, compact_at, fill, newest_revision, print_header, print_phase, with_background_load,
 };
 
 /// Bytes of each value.

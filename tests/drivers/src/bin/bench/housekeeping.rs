@@ -9,9 +9,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
-use proto::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, PutRequest, RangeRequest, SnapshotRequest,
-};
+use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, PutRequest, RangeRequest, SnapshotRequest};
 
 use crate::SINGLE;
 
@@ -28,12 +26,7 @@ const CALLER_PAUSE: Duration = Duration::from_millis(5);
 /// How long the load runs alone, as a baseline.
 pub(crate) const BASELINE_DURATION: Duration = Duration::from_secs(10);
 /// Server flags: a quota of 16 GiB, and a quiet log.
-pub(crate) const FLAGS: [&str; 4] = [
-    "--quota-backend-bytes",
-    "17179869184",
-    "--log-level",
-    "warn",
-];
+pub(crate) const FLAGS: [&str; 4] = ["--quota-backend-bytes", "17179869184", "--log-level", "warn"];
 
 /// Latencies of the load during a phase.
 pub(crate) struct PhaseLatencies {
@@ -152,10 +145,7 @@ pub(crate) async fn fill(client: &Client, keys: u64, pair: impl Fn(u64) -> (Stri
 
 /// Runs the load until `phase` ends.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-pub(crate) async fn with_background_load(
-    member: &Member,
-    phase: impl Future<Output = ()>,
-) -> PhaseLatencies {
+pub(crate) async fn with_background_load(member: &Member, phase: impl Future<Output = ()>) -> PhaseLatencies {
     let stop = Arc::new(AtomicBool::new(false));
     let callers: Vec<_> = (0..2 * CALLERS)
         .map(|caller| tokio::spawn(call(member.client(), caller, stop.clone())))
@@ -190,9 +180,7 @@ async fn call(client: Client, caller: usize, stop: Arc<AtomicBool>) -> Vec<Durat
     while !stop.load(Ordering::Relaxed) {
         let start = Instant::now();
         if caller.is_multiple_of(2) {
-            let _ = client
-                .put(format!("load/{}", number % 1000), vec![b'l'; 100])
-                .await;
+            let _ = client.put(format!("load/{}", number % 1000), vec![b'l'; 100]).await;
         } else {
             let request = RangeRequest {
                 key: format!("fill/{:08}", number % 1000).into(),
@@ -211,32 +199,15 @@ async fn call(client: Client, caller: usize, stop: Arc<AtomicBool>) -> Vec<Durat
 pub(crate) fn print_header() {
     println!(
         "{:<14} {:<10} {:<26} {:>7} | put {:>7} {:>8} {:>8} | get {:>7} {:>8} {:>8} | {:>8} {:>8}",
-        "server",
-        "",
-        "phase",
-        "s",
-        "p50 ms",
-        "p99 ms",
-        "max ms",
-        "p50 ms",
-        "p99 ms",
-        "max ms",
-        "file MiB",
-        "RSS MiB"
+        "server", "", "phase", "s", "p50 ms", "p99 ms", "max ms", "p50 ms", "p99 ms", "max ms", "file MiB", "RSS MiB"
     );
 }
 
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
-pub(crate) async fn print_phase(
-    member: &Member,
-    label: &str,
-    phase: &str,
-    result: &PhaseLatencies,
-) {
+pub(crate) async fn print_phase(member: &Member, label: &str, phase: &str, result: &PhaseLatencies) {
     let at = |list: &[Duration], part: f64| {
         let index = ((list.len().saturating_sub(1)) as f64 * part) as usize;
-        list.get(index)
-            .map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
+        list.get(index).map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
     };
     let (puts, gets) = (&result.puts, &result.gets);
     println!(

@@ -21,9 +21,7 @@ pub(crate) async fn run(options: &Options) {
     if !NAME.contains(&options.only) {
         return;
     }
-    println!(
-        "\n| {NAME} | seconds until it serves | snapshots | MB/s acknowledged | failed puts |"
-    );
+    println!("\n| {NAME} | seconds until it serves | snapshots | MB/s acknowledged | failed puts |");
     println!("|---|--:|--:|--:|--:|");
     for (name, product) in ["Holdfast", "etcd 3.7"].into_iter().zip(products()) {
         println!("| {name} | {} |", measure(product).await);

@@ -6,9 +6,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::requests;
-use proto::etcdserverpb::{
-    CompactionRequest, MemberPromoteRequest, MemberRemoveRequest, SnapshotRequest,
-};
+use proto::etcdserverpb::{CompactionRequest, MemberPromoteRequest, MemberRemoveRequest, SnapshotRequest};
 use tokio::task::JoinSet;
 
 use crate::PLAINTEXT;
@@ -58,14 +56,7 @@ pub(crate) async fn run(mebibytes: u64) {
     })
     .await;
     let (leader, id) = (cluster.members[0].client(), cluster.members[2].id().await);
-    retry(async || {
-        leader
-            .cluster
-            .clone()
-            .member_remove(MemberRemoveRequest { id })
-            .await
-    })
-    .await;
+    retry(async || leader.cluster.clone().member_remove(MemberRemoveRequest { id }).await).await;
     cluster.members.pop();
     phase("add a member", &mut cluster, 2, add_member).await;
     phase("compact", &mut cluster, 3, async |it| {
@@ -90,12 +81,7 @@ pub(crate) async fn run(mebibytes: u64) {
 /// Runs `work` while the first `loaded` members get requests, and prints a row.
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-async fn phase(
-    name: &str,
-    cluster: &mut Cluster,
-    loaded: usize,
-    work: impl AsyncFnOnce(&mut Cluster),
-) {
+async fn phase(name: &str, cluster: &mut Cluster, loaded: usize, work: impl AsyncFnOnce(&mut Cluster)) {
     let clients = &cluster.clients()[..loaded];
     let term = clients[0].status().await.raft_term;
     let (started, mut calls) = (Instant::now(), JoinSet::new());
@@ -136,13 +122,7 @@ async fn phase(
         results.len() - latencies.len(),
         status.raft_term - term,
         status.db_size >> 20,
-        cluster
-            .members
-            .iter()
-            .map(Member::anonymous_bytes)
-            .max()
-            .unwrap_or(0)
-            >> 20,
+        cluster.members.iter().map(Member::anonymous_bytes).max().unwrap_or(0) >> 20,
     );
 }
 

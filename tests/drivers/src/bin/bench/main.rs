@@ -40,8 +40,7 @@ use crate::measurement::Measurement;
 use crate::prefixes::WatchLayout;
 use crate::tls::Certificates;
 
-const PLAINTEXT: Fixture =
-    PRODUCTION.plaintext("`deployed` adds TLS and authentication step by step");
+const PLAINTEXT: Fixture = PRODUCTION.plaintext("`deployed` adds TLS and authentication step by step");
 const SINGLE: Fixture = PLAINTEXT.single_member("measures the cost without replication");
 
 /// Calls share at most this many connections, as in real clients.
@@ -69,16 +68,8 @@ const LOADS: [Load; 20] = [
     Load::Encrypted("put over TLS, 64 in flight", 64, Call::Put { bytes: 256 }),
     Load::Encrypted("linearizable get over TLS, 64", 64, Call::Get),
     Load::Calls("list of 500 x 1 KiB, 64 in flight", 64, Call::ListPods),
-    Load::Calls(
-        "page of 500 of 10,000, 8 in flight",
-        8,
-        Call::List { keys: 500 },
-    ),
-    Load::Calls(
-        "list of 10,000, 2 in flight",
-        2,
-        Call::List { keys: 10_000 },
-    ),
+    Load::Calls("page of 500 of 10,000, 8 in flight", 8, Call::List { keys: 500 }),
+    Load::Calls("list of 10,000, 2 in flight", 2, Call::List { keys: 10_000 }),
     Load::Calls("create (txn), 64 in flight", 64, Call::Create),
     Load::Calls("update (get, txn), 64 in flight", 64, Call::Update),
     Load::Calls("lease (grant, put, revoke), 64", 64, Call::Lease),
@@ -95,11 +86,7 @@ const LOADS: [Load; 20] = [
             value_bytes: 1024,
         },
     ),
-    Load::Prefixes(
-        "puts to 200 watched prefixes, 64",
-        64,
-        WatchLayout::ONE_PREFIX_EACH,
-    ),
+    Load::Prefixes("puts to 200 watched prefixes, 64", 64, WatchLayout::ONE_PREFIX_EACH),
 ];
 
 /// Compare holdfast with real etcd on this host. Benchmarks that take a size run only if their option is set.
@@ -232,20 +219,12 @@ async fn run_pgo_training(seconds: u64) {
 impl Load {
     fn name(&self) -> &'static str {
         match self {
-            Load::Calls(name, ..)
-            | Load::Encrypted(name, ..)
-            | Load::Watch(name, _)
-            | Load::Prefixes(name, ..) => name,
+            Load::Calls(name, ..) | Load::Encrypted(name, ..) | Load::Watch(name, _) | Load::Prefixes(name, ..) => name,
         }
     }
 }
 
-async fn run(
-    load: &Load,
-    (member, encrypted): &(Member, ServerAddress),
-    seconds: u64,
-    measured: &mut Measurement,
-) {
+async fn run(load: &Load, (member, encrypted): &(Member, ServerAddress), seconds: u64, measured: &mut Measurement) {
     let members = std::slice::from_ref(member);
     match *load {
         Load::Calls(_, in_flight, call) | Load::Encrypted(_, in_flight, call) => {

@@ -12,9 +12,7 @@ use holdfast_tests::member::Product;
 use holdfast_tests::tools::EtcdVersion;
 use prost::Message;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest,
-};
+use proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest};
 use tokio::task::JoinSet;
 use tonic::Status;
 
@@ -67,11 +65,7 @@ pub(crate) async fn run(options: &Options) {
 
 async fn measure_once(product: Product, options: &Options, observed: &mut QuietClientStats) {
     let operations = format!("--max-txn-ops={PUTS}");
-    let flags = [
-        &operations,
-        "--quota-backend-bytes=8589934592",
-        "--log-level=warn",
-    ];
+    let flags = [&operations, "--quota-backend-bytes=8589934592", "--log-level=warn"];
     let cluster = PLAINTEXT.cluster(&[product; 3], &flags).await;
     load(&cluster.leader().await.client(), options.noisy_keys).await;
     wait_for_all(&cluster, options.noisy_keys - 1, true).await;
@@ -171,10 +165,7 @@ async fn run_noisy_client(cluster: &Cluster, options: &Options) {
     let address = ServerAddress::Plain(leader.endpoint());
     let end = Instant::now() + Duration::from_secs(options.seconds);
     let bytes_min = options.noisy_keys as usize * VALUE_BYTES;
-    let mut lists = LISTS.map(|is_sorted| List {
-        is_sorted,
-        bytes_min,
-    });
+    let mut lists = LISTS.map(|is_sorted| List { is_sorted, bytes_min });
     let listed = tokio::task::spawn_blocking(move || connection::run(&address, &mut lists, end));
     listed.await.expect("no list fails");
     let delete = DeleteRangeRequest {

@@ -38,23 +38,10 @@ impl WatchLayout {
 /// # Panics
 /// If a watch misses an event.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-pub(crate) fn run(
-    addresses: &[ServerAddress],
-    in_flight: usize,
-    layout: WatchLayout,
-    end: Instant,
-) -> Vec<Duration> {
+pub(crate) fn run(addresses: &[ServerAddress], in_flight: usize, layout: WatchLayout, end: Instant) -> Vec<Duration> {
     let epoch = Instant::now();
     let created = Barrier::new(addresses.len() + 1);
-    let writers = |count, epoch| -> Vec<Writer> {
-        (0..count)
-            .map(|next| Writer {
-                layout,
-                next,
-                epoch,
-            })
-            .collect()
-    };
+    let writers = |count, epoch| -> Vec<Writer> { (0..count).map(|next| Writer { layout, next, epoch }).collect() };
     std::thread::scope(|scope| {
         let listeners = addresses.iter().enumerate().map(|(number, address)| {
             let watches = (number..WATCHES).step_by(addresses.len());
@@ -131,9 +118,7 @@ struct Writer {
 
 impl Caller for Writer {
     fn next(&mut self) -> (&'static str, Vec<u8>) {
-        let now = self
-            .epoch
-            .map_or(0, |epoch| epoch.elapsed().as_nanos().max(1));
+        let now = self.epoch.map_or(0, |epoch| epoch.elapsed().as_nanos().max(1));
         let now = u64::try_from(now).expect("not centuries");
         let mut value = now.to_be_bytes().to_vec();
         value.resize(self.layout.value_bytes, b'v');

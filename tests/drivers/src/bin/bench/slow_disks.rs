@@ -41,18 +41,8 @@ type Fault = (&'static str, &'static [usize], Effect, u64);
 
 const FAULTS: [Fault; 8] = [
     ("none", LEADER, Effect::SyncMillis(0), 3),
-    (
-        "leader: syncs of 200 ms",
-        LEADER,
-        Effect::SyncMillis(200),
-        6,
-    ),
-    (
-        "follower: syncs of 200 ms",
-        FOLLOWER,
-        Effect::SyncMillis(200),
-        6,
-    ),
+    ("leader: syncs of 200 ms", LEADER, Effect::SyncMillis(200), 6),
+    ("follower: syncs of 200 ms", FOLLOWER, Effect::SyncMillis(200), 6),
     ("leader: stall of 6 s", LEADER, STALL, 6),
     ("follower: stall of 6 s", FOLLOWER, STALL, 6),
     ("all: syncs of 20 ms", ALL, Effect::SyncMillis(20), 3),
@@ -93,11 +83,7 @@ async fn print_table(rate: u32) {
 }
 
 /// The cells of one row, or `None` if FUSE is not available.
-async fn measure(
-    product: Product,
-    (_, affected, effect, seconds): Fault,
-    rate: u32,
-) -> Option<Vec<String>> {
+async fn measure(product: Product, (_, affected, effect, seconds): Fault, rate: u32) -> Option<Vec<String>> {
     let disks: Option<Vec<_>> = ALL.iter().map(|_| LossyFileSystem::new()).collect();
     let disks = disks?;
     let data: Vec<PathBuf> = disks.iter().map(|it| it.path().join("data")).collect();
@@ -112,9 +98,7 @@ async fn measure(
     let client = |nth| Client::with_timeout(&cluster.members[index(nth)].url(), CALL_TIMEOUT);
     let is_stopped = |nth: &usize| matches!(effect, Effect::Terminate) && affected.contains(nth);
     let clients = ALL.iter().filter(|nth| !is_stopped(nth));
-    let clients: Vec<(Client, bool)> = clients
-        .map(|nth| (client(*nth), affected.contains(nth)))
-        .collect();
+    let clients: Vec<(Client, bool)> = clients.map(|nth| (client(*nth), affected.contains(nth))).collect();
     let mut renewers = JoinSet::new();
     for (id, (client, _)) in (1..).zip(clients.clone()) {
         retry(async || client.grant_lease(id, LEASE_SECONDS as i64).await).await;
@@ -180,9 +164,7 @@ async fn send_calls(clients: &[(Client, bool)], rate: u32, duration: Duration) -
 
 /// The median and the longest latency in milliseconds, and the number of failures if there are any.
 fn summary(calls: &[Call], kind: (bool, bool)) -> String {
-    let calls = calls
-        .iter()
-        .filter(|it| (it.is_affected, it.is_put) == kind);
+    let calls = calls.iter().filter(|it| (it.is_affected, it.is_put) == kind);
     let mut latencies: Vec<Duration> = calls.clone().map(|it| it.latency).collect();
     if latencies.is_empty() {
         return String::new();

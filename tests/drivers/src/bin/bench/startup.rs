@@ -99,10 +99,7 @@ async fn start(member: &mut Member, product: Product, cache: Cache) -> f64 {
             assert_eq!(response.count, 1, "the key exists");
             return started.elapsed().as_secs_f64();
         }
-        assert!(
-            started.elapsed() < START_TIMEOUT,
-            "{product:?} does not start"
-        );
+        assert!(started.elapsed() < START_TIMEOUT, "{product:?} does not start");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -93,10 +93,7 @@ impl Certificates {
 }
 
 /// Encrypts a connection.
-pub(crate) fn encrypt(
-    socket: TcpStream,
-    config: &Arc<ClientConfig>,
-) -> StreamOwned<ClientConnection, TcpStream> {
+pub(crate) fn encrypt(socket: TcpStream, config: &Arc<ClientConfig>) -> StreamOwned<ClientConnection, TcpStream> {
     let name = ServerName::try_from(HOST).expect("an address");
     let connection = ClientConnection::new(config.clone(), name).expect("a good configuration");
     StreamOwned::new(connection, socket)

@@ -31,8 +31,7 @@ impl Write {
 
 /// The key with this number below a prefix.
 pub(crate) fn key((prefix, number): (&str, u64)) -> Bytes {
-    let digits: [u8; 10] =
-        std::array::from_fn(|digit| b'0' + (number / 10u64.pow(9 - digit as u32) % 10) as u8);
+    let digits: [u8; 10] = std::array::from_fn(|digit| b'0' + (number / 10u64.pow(9 - digit as u32) % 10) as u8);
     [prefix.as_bytes(), &digits].concat().into()
 }
 
@@ -79,10 +78,7 @@ impl UnverifiedWrites {
         for pair in page {
             if let Some((revision, write)) = self.0.remove(&pair.key) {
                 let is_there = pair.mod_revision == revision && pair.value == write.value();
-                assert!(
-                    is_there,
-                    "{write:?} of revision {revision} is lost: {pair:?}"
-                );
+                assert!(is_there, "{write:?} of revision {revision} is lost: {pair:?}");
             }
         }
     }
@@ -102,15 +98,12 @@ mod tests {
             let (key, bytes) = (("k/", key), 20);
             (revision, Write { key, number, bytes })
         };
-        let pairs = stored
-            .iter()
-            .map(write)
-            .map(|(mod_revision, write)| KeyValue {
-                key: key(write.key),
-                value: write.value(),
-                mod_revision,
-                ..Default::default()
-            });
+        let pairs = stored.iter().map(write).map(|(mod_revision, write)| KeyValue {
+            key: key(write.key),
+            value: write.value(),
+            mod_revision,
+            ..Default::default()
+        });
         let checked = std::panic::catch_unwind(|| {
             let mut unverified = UnverifiedWrites::new(written.iter().map(write).collect());
             while let Some(request) = unverified.next_page() {

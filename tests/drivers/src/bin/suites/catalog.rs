@@ -53,8 +53,7 @@ impl Test {
     /// Whether this is `other` or one of its subtests.
     pub(crate) fn is_within(&self, other: &Test) -> bool {
         let rest = self.name.strip_prefix(&other.name);
-        self.package == other.package
-            && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        self.package == other.package && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
     fn belongs_to(&self, suites: &[Suite]) -> bool {
@@ -135,10 +134,9 @@ impl Selection {
         let all = Suite::value_variants().iter();
         let packages: Vec<&str> = all.flat_map(|suite| suite.packages()).copied().collect();
         let unknown_packages = self.packages.iter();
+        let unknown_packages = unknown_packages.filter(|package| !packages.contains(&package.as_str()));
         let unknown_packages =
-            unknown_packages.filter(|package| !packages.contains(&package.as_str()));
-        let unknown_packages = unknown_packages
-            .map(|line| format!("{} names {line:?}, which is not a package", self.file));
+            unknown_packages.map(|line| format!("{} names {line:?}, which is not a package", self.file));
         let named = self.tests.union(&self.excluded);
         let missing = missing(&self.file, named, tests, suites);
         unknown_packages.chain(missing).collect()

@@ -57,12 +57,7 @@ impl ExpectedFailures {
 
     /// Lists the tests that the file names but no suite has.
     pub(crate) fn unknown(&self, all: &[Test], suites: &[Suite]) -> Vec<String> {
-        missing(
-            &self.file,
-            self.tests.iter().map(|listed| &listed.test),
-            all,
-            suites,
-        )
+        missing(&self.file, self.tests.iter().map(|listed| &listed.test), all, suites)
     }
 
     /// Splits each listed subtest off into a separate run, so that the rest of its parent test must still pass.
@@ -96,16 +91,9 @@ mod tests {
         assert!(expected.unknown(&all, &[Suite::E2e]).is_empty());
         let split = expected.split(all);
         let names: Vec<String> = split.iter().map(Test::to_string).collect();
-        assert_eq!(
-            names,
-            ["e2e TestA", "e2e TestA/b", "e2e TestAb", "e2e TestB"]
-        );
+        assert_eq!(names, ["e2e TestA", "e2e TestA/b", "e2e TestAb", "e2e TestB"]);
         assert_eq!(split[0].excluded_subtests, ["TestA/b"]);
-        let of = |test| {
-            expected
-                .find(test)
-                .map(|listed| (&*listed.reason, listed.may_pass))
-        };
+        let of = |test| expected.find(test).map(|listed| (&*listed.reason, listed.may_pass));
         assert_eq!(of(&split[0]), None);
         assert_eq!(of(&split[1]), Some(("no such thing: here", false)));
         assert_eq!(of(&split[3]), Some(("never", true)));
@@ -116,10 +104,7 @@ mod tests {
         let expected = ExpectedFailures::parse("list".into(), "e2e TestGone: x\n").expect("a list");
         let all = [test("e2e TestThere")];
         let unknown = expected.unknown(&all, &[Suite::E2e]);
-        assert_eq!(
-            unknown,
-            ["e2e TestGone is missing from its suite, but list names it"]
-        );
+        assert_eq!(unknown, ["e2e TestGone is missing from its suite, but list names it"]);
         assert!(expected.unknown(&all, &[Suite::Common]).is_empty());
     }
 

@@ -80,10 +80,7 @@ impl TestEnvironment {
         link(subject, "etcd")?;
         link(&etcd_program(EtcdVersion::V3_7, "etcdctl"), "etcdctl")?;
         link(&etcd_program(EtcdVersion::V3_7, "etcdutl"), "etcdutl")?;
-        link(
-            &etcd_program(EtcdVersion::V3_6, "etcd"),
-            "etcd-last-release",
-        )?;
+        link(&etcd_program(EtcdVersion::V3_6, "etcd"), "etcd-last-release")?;
         Ok(TestEnvironment {
             work: work.to_path_buf(),
             programs,
@@ -131,9 +128,7 @@ impl TestEnvironment {
         command.env("SUITE_ETCD", self.programs.join("etcd"));
         command.env("E2E_TEST_MINIMAL", self.is_minimal.to_string());
         command.stdin(Stdio::null());
-        command
-            .stdout(output.try_clone().map_err(text)?)
-            .stderr(output);
+        command.stdout(output.try_clone().map_err(text)?).stderr(output);
         let mut child = command.spawn().map_err(text)?;
         let latest = now() + self.limit + GRACE;
         let status = loop {
@@ -184,11 +179,7 @@ impl TestEnvironment {
         command.arg(format!("-test.timeout={}s", self.limit.as_secs()));
         command.arg(format!("-test.run={}", pattern(&test.name)));
         if !test.excluded_subtests.is_empty() {
-            let without: Vec<String> = test
-                .excluded_subtests
-                .iter()
-                .map(|name| pattern(name))
-                .collect();
+            let without: Vec<String> = test.excluded_subtests.iter().map(|name| pattern(name)).collect();
             command.arg(format!("-test.skip={}", without.join("|")));
         }
         if ["common", "e2e"].contains(&test.package.as_str()) {
@@ -218,12 +209,7 @@ fn outcome(success: bool, log: &str, test: &Test) -> Outcome {
     let skipped = format!("--- SKIP: {} ", test.name);
     let ran = format!("=== RUN   {}", test.name);
     match success {
-        true if log
-            .lines()
-            .any(|line| line.trim_start().starts_with(&skipped)) =>
-        {
-            Outcome::Skipped
-        }
+        true if log.lines().any(|line| line.trim_start().starts_with(&skipped)) => Outcome::Skipped,
         true if log.lines().any(|line| line.trim_end() == ran) => Outcome::Passed,
         _ => Outcome::Failed,
     }

@@ -74,8 +74,7 @@ fn run(options: &Options) -> Result<bool, String> {
     let top = checkout();
     let work = top.join("target/suites");
     let limit = Duration::from_secs(options.limit);
-    let environment =
-        TestEnvironment::prepare(&work, &holdfast(), limit, options.selection.is_some())?;
+    let environment = TestEnvironment::prepare(&work, &holdfast(), limit, options.selection.is_some())?;
     let expected = ExpectedFailures::read(&top.join("tests/suites/expected-failures"))?;
     let all = catalog::list(&work.join("built"), &options.suites)?;
     let mut unexpected = expected.unknown(&all, &options.suites);
@@ -87,10 +86,7 @@ fn run(options: &Options) -> Result<bool, String> {
     }
     tests.retain(|test| test.name.contains(&options.pattern));
     if tests.is_empty() {
-        return Err(format!(
-            "no test of these suites has {:?} in its name",
-            options.pattern
-        ));
+        return Err(format!("no test of these suites has {:?} in its name", options.pattern));
     }
 
     let until = now() + Duration::from_secs(options.limit_of_all);
@@ -184,25 +180,16 @@ fn failure(finished: &TestResult) -> String {
     let log = fs::read(&finished.log).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
     // After a timeout, the log ends with long stack dumps of all threads.
-    let lines = log
-        .lines()
-        .take_while(|line| !line.starts_with("goroutine "));
+    let lines = log.lines().take_while(|line| !line.starts_with("goroutine "));
     let lines: Vec<&str> = lines.filter(|line| catalog::is_diagnostic(line)).collect();
-    let mut text = format!(
-        "{} FAILED; its log: {}",
-        finished.test,
-        finished.log.display()
-    );
+    let mut text = format!("{} FAILED; its log: {}", finished.test, finished.log.display());
     for line in &lines[lines.len().saturating_sub(LINES_SHOWN)..] {
         let _ = write!(text, "\n    {line}");
     }
     text
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "limits of tests follow the real clock"
-)]
+#[expect(clippy::disallowed_methods, reason = "limits of tests follow the real clock")]
 fn now() -> Instant {
     Instant::now()
 }

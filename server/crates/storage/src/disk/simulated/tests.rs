@@ -21,13 +21,9 @@ fn content(disk: &SimulatedDisk, path: &str) -> Vec<u8> {
 }
 
 fn losses() -> impl Iterator<Item = PowerLoss> {
-    [
-        PowerLoss::NothingKept,
-        PowerLoss::AllKept,
-        PowerLoss::LastWriteTorn(7),
-    ]
-    .into_iter()
-    .chain((0..200).map(PowerLoss::Random))
+    [PowerLoss::NothingKept, PowerLoss::AllKept, PowerLoss::LastWriteTorn(7)]
+        .into_iter()
+        .chain((0..200).map(PowerLoss::Random))
 }
 
 #[derive(Debug, Clone)]
@@ -124,9 +120,7 @@ fn an_unsynced_write_is_kept_lost_or_torn_at_sectors() {
 fn crash_may_keep_new_file_size_but_lose_its_data() {
     let (disk, file) = disk_with_file();
     file.write_at(&[1; 512], 0).unwrap();
-    let found: Vec<_> = losses()
-        .map(|loss| content(&disk.crash(loss), FILE))
-        .collect();
+    let found: Vec<_> = losses().map(|loss| content(&disk.crash(loss), FILE)).collect();
     assert!(found.contains(&Vec::new()));
     assert!(found.contains(&vec![0; 512]));
     assert!(found.contains(&vec![1; 512]));
@@ -144,10 +138,7 @@ fn dir_entries_are_durable_only_after_dir_sync() {
     let mut seen = std::collections::BTreeSet::new();
     for loss in losses() {
         let found = disk.crash(loss);
-        seen.insert((
-            content(&found, FILE),
-            found.list(Path::new("/dir")).unwrap(),
-        ));
+        seen.insert((content(&found, FILE), found.list(Path::new("/dir")).unwrap()));
     }
     let names = |names: &[&str]| Vec::from_iter(names.iter().map(ToString::to_string));
     let expected = [
@@ -199,14 +190,9 @@ fn calls_fail_after_power_loss_but_interrupted_call_may_persist() {
     assert!(file.read_at(&mut [0], 0).is_err());
     assert!(disk.sync_dir(Path::new("/")).is_err());
     assert!(disk.open(Path::new(FILE), OpenMode::Read).is_err());
-    let found: Vec<_> = losses()
-        .map(|loss| content(&disk.crash(loss), FILE))
-        .collect();
+    let found: Vec<_> = losses().map(|loss| content(&disk.crash(loss), FILE)).collect();
     for possible in [&b"\0\0\0"[..], b"abc", b"xyz"] {
-        assert!(
-            found.iter().any(|bytes| bytes == possible),
-            "{possible:?} never found"
-        );
+        assert!(found.iter().any(|bytes| bytes == possible), "{possible:?} never found");
     }
 }
 
@@ -226,17 +212,11 @@ fn unsynced_writes_survive_a_process_kill() {
 
 #[test]
 fn a_failed_sync_is_reported_once_and_may_lose_data() {
-    for (failed, durable) in [
-        (FailedSync::DataLost, &b""[..]),
-        (FailedSync::DataPending, b"abc"),
-    ] {
+    for (failed, durable) in [(FailedSync::DataLost, &b""[..]), (FailedSync::DataPending, b"abc")] {
         let (disk, file) = disk_with_file();
         file.write_at(b"abc", 0).unwrap();
         disk.fail_sync(disk.syncs() + 1, failed);
-        assert_eq!(
-            file.sync().unwrap_err().raw_os_error(),
-            Some(Errno::EIO as i32)
-        );
+        assert_eq!(file.sync().unwrap_err().raw_os_error(), Some(Errno::EIO as i32));
         file.sync().unwrap();
         assert_eq!(content(&disk, FILE), b"abc");
         assert_eq!(content(&disk.crash(PowerLoss::NothingKept), FILE), durable);

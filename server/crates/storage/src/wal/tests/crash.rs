@@ -25,8 +25,7 @@ struct LogModel {
 
 impl LogModel {
     fn record_batch(&mut self, entries: &[Entry], state: Option<HardState>) {
-        self.records
-            .extend(entries.iter().cloned().map(Record::Entry));
+        self.records.extend(entries.iter().cloned().map(Record::Entry));
         self.records.extend(state.map(Record::State));
     }
 
@@ -135,10 +134,7 @@ fn check_recovery(found: &SimulatedDisk, model: &LogModel, context: &str) {
     let seen = read(found, dir(), model.start).unwrap_or_else(|error| panic!("{context}: {error}"));
     assert_eq!(found.calls(), 0, "reading changes nothing");
     let marks = valid_snapshots(found, dir()).unwrap();
-    assert!(
-        marks.iter().any(|mark| mark.index == model.start.index),
-        "{context}"
-    );
+    assert!(marks.iter().any(|mark| mark.index == model.start.index), "{context}");
     let (mut log, recovered) =
         open_after(found, model.start, SMALL).unwrap_or_else(|error| panic!("{context}: {error}"));
     assert_eq!(recovered.entries, seen.entries, "{context}");
@@ -164,11 +160,7 @@ fn check_recovery(found: &SimulatedDisk, model: &LogModel, context: &str) {
         expected.push(entry);
     }
     let again = found.crash(PowerLoss::NothingKept);
-    assert_eq!(
-        read(&again, dir(), model.start).unwrap().entries,
-        expected,
-        "{context}"
-    );
+    assert_eq!(read(&again, dir(), model.start).unwrap().entries, expected, "{context}");
 }
 
 /// Simulates a power loss during recovery, then opens the log again.
@@ -236,11 +228,7 @@ fn crash_at_every_call(seed: u64) -> u64 {
 )]
 #[expect(clippy::print_stdout, reason = "reports the number of crash points")]
 fn synced_records_survive_a_crash_at_every_call() {
-    let number = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|text| text.parse().expect("a number"))
-    };
+    let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let first: u64 = number("SOAK_SEED").unwrap_or(0);
     let seconds: Option<u64> = number("SOAK_SECONDS");
     let started = Instant::now();
@@ -249,10 +237,7 @@ fn synced_records_survive_a_crash_at_every_call() {
         points += crash_at_every_call(first + seeds);
         seeds += 1;
     }
-    println!(
-        "{points} crash points, seeds {first} to {}",
-        first + seeds - 1
-    );
+    println!("{points} crash points, seeds {first} to {}", first + seeds - 1);
     assert!(points >= POINTS_MIN * seeds, "{points} of {seeds} seeds");
 }
 
@@ -268,11 +253,7 @@ fn appended_records_survive_a_process_kill_at_any_disk_operation() {
         let mut model = LogModel::default();
         let _ = run_workload(&disk, 3, &mut model);
         disk.resume();
-        check_recovery(
-            &disk.crash(PowerLoss::AllKept),
-            &model,
-            &format!("kill at call {call}"),
-        );
+        check_recovery(&disk.crash(PowerLoss::AllKept), &model, &format!("kill at call {call}"));
     }
 }
 
@@ -295,17 +276,10 @@ fn failed_sync_is_reported_and_entries_recovered_afterwards_survive_power_loss()
             disk.resume();
             let (_, recovered) = open_after(&disk, model.start, SMALL).unwrap();
             let expected = (recovered.entries.clone(), recovered.hard_state);
-            assert!(
-                model.possible(model.start).contains(&expected),
-                "sync {sync}"
-            );
+            assert!(model.possible(model.start).contains(&expected), "sync {sync}");
             let found = disk.crash(PowerLoss::NothingKept);
             let again = read(&found, dir(), model.start).unwrap();
-            assert_eq!(
-                (again.entries, again.hard_state),
-                expected,
-                "sync {sync} {failed:?}"
-            );
+            assert_eq!((again.entries, again.hard_state), expected, "sync {sync} {failed:?}");
         }
     }
 }

@@ -12,17 +12,14 @@ fn log_of(sizes: &[usize], commit: impl Fn(u64) -> u64) -> (Vec<u8>, Vec<(u64, R
     let (disk, mut log) = new_log(LARGE);
     for (index, size) in (1..).zip(sizes) {
         let entries = [entry(1, index, vec![index as u8; *size])];
-        log.append(&entries, Some(&state(1, commit(index))))
-            .unwrap();
+        log.append(&entries, Some(&state(1, commit(index)))).unwrap();
         log.sync().unwrap();
     }
     drop(log);
-    let ends = all_records(&disk)
-        .into_iter()
-        .map(|located| match located.item {
-            LogItem::Record { record, size, .. } => (located.offset + size, record),
-            LogItem::Torn(reason) => panic!("{reason}"),
-        });
+    let ends = all_records(&disk).into_iter().map(|located| match located.item {
+        LogItem::Record { record, size, .. } => (located.offset + size, record),
+        LogItem::Torn(reason) => panic!("{reason}"),
+    });
     let ends: Vec<_> = ends.collect();
     let (_, mut bytes) = segments_of(&disk).remove(0);
     bytes.truncate(ends.last().unwrap().0 as usize);
@@ -73,11 +70,7 @@ fn truncated_log_opens_with_its_complete_records() {
         append_one(&mut log, next, 1);
         drop(log);
         let (_, again) = open(&disk, LARGE).unwrap();
-        assert_eq!(
-            indices(&again),
-            (1..=next).collect::<Vec<_>>(),
-            "cut at {cut}"
-        );
+        assert_eq!(indices(&again), (1..=next).collect::<Vec<_>>(), "cut at {cut}");
         assert_eq!(again.repaired, None);
     }
 }
@@ -100,10 +93,7 @@ fn zeroed_sector_is_repaired_only_in_the_newest_batch() {
         let opened = open(&disk, LARGE);
         if start >= batch_end(5) {
             let (_, recovered) = opened.unwrap();
-            assert_eq!(
-                recovered.entries.len(),
-                if start >= entry_end(6) { 6 } else { 5 }
-            );
+            assert_eq!(recovered.entries.len(), if start >= entry_end(6) { 6 } else { 5 });
             repaired += 1;
         } else if end <= entry_end(4) {
             let error = opened.err().expect("lost synced data").to_string();
@@ -111,10 +101,7 @@ fn zeroed_sector_is_repaired_only_in_the_newest_batch() {
             refused += 1;
         }
     }
-    assert!(
-        repaired >= 3 && refused >= 12,
-        "{repaired} repaired, {refused} refused"
-    );
+    assert!(repaired >= 3 && refused >= 12, "{repaired} repaired, {refused} refused");
 }
 
 /// If a record starts at a sector boundary and that sector is lost, the zeroed sector looks like the end of the log.
@@ -140,10 +127,7 @@ fn zeroed_sector_at_record_start_is_not_mistaken_for_end_of_log() {
     drop(log);
     assert_eq!(indices(&open(&disk, LARGE).unwrap().1), [1, 2]);
 
-    assert_fails(
-        open(&lose(&[first, 2000, 2000, 2000]), LARGE),
-        "synced later",
-    );
+    assert_fails(open(&lose(&[first, 2000, 2000, 2000]), LARGE), "synced later");
 }
 
 #[test]
@@ -228,10 +212,7 @@ fn a_segment_of_another_member_is_refused() {
     let (mut ours, theirs) = (of(1), of(2));
     ours[1] = theirs[1].clone();
     let error = open(&disk_with(&ours), SMALL).err().unwrap().to_string();
-    assert!(
-        error.contains("CRC") || error.contains("another member"),
-        "{error}"
-    );
+    assert!(error.contains("CRC") || error.contains("another member"), "{error}");
 }
 
 /// Checks that every way to read the log fails with an error that names the file and the reason.
@@ -253,12 +234,7 @@ fn assert_all_readers_fail(disk: &SimulatedDisk, file: &str, why: &str) {
 #[test]
 fn segment_name_with_out_of_range_number_is_refused() {
     let (bytes, _) = log_of(&[3], |_| 0);
-    for (sequence, index) in [
-        (u64::MAX, u64::MAX),
-        (u64::MAX, 0),
-        (0, u64::MAX),
-        (1 << 63, 0),
-    ] {
+    for (sequence, index) in [(u64::MAX, u64::MAX), (u64::MAX, 0), (0, u64::MAX), (1 << 63, 0)] {
         let name = format!("{sequence:016x}-{index:016x}.wal");
         let disk = disk_with(&[(name.clone(), bytes.clone())]);
         assert_all_readers_fail(&disk, &name, "an impossibly high number");

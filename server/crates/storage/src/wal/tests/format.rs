@@ -7,10 +7,7 @@ use crate::wal::protobuf::COUNTER_MAX;
 use crate::wal::record::Encoder;
 
 fn bytes_of(hex: &str) -> Vec<u8> {
-    let digits: Vec<u8> = hex
-        .bytes()
-        .filter(|byte| !byte.is_ascii_whitespace())
-        .collect();
+    let digits: Vec<u8> = hex.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
     digits.chunks(2).map(byte).collect()
 }
@@ -47,10 +44,7 @@ fn encoded_payloads_include_zero_valued_fields() {
         data[start..start + usize::from(data[start - 1])].to_vec()
     };
     let check = |record: Record, hex: &str| assert_eq!(payload(record), bytes_of(hex));
-    check(
-        Record::Entry(entry(2, 3, "x")),
-        "08 00 10 02 18 03 22 01 78",
-    );
+    check(Record::Entry(entry(2, 3, "x")), "08 00 10 02 18 03 22 01 78");
     check(Record::Entry(entry(2, 300, "")), "08 00 10 02 18 ac 02");
     check(Record::State(HardState::default()), "08 00 10 00 18 00");
     let conf_state = ConfState {
@@ -139,15 +133,13 @@ fn record() -> impl Strategy<Value = Record> {
                 commit: Index(commit),
             })
         }),
-        (counter(), counter(), prop::option::of(conf_state())).prop_map(
-            |(index, term, conf_state)| {
-                Record::Snapshot(SnapshotMark {
-                    index: Index(index),
-                    term: Term(term),
-                    conf_state,
-                })
-            }
-        ),
+        (counter(), counter(), prop::option::of(conf_state())).prop_map(|(index, term, conf_state)| {
+            Record::Snapshot(SnapshotMark {
+                index: Index(index),
+                term: Term(term),
+                conf_state,
+            })
+        }),
     ]
 }
 

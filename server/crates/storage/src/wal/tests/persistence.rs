@@ -19,14 +19,8 @@ fn entries_and_hard_state_are_recovered() {
     assert_eq!(recovered.entries, entries);
     assert_eq!(recovered.hard_state, state(2, 2));
     assert_eq!(recovered.repaired, None);
-    assert_eq!(
-        (log.last_index(), log.hard_state()),
-        (Index(3), state(2, 2))
-    );
-    assert_eq!(
-        read(&disk, dir(), SnapshotPoint::default()).unwrap(),
-        recovered
-    );
+    assert_eq!((log.last_index(), log.hard_state()), (Index(3), state(2, 2)));
+    assert_eq!(read(&disk, dir(), SnapshotPoint::default()).unwrap(), recovered);
 }
 
 #[test]
@@ -55,11 +49,9 @@ fn entries_votes_and_terms_need_sync_but_commits_do_not() {
 fn a_later_leader_replaces_entries() {
     let (disk, mut log) = new_log(LARGE);
     for index in 1..=5 {
-        log.append(&[entry(1, index, "old")], Some(&state(1, 2)))
-            .unwrap();
+        log.append(&[entry(1, index, "old")], Some(&state(1, 2))).unwrap();
     }
-    log.append(&[entry(2, 3, "new")], Some(&state(2, 2)))
-        .unwrap();
+    log.append(&[entry(2, 3, "new")], Some(&state(2, 2))).unwrap();
     drop(log);
     let (_, recovered) = open(&disk, LARGE).unwrap();
     assert_eq!(indices(&recovered), [1, 2, 3]);
@@ -169,10 +161,7 @@ fn new_segment_continues_sequence_number_entry_index_and_crc() {
             assert!(bytes.len() as u64 >= SMALL.segment_size);
         }
     }
-    assert_eq!(
-        indices(&open(&disk, SMALL).unwrap().1),
-        (1..=60).collect::<Vec<_>>()
-    );
+    assert_eq!(indices(&open(&disk, SMALL).unwrap().1), (1..=60).collect::<Vec<_>>());
 }
 
 #[test]
@@ -184,17 +173,11 @@ fn new_log_contains_its_initial_records() {
         Record::Snapshot(mark(1, 1)),
     ];
     let log = Log::create(Arc::new(disk.clone()), dir(), METADATA, &first, LARGE).unwrap();
-    assert_eq!(
-        (log.last_index(), log.hard_state()),
-        (Index(1), state(1, 1))
-    );
+    assert_eq!((log.last_index(), log.hard_state()), (Index(1), state(1, 1)));
     drop(log);
     let (mut log, recovered) = open(&disk, LARGE).unwrap();
     assert_eq!(indices(&recovered), [1]);
-    assert_eq!(
-        valid_snapshots(&disk, dir()).unwrap().last(),
-        Some(&mark(1, 1))
-    );
+    assert_eq!(valid_snapshots(&disk, dir()).unwrap().last(), Some(&mark(1, 1)));
     append_one(&mut log, 2, 10);
 }
 
@@ -228,11 +211,7 @@ fn purge_removes_the_oldest_released_segments() {
     }
     log.save_snapshot(&mark(1, 50)).unwrap();
     let count = segments_of(&disk).len();
-    assert_eq!(
-        log.purge(2).unwrap(),
-        Vec::<PathBuf>::new(),
-        "all segments are locked"
-    );
+    assert_eq!(log.purge(2).unwrap(), Vec::<PathBuf>::new(), "all segments are locked");
     log.release_to(Index(50));
     assert_eq!(log.purge(0).unwrap(), Vec::<PathBuf>::new(), "0 keeps all");
     assert_eq!(log.purge(count - 1).unwrap().len(), 1);
@@ -244,21 +223,15 @@ fn purge_removes_the_oldest_released_segments() {
     assert_eq!(valid_snapshots(&disk, dir()).unwrap(), [mark(1, 50)]);
     let (_, recovered) = open_after(&disk, start, SMALL).unwrap();
     assert_eq!(indices(&recovered), (51..=61).collect::<Vec<_>>());
-    assert_fails(
-        open(&disk, SMALL),
-        "so entries after snapshot 0 are missing",
-    );
+    assert_fails(open(&disk, SMALL), "so entries after snapshot 0 are missing");
 }
 
 #[test]
 fn batch_over_the_unsynced_limit_is_fully_written() {
     let (disk, mut log) = new_log(LARGE);
     let large = vec![7; 20 << 20];
-    log.append(
-        &[entry(1, 1, large.clone()), entry(1, 2, large)],
-        Some(&state(1, 0)),
-    )
-    .unwrap();
+    log.append(&[entry(1, 1, large.clone()), entry(1, 2, large)], Some(&state(1, 0)))
+        .unwrap();
     log.sync().unwrap();
     drop(log);
     let (_, recovered) = open(&disk, LARGE).unwrap();
@@ -289,8 +262,7 @@ fn background_zero_fill_never_overwrites_records() {
             }
         }
         drop(log);
-        let (opened, recovered) =
-            Log::open(Arc::clone(&disk), &dir, SnapshotPoint::default(), options).unwrap();
+        let (opened, recovered) = Log::open(Arc::clone(&disk), &dir, SnapshotPoint::default(), options).unwrap();
         log = opened;
         assert_eq!(recovered.repaired, None);
         assert_eq!(recovered.entries.len() as u64, index);
