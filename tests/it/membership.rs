@@ -21,9 +21,9 @@ use proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-/// More entries than a leader sends to a paused member (`consensus::Limits::appends_in_flight`). With fewer, the member
-/// finds them all in its socket when it resumes, and needs no snapshot.
-const PUTS_BEYOND_WINDOW: i64 = 2048 + 200;
+/// More entries than a leader sends to a paused member. With fewer, the member finds them all in its socket when it
+/// resumes, and needs no snapshot.
+const PUTS_BEYOND_WINDOW: i64 = consensus::Limits::DEFAULT.appends_in_flight as i64 + 200;
 
 const HOLDFAST: Product = Product::Holdfast;
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
