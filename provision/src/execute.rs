@@ -137,12 +137,13 @@ fn record_intent(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(),
         ..before.clone()
     };
     let mut undos = Vec::new();
-    let written = make_state_dir(host, &mut undos).and_then(|()| write_state(host, &state));
-    written.map_err(|error| {
-        // Only directories have been created so far. An empty directory does no harm, so a failed rollback is ignored.
-        undo_all(host, undos);
-        error.into()
-    })
+    make_state_dir(host, &mut undos)
+        .and_then(|()| write_state(host, &state))
+        .map_err(|error| {
+            // Only directories have been created so far. An empty directory does no harm, so a failed rollback is ignored.
+            undo_all(host, undos);
+            error.into()
+        })
 }
 
 fn make_state_dir(host: &mut dyn Host, undos: &mut Vec<Undo>) -> Result<(), HostError> {

@@ -115,17 +115,18 @@ fn find_abandoned_log(
     let Entry::File { content, .. } = entries.get(paths::ENVIRONMENT_FILE)? else {
         return None;
     };
-    let mut files = desired.files.iter();
-    let wanted = files.find(|file| file.path == paths::ENVIRONMENT_FILE)?;
+    let wanted = desired.files.iter().find(|file| file.path == paths::ENVIRONMENT_FILE)?;
     let wal_dir = |environment: &str| {
         let inside = || Some(format!("{}/member/wal", variable(environment, "ETCD_DATA_DIR")?));
         variable(environment, "ETCD_WAL_DIR").or_else(inside)
     };
     let (old, new) = (wal_dir(&String::from_utf8_lossy(content))?, wal_dir(&wanted.content)?);
     let has_log = |dir: &str| {
-        let names = std::fs::read_dir(host.target().path(dir));
-        let mut names = names.into_iter().flatten().flatten();
-        names.any(|entry| entry.path().extension() == Some("wal".as_ref()))
+        std::fs::read_dir(host.target().path(dir))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|entry| entry.path().extension() == Some("wal".as_ref()))
     };
     let has_database = host.target().path(&desired.data_dir).join("member").exists();
     (old != new && has_database && has_log(&old) && !has_log(&new)).then_some((old, new))
@@ -133,8 +134,9 @@ fn find_abandoned_log(
 
 /// The value of a variable in the server's environment file.
 fn variable(environment: &str, name: &str) -> Option<String> {
-    let mut lines = environment.lines();
-    let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='))?;
+    let value = environment
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix('='))?;
     Some(value.trim_matches('"').to_owned())
 }
 

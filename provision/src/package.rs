@@ -63,17 +63,16 @@ pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, Render
     }
     add(format!("{MANUAL_DIR}/holdfast.8"), SERVER_PAGE.to_owned(), true);
     add(format!("{DOC_DIR}/copyright"), COPYRIGHT.to_owned(), false);
-    let example = render::init_config(Profile::Prod)?;
-    let example = example.replace(paths::CONFIG_FILE, "provision.toml");
+    let example = render::init_config(Profile::Prod)?.replace(paths::CONFIG_FILE, "provision.toml");
     add(format!("{DOC_DIR}/examples/provision.toml"), example, false);
     Ok(files)
 }
 
 /// All files of the package with the image builder.
 pub(crate) fn builder_files(program: &clap::Command) -> Vec<PackagedFile> {
-    let pages = pages(program).into_iter();
-    let pages = pages.filter(|(name, _)| is_builder_page(name));
-    let mut files: Vec<PackagedFile> = pages
+    let mut files: Vec<PackagedFile> = pages(program)
+        .into_iter()
+        .filter(|(name, _)| is_builder_page(name))
         .map(|(name, content)| PackagedFile {
             path: format!("{MANUAL_DIR}/{name}"),
             content,

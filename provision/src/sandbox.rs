@@ -85,9 +85,12 @@ pub(crate) fn conflicts(spec: &Spec, target: &Target) -> Vec<Conflict> {
 
 fn paths_in<'v>(flag: &str, value: &'v str) -> Vec<(&'v str, Use)> {
     let after = |prefixes: [&str; 2], purpose| {
-        let parts = value.split(',').map(str::trim);
-        let paths = parts.filter_map(|part| prefixes.iter().find_map(|it| part.strip_prefix(it)));
-        paths.map(|path| (path, purpose)).collect()
+        value
+            .split(',')
+            .map(str::trim)
+            .filter_map(|part| prefixes.iter().find_map(|it| part.strip_prefix(it)))
+            .map(|path| (path, purpose))
+            .collect()
     };
     match flag {
         _ if value.is_empty() => Vec::new(),
@@ -137,9 +140,12 @@ impl Sandbox<'_> {
             let (_, parent) = MANAGED_DIRS.iter().find(|(key, _)| *key == setting.key)?;
             Some(Path::new(parent).join(&setting.value))
         });
-        let own = [Some(&self.spec.data_dir), self.spec.wal_dir.as_ref()];
-        let own = own.into_iter().flatten().map(|dir| PathBuf::from(dir.as_str()));
-        own.chain(managed).any(|dir| path.starts_with(dir))
+        [Some(&self.spec.data_dir), self.spec.wal_dir.as_ref()]
+            .into_iter()
+            .flatten()
+            .map(|dir| PathBuf::from(dir.as_str()))
+            .chain(managed)
+            .any(|dir| path.starts_with(dir))
     }
 
     fn is_denied(&self, option: &str, path: &Path) -> bool {

@@ -29,8 +29,7 @@ fn content(tree: &Path) -> BTreeMap<String, (u32, Vec<u8>)> {
     while let Some(dir) = dirs.pop() {
         for entry in std::fs::read_dir(&dir).expect("directory") {
             let path = entry.expect("entry").path();
-            let name = path.strip_prefix(tree).expect("below").display();
-            let name = name.to_string();
+            let name = path.strip_prefix(tree).expect("below").display().to_string();
             if ACCOUNTS.contains(&name.trim_end_matches('-')) {
                 continue;
             }
@@ -181,8 +180,12 @@ fn new_wal_dir_is_refused_until_the_log_is_moved() {
     let path = |relative: &str| tree.path().join(relative);
     let run = |command: &str| {
         let mut provision = Command::new(env!("CARGO_BIN_EXE_provision"));
-        let output = provision.arg("--root").arg(tree.path()).arg(command).output();
-        let output = output.expect("it can be run");
+        let output = provision
+            .arg("--root")
+            .arg(tree.path())
+            .arg(command)
+            .output()
+            .expect("it can be run");
         (
             output.status.code(),
             String::from_utf8_lossy(&output.stdout).into_owned(),

@@ -105,8 +105,11 @@ fn seeds_are_private_and_have_only_their_own_token() {
     let (user_data, document) = operator.seed("db-2");
     assert_eq!(user_data["hostname"], "db-2");
     assert_eq!(user_data["ssh_authorized_keys"], json!([KEY, KEY]));
-    let config = user_data["write_files"][0]["content"].as_str().expect("a file");
-    let config: toml::Table = config.parse().expect("TOML");
+    let config: toml::Table = user_data["write_files"][0]["content"]
+        .as_str()
+        .expect("a file")
+        .parse()
+        .expect("TOML");
     assert_eq!(config["node"]["name"].as_str(), Some("db-2"));
     let interface = json!({
         "match": { "name": "ens3" },

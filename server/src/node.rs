@@ -150,8 +150,8 @@ impl Node {
             metrics.clone(),
         ));
 
-        let tokens = TokenProvider::new(&config.auth_token);
-        let tokens = tokens.map_err(|what| StartError::Setting(format!("--auth-token: {what}")))?;
+        let tokens = TokenProvider::new(&config.auth_token)
+            .map_err(|what| StartError::Setting(format!("--auth-token: {what}")))?;
         let tokens = Arc::new(tokens);
         let response_bytes = config
             .response_memory_bytes
@@ -193,8 +193,7 @@ impl Node {
             metrics: metrics.clone(),
             revision_log: revision_log.clone(),
         };
-        let compaction_step = usize::try_from(config.compaction_batch_limit.get());
-        let compaction_step = compaction_step.unwrap_or(usize::MAX);
+        let compaction_step = usize::try_from(config.compaction_batch_limit.get()).unwrap_or(usize::MAX);
         let compaction_thread = CompactionThread {
             limit: compaction_step,
             steps,

@@ -51,9 +51,10 @@ impl ConfiguredServer {
             tokio::time::sleep(Duration::from_millis(100)).await;
             waited += 1;
         }
-        let all = HOSTS.iter().flat_map(|host| CLIENTS.map(|client| (*host, client)));
-        let admitted = all.filter(|(host, client)| self.accepts(certificates, host, *client));
-        admitted
+        HOSTS
+            .iter()
+            .flat_map(|host| CLIENTS.map(|client| (*host, client)))
+            .filter(|(host, client)| self.accepts(certificates, host, *client))
             .map(|(host, client)| format!("{} from {host}", client.unwrap_or("nobody")))
             .collect()
     }

@@ -742,8 +742,7 @@ async fn leases_expire_after_restore_with_auth_enabled() {
     run(["snapshot", "restore", backup, "--data-dir", data]).success();
     let restored = FIXTURE.start_on(ours, dir, &MIN_BCRYPT_COST).await;
     let client = restored.client();
-    let root = authenticate(&client, "root", "rootpw").await;
-    let root = root.expect("a token");
+    let root = authenticate(&client, "root", "rootpw").await.expect("a token");
     // The permissions are the same as before.
     let user = authenticate(&client, "u", "pw").await.expect("a token");
     expect_responses(ours, &client, &user, vec![(AuthCall::Put("c"), DENIED)]).await;

@@ -44,8 +44,9 @@ async fn try_call(
 
 /// Like [`try_call`]; returns the status and its message.
 async fn call(member: &Member, path: &str, body: &[u8], header: (&str, &str)) -> (String, String) {
-    let response = try_call(member, path, body, header).await;
-    let response = response.unwrap_or_else(|error| panic!("no response from {path}: {error}"));
+    let response = try_call(member, path, body, header)
+        .await
+        .unwrap_or_else(|error| panic!("no response from {path}: {error}"));
     assert_eq!(response.status(), 200, "{path}");
     let (head, mut body) = response.into_parts();
     let mut headers = head.headers;
@@ -57,8 +58,11 @@ async fn call(member: &Member, path: &str, body: &[u8], header: (&str, &str)) ->
         headers = trailers.expect("trailers");
     }
     let text = |name| {
-        let value = headers.get(name).map(|value| value.to_str().expect("text"));
-        value.unwrap_or("").to_owned()
+        headers
+            .get(name)
+            .map(|value| value.to_str().expect("text"))
+            .unwrap_or("")
+            .to_owned()
     };
     let message = text("grpc-message").replace("%20", " ").replace("%22", "\"");
     (text("grpc-status"), message)

@@ -35,8 +35,9 @@ async fn write_and_wait(member: &Member) -> (i64, i64) {
 
 async fn revision_at(member: &Member, second: i64) -> Result<i64, PastUnknown> {
     let past = PastClient::new(member.client().channel);
-    let response = retry(async || past.clone().revision(PastRevisionRequest { second }).await);
-    let response = response.await.into_inner();
+    let response = retry(async || past.clone().revision(PastRevisionRequest { second }).await)
+        .await
+        .into_inner();
     Some(response.revision).filter(|it| *it > 0).ok_or(response.unknown())
 }
 

@@ -309,11 +309,14 @@ fn check_history(calls: &[Call], changes: &[Change], seen: &[WatchChecker], comp
 }
 
 fn compacted(calls: &[Call]) -> i64 {
-    let requested = calls.iter().filter_map(|call| match call.action {
-        Action::Compact { revision } => Some(revision),
-        _ => None,
-    });
-    requested.max().unwrap_or(0)
+    calls
+        .iter()
+        .filter_map(|call| match call.action {
+            Action::Compact { revision } => Some(revision),
+            _ => None,
+        })
+        .max()
+        .unwrap_or(0)
 }
 
 fn first_difference(reported: &[Change], expected: &[Change]) -> Option<(Option<Change>, Option<Change>)> {
@@ -330,8 +333,7 @@ async fn wait_for_lease_expiry(client: &Client, token: &str) -> i64 {
         let request = requests::range(all.first.clone(), all.end.clone());
         let leases = with_token(LeaseLeasesRequest {}, token);
         let leases = client.lease.clone().lease_leases(leases).await?;
-        let found = client.kv.clone().range(with_token(request, token)).await?;
-        let found = found.into_inner();
+        let found = client.kv.clone().range(with_token(request, token)).await?.into_inner();
         let hangs = found.kvs.iter().any(|pair| pair.lease != 0);
         if hangs || !leases.into_inner().leases.is_empty() {
             Err(tonic::Status::unknown("a lease does not expire"))

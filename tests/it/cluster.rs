@@ -31,16 +31,26 @@ async fn leases_can_be_renewed_through_every_member() {
         for round in 0..12 {
             let client = &clients[round % 3];
             let renewals = tokio_stream::iter([LeaseKeepAliveRequest { id: 77 }]);
-            let responses = client.lease.clone().lease_keep_alive(renewals).await;
-            let mut responses = responses.expect("a stream").into_inner();
+            let mut responses = client
+                .lease
+                .clone()
+                .lease_keep_alive(renewals)
+                .await
+                .expect("a stream")
+                .into_inner();
             let response = responses.message().await.expect("no error").expect("a response");
             assert_eq!(response.ttl, 5, "through {products:?} {}", round % 3);
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         for client in &clients {
             let request = LeaseTimeToLiveRequest { id: 77, keys: true };
-            let left = client.lease.clone().lease_time_to_live(request).await;
-            let left = left.expect("an existing lease").into_inner();
+            let left = client
+                .lease
+                .clone()
+                .lease_time_to_live(request)
+                .await
+                .expect("an existing lease")
+                .into_inner();
             assert!(left.ttl >= 1 && left.granted_ttl == 5, "{left:?}");
             assert_eq!(left.keys, ["leased"]);
             let unknown = LeaseTimeToLiveRequest { id: 78, keys: false };
@@ -120,8 +130,11 @@ async fn etcdctl_cluster_commands_work() {
         let list = || -> Value { serde_json::from_str(&run("member list -w json")).expect("JSON") };
         let members = list();
         let members = members["members"].as_array().expect("a list");
-        let next = members.iter().find(|member| member["ID"].as_u64() != Some(leaders[0]));
-        let next = next.and_then(|member| member["ID"].as_u64()).expect("another member");
+        let next = members
+            .iter()
+            .find(|member| member["ID"].as_u64() != Some(leaders[0]))
+            .and_then(|member| member["ID"].as_u64())
+            .expect("another member");
         let moved = etcdctl(version, &all, ["move-leader", &format!("{next:x}")]);
         assert_contains(&moved, "Leadership transferred");
         assert_eq!(cluster.leader().await.client().status().await.leader, next);
@@ -138,8 +151,11 @@ async fn etcdctl_cluster_commands_work() {
         );
         let listed = list();
         let listed = listed["members"].as_array().expect("a list");
-        let new = listed.iter().find(|member| member["isLearner"] == Value::Bool(true));
-        let new = new.and_then(|member| member["ID"].as_u64()).expect("the learner");
+        let new = listed
+            .iter()
+            .find(|member| member["isLearner"] == Value::Bool(true))
+            .and_then(|member| member["ID"].as_u64())
+            .expect("the learner");
         run(&format!("member update {new:x} --peer-urls http://127.0.0.1:2"));
         let removed = run(&format!("member remove {new:x}"));
         assert_contains(&removed, "removed from cluster");

@@ -30,8 +30,8 @@ use crate::undo::read_until;
 
 /// Splits a command line at spaces; `''` is an empty argument.
 fn words(line: &[u8]) -> impl Iterator<Item = &OsStr> {
-    let words = line.split(|byte| *byte == b' ');
-    words.map(|word| OsStr::from_bytes(if word == b"''" { b"" } else { word }))
+    line.split(|byte| *byte == b' ')
+        .map(|word| OsStr::from_bytes(if word == b"''" { b"" } else { word }))
 }
 
 fn ours(endpoints: &str, line: impl AsRef<[u8]>) -> Command {
@@ -71,8 +71,11 @@ impl Watch {
     }
 
     fn start(mut command: Command) -> Watch {
-        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        let mut child = child.expect("it can be run");
+        let mut child = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("it can be run");
         let stdout = BufReader::new(child.stdout.take().expect("piped"));
         let (sender, lines) = channel();
         let escaped = |line: Vec<u8>| line.escape_ascii().to_string();
@@ -146,8 +149,13 @@ async fn output_equals_that_of_etcdctl() {
             for program in [ours, theirs] {
                 fill().await;
                 let text = without_revisions(printed(program(at, [format, line].concat())));
-                let pairs = api.all_keys().await.kvs.into_iter();
-                let pairs: Vec<_> = pairs.map(|pair| (pair.key, pair.value, pair.lease)).collect();
+                let pairs: Vec<_> = api
+                    .all_keys()
+                    .await
+                    .kvs
+                    .into_iter()
+                    .map(|pair| (pair.key, pair.value, pair.lease))
+                    .collect();
                 results.push((text, pairs));
             }
             assert_eq!(results[0], results[1], "{}", line.escape_ascii());
@@ -632,8 +640,12 @@ async fn every_tool_prints_json() {
         format!("/snapshots inspect --data-dir {data} snapshots"),
     ];
     let help = run(["--help"]).success();
-    let tools = help.lines().skip_while(|line| *line != "Tools:").skip(1);
-    let mut untested: Vec<_> = tools.map_while(|line| line.split_whitespace().next()).collect();
+    let mut untested: Vec<_> = help
+        .lines()
+        .skip_while(|line| *line != "Tools:")
+        .skip(1)
+        .map_while(|line| line.split_whitespace().next())
+        .collect();
     assert!(untested.len() > 10, "{help}");
     for line in &lines {
         let (pointer, line) = line.split_once(' ').expect("a pointer");

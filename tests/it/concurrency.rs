@@ -153,8 +153,13 @@ async fn lock_is_granted_in_fifo_order() {
         let id = std::str::from_utf8(&own.key[4..]).expect("text");
         let id = i64::from_str_radix(id, 16).expect("hexadecimal");
         let request = LeaseTimeToLiveRequest { id, keys: true };
-        let lease = client.lease.clone().lease_time_to_live(request).await;
-        let lease = lease.expect("a response").into_inner();
+        let lease = client
+            .lease
+            .clone()
+            .lease_time_to_live(request)
+            .await
+            .expect("a response")
+            .into_inner();
         assert_eq!((lease.granted_ttl, lease.keys), (60, vec![own.key]), "{product:?}");
         let text = "etcdserver: requested lease not found";
         assert_unknown(lock(&client, "x", 99).await, text);
@@ -222,8 +227,13 @@ type Owners = BTreeMap<i64, Option<Bytes>>;
 
 /// Reads the owners of the lock and the writes under it from the whole history, with their revisions.
 async fn owners_and_writes(client: &Client) -> (Owners, Vec<(i64, Bytes)>) {
-    let last = client.put("end", "").await.expect("a put");
-    let last = last.header.expect("a header").revision;
+    let last = client
+        .put("end", "")
+        .await
+        .expect("a put")
+        .header
+        .expect("a header")
+        .revision;
     let mut watching = WatchSession::open(client, watch("\0", "\0", 2)).await;
     watching.created().await;
     let (mut owners, mut writes) = (Owners::new(), Vec::new());
@@ -407,8 +417,8 @@ async fn an_observer_sees_every_leader() {
         let first = campaign(&client, 1, "one").await.expect("elected").leader;
         let mut observed = observing.await.expect("no panic");
         let mut next = async || {
-            let response = timeout(Duration::from_secs(20), observed.message()).await;
-            let response = response
+            let response = timeout(Duration::from_secs(20), observed.message())
+                .await
                 .expect("in time")
                 .expect("no error")
                 .expect("the stream is open");

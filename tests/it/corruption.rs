@@ -117,8 +117,9 @@ async fn foreign_cluster_at_peer_url_raises_no_alarm() {
     let other = PRODUCTION
         .single_member("only its peer URL is used")
         .cluster(&[OURS], &[])
-        .await;
-    let other = other.members[0].client();
+        .await
+        .members[0]
+        .client();
     for number in 0..200 {
         other.put(format!("{number}"), "x").await.expect("a put");
     }
@@ -128,8 +129,14 @@ async fn foreign_cluster_at_peer_url_raises_no_alarm() {
     cluster.members[index].terminate();
     let leader = cluster.leader().await.client();
     let list = MemberListRequest::default();
-    let others = other.cluster.clone().member_list(list).await;
-    let others = others.expect("a list").into_inner().members;
+    let others = other
+        .cluster
+        .clone()
+        .member_list(list)
+        .await
+        .expect("a list")
+        .into_inner()
+        .members;
     let request = MemberUpdateRequest {
         id: gone.header.expect("a header").member_id,
         peer_urls: others[0].peer_urls.clone(),

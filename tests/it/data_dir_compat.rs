@@ -113,8 +113,13 @@ async fn holdfast_and_etcd_finish_each_others_interrupted_compaction() {
         writer.lower_for_etcd_3_5().await;
         let client = writer.client();
         write(&client, &mut Rng::new(6)).await;
-        let newest = client.put("newest", "").await.expect("a put");
-        let newest = newest.header.expect("a header").revision;
+        let newest = client
+            .put("newest", "")
+            .await
+            .expect("a put")
+            .header
+            .expect("a header")
+            .revision;
         compact(&client, newest - 30, false).await;
         let before = StoreState::capture(&client).await;
         let dir = writer.kill();

@@ -261,8 +261,11 @@ fn without_leases_of_bare_keys(mut response: CallResponse) -> CallResponse {
         }
     }
     fn of_range(found: &mut RangeResponse) {
-        let bare = found.kvs.iter_mut().filter(|pair| pair.value.is_empty());
-        bare.for_each(|pair| pair.lease = 0);
+        found
+            .kvs
+            .iter_mut()
+            .filter(|pair| pair.value.is_empty())
+            .for_each(|pair| pair.lease = 0);
     }
     match &mut response {
         CallResponse::Range(found) => of_range(found),

@@ -322,10 +322,11 @@ impl HelpCache {
 /// The commands under "Commands:" or "Tools:". etcdctl lists `member add` as two words.
 fn subcommands(help: &str) -> BTreeSet<String> {
     let is_title = |line: &&str| ["Commands:", "Tools:", "COMMANDS:"].contains(line);
-    let lines = help.lines().skip_while(|line| !is_title(line)).skip(1);
-    let lines = lines.take_while(|line| line.starts_with([' ', '\t']));
-    let words = lines.filter(|line| !line.starts_with("   "));
-    words
+    help.lines()
+        .skip_while(|line| !is_title(line))
+        .skip(1)
+        .take_while(|line| line.starts_with([' ', '\t']))
+        .filter(|line| !line.starts_with("   "))
         .filter_map(|line| line.split_whitespace().next())
         .map(str::to_owned)
         .collect()
@@ -388,11 +389,13 @@ fn source() -> &'static str {
     static SOURCE: std::sync::OnceLock<String> = std::sync::OnceLock::new();
     SOURCE.get_or_init(|| {
         let top = checkout();
-        let texts = tree().iter().filter(|path| {
-            let is_page = path.extension().is_some_and(|extension| extension == "md");
-            !is_page && !path.ends_with("documents.rs") && !path.ends_with("Cargo.lock")
-        });
-        let texts = texts.filter_map(|path| fs::read_to_string(top.join(path)).ok());
+        let texts = tree()
+            .iter()
+            .filter(|path| {
+                let is_page = path.extension().is_some_and(|extension| extension == "md");
+                !is_page && !path.ends_with("documents.rs") && !path.ends_with("Cargo.lock")
+            })
+            .filter_map(|path| fs::read_to_string(top.join(path)).ok());
         texts.collect::<Vec<_>>().join("\n")
     })
 }
@@ -435,8 +438,7 @@ fn documented_configurations_are_accepted() {
                 fs::write(&file, &block.text).expect("written");
                 let mut deploy = Command::new(tools::provision());
                 let output = deploy.args(["deploy", "--replace=absent"]).arg(file).output();
-                let errors = String::from_utf8(output.expect("it can be run").stderr);
-                let errors = errors.expect("text");
+                let errors = String::from_utf8(output.expect("it can be run").stderr).expect("text");
                 assert!(errors.contains("has no such host"), "{}: {errors}", page.path.display());
                 continue;
             }
@@ -496,8 +498,10 @@ fn doc_links_resolve_to_existing_pages_and_headings() {
             };
             assert!(top.join(&target).is_file(), "{location}: no such file");
             if !anchor.is_empty() {
-                let linked = pages.iter().find(|page| same_file(&page.path, &target));
-                let linked = linked.unwrap_or_else(|| panic!("{location}: no page"));
+                let linked = pages
+                    .iter()
+                    .find(|page| same_file(&page.path, &target))
+                    .unwrap_or_else(|| panic!("{location}: no page"));
                 let found = linked.anchors.iter().any(|known| known == anchor);
                 assert!(found, "{location}: no such heading");
             }
@@ -669,8 +673,10 @@ fn setting_tables() -> String {
         let mut command = Command::new(tools::provision());
         let output = command.args(["explain", "--json"]).args(name).output();
         let text = String::from_utf8(output.expect("it can be run").stdout).expect("text");
-        let lines = text.lines().map(serde_json::from_str);
-        lines.collect::<Result<_, _>>().expect("JSON")
+        text.lines()
+            .map(serde_json::from_str)
+            .collect::<Result<_, _>>()
+            .expect("JSON")
     };
     let (mut tables, mut last_title, mut last_purpose) = <(String, String, String)>::default();
     for topic in explain(&[]) {

@@ -68,8 +68,11 @@ async fn check_extreme_numbers(release: EtcdVersion) {
     let mut leases = Vec::new();
     for client in cluster.clients() {
         let mut lease = client.lease;
-        let response = lease.lease_leases(LeaseLeasesRequest {}).await;
-        let response = response.expect("a response").into_inner();
+        let response = lease
+            .lease_leases(LeaseLeasesRequest {})
+            .await
+            .expect("a response")
+            .into_inner();
         let mut ids: Vec<i64> = response.leases.iter().map(|lease| lease.id).collect();
         ids.sort_unstable();
         leases.push(ids);

@@ -119,8 +119,7 @@ async fn damaged_page_stops_member_and_logs_the_file() {
     hash.expect("an intact file");
     let path = member.dir().database();
     let content = fs::read(&path).expect("a database");
-    let file = fs::File::options().write(true).open(&path);
-    let file = file.expect("a database");
+    let file = fs::File::options().write(true).open(&path).expect("a database");
     for page in (0..content.len()).step_by(PAGE_BYTES) {
         let holds_it = content[page..page + PAGE_BYTES]
             .windows(VALUE.len())

@@ -25,12 +25,14 @@ fn peer_connections(member: &Member) -> BTreeSet<String> {
     let port = endpoint.rsplit(':').next().expect("a port");
     let port = format!(":{:04X}", port.parse::<u16>().expect("a number"));
     let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux");
-    let others = table.lines().filter_map(|line| {
-        let ends: Vec<&str> = line.split_whitespace().skip(1).take(2).collect();
-        let own = ends.iter().position(|end| end.ends_with(&port))?;
-        Some(ends[1 - own].to_owned())
-    });
-    others.collect()
+    table
+        .lines()
+        .filter_map(|line| {
+            let ends: Vec<&str> = line.split_whitespace().skip(1).take(2).collect();
+            let own = ends.iter().position(|end| end.ends_with(&port))?;
+            Some(ends[1 - own].to_owned())
+        })
+        .collect()
 }
 
 /// [LE-9]

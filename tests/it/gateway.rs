@@ -293,8 +293,8 @@ async fn watch_works_over_websocket() {
         let create = Message::text(r#"{"create_request":{"key":"Zm9v"}}"#);
         socket.send(create).await.expect("sent");
         let mut next = async || {
-            let message = tokio::time::timeout(Duration::from_secs(20), socket.next()).await;
-            let message = message
+            let message = tokio::time::timeout(Duration::from_secs(20), socket.next())
+                .await
                 .expect("in time")
                 .expect("the socket is open")
                 .expect("no error");
@@ -321,8 +321,11 @@ async fn unary_call_works_over_websocket() {
     let (mut socket, _) = opened.expect("a WebSocket");
     let get = Message::text(r#"{"key":"Zm9v"}"#);
     socket.send(get).await.expect("sent");
-    let response = tokio::time::timeout(Duration::from_secs(20), socket.next()).await;
-    let response = response.expect("in time").expect("a response").expect("no error");
+    let response = tokio::time::timeout(Duration::from_secs(20), socket.next())
+        .await
+        .expect("in time")
+        .expect("a response")
+        .expect("no error");
     assert!(response.to_text().expect("text").contains("YmFy"), "{response}");
 }
 

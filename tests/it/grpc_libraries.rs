@@ -147,9 +147,11 @@ async fn check_no_leaks(member: &Member, client: &Client) -> Result<(), Status> 
     let candidates = client.range(range("lock/", "lock0")).await?.count;
     let page = http::request("GET", &member.endpoint(), "/metrics").body;
     let sum = |name: &str| {
-        let lines = page.lines().filter(|line| line.starts_with(name));
-        let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-        values.reduce(|sum, value| sum + value).expect(name) as i64
+        page.lines()
+            .filter(|line| line.starts_with(name))
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+            .reduce(|sum, value| sum + value)
+            .expect(name) as i64
     };
     let calls = sum("grpc_server_started_total") - sum("grpc_server_handled_total");
     let left = [
@@ -194,8 +196,11 @@ impl ClientDriver {
     fn start(mut program: Command, address: SocketAddr) -> ClientDriver {
         let dir = TempDir::new().expect("a directory");
         program.arg(address.to_string()).current_dir(&dir);
-        let child = program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = child.expect("the caller runs: `make clients grpc-clients` installs it");
+        let mut child = program
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("the caller runs: `make clients grpc-clients` installs it");
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
         ClientDriver { child, output, dir }
     }
@@ -208,11 +213,13 @@ impl ClientDriver {
         writeln!(input, "{method} {ending} {}", words.join(" ")).expect("the caller reads");
         let mut line = String::new();
         self.output.read_line(&mut line).expect("a line");
-        let results = line.split_whitespace().filter_map(|word| {
-            let (code, bytes) = word.split_once(':')?;
-            Some((Code::from_i32(code.parse().ok()?), bytes.parse().ok()?))
-        });
-        let results: Vec<_> = results.collect();
+        let results: Vec<_> = line
+            .split_whitespace()
+            .filter_map(|word| {
+                let (code, bytes) = word.split_once(':')?;
+                Some((Code::from_i32(code.parse().ok()?), bytes.parse().ok()?))
+            })
+            .collect();
         assert_eq!(results.len(), times.len(), "{method}: {line:?}");
         results
     }

@@ -44,6 +44,9 @@ fn failures(member: &Member) -> BTreeSet<String> {
         .expect("h2spec can be run");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert_contains(&stdout, "145 tests, ");
-    let failed = stdout.lines().filter_map(|line| line.split_once("× "));
-    failed.map(|(_, case)| case.to_owned()).collect()
+    stdout
+        .lines()
+        .filter_map(|line| line.split_once("× "))
+        .map(|(_, case)| case.to_owned())
+        .collect()
 }

@@ -42,27 +42,31 @@ fn acyclic_imports(dir: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for path in files(|path| path.starts_with(dir) && is_production_code(path)) {
         let below = path.strip_prefix(dir).expect("it is below");
-        let module = below.iter().next().expect("not the directory itself");
-        let module = module.to_string_lossy().trim_end_matches(".rs").to_owned();
+        let module = below
+            .iter()
+            .next()
+            .expect("not the directory itself")
+            .to_string_lossy()
+            .trim_end_matches(".rs")
+            .to_owned();
         if module == "lib" || module == "main" || module == "mod" {
             continue;
         }
         let text = read(&path);
         let code = text.split("#[cfg(test)]\nmod tests {").next();
         let prefixes = import_prefixes(dir, below);
-        let found = prefixes
+        let others = prefixes
             .iter()
-            .flat_map(|prefix| imported_modules(code.unwrap_or_default(), prefix));
-        let others = found.filter(|other| *other != module);
+            .flat_map(|prefix| imported_modules(code.unwrap_or_default(), prefix))
+            .filter(|other| *other != module);
         imports.entry(module.clone()).or_default().extend(others);
     }
     let found = imports.clone();
     // Topological sort: a module that imports only modules already removed is not part of a cycle.
     loop {
-        let free = imports.iter().find(|(_, others)| {
-            let mut others = others.iter();
-            others.all(|other| !imports.contains_key(other))
-        });
+        let free = imports
+            .iter()
+            .find(|(_, others)| others.iter().all(|other| !imports.contains_key(other)));
         let Some(free) = free.map(|(module, _)| module.clone()) else {
             break;
         };
@@ -81,8 +85,7 @@ fn import_prefixes(dir: &str, below: &Path) -> [String; 2] {
 
 /// The modules that follow `prefix` in code.
 fn imported_modules(code: &str, prefix: &str) -> Vec<String> {
-    let lines = code.lines().map(|line| line.split("//").next());
-    let code: String = lines.flatten().collect();
+    let code: String = code.lines().filter_map(|line| line.split("//").next()).collect();
     let mut found = Vec::new();
     for part in code.split(prefix).skip(1) {
         let names = match part.strip_prefix('{') {

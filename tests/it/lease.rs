@@ -135,8 +135,13 @@ async fn a_revocation_deletes_the_keys_in_one_revision() {
             client.put_with_lease(key, "", 5).await.expect("a put");
         }
         client.put("c", "without").await.expect("a put");
-        let before = client.put("d", "").await.expect("a put");
-        let before = before.header.expect("a header").revision;
+        let before = client
+            .put("d", "")
+            .await
+            .expect("a put")
+            .header
+            .expect("a header")
+            .revision;
         let after = revoke(&client, 5).await.expect("revoked");
         assert_eq!(after, before + 1, "{product:?}");
         assert_eq!(keys(&client).await, ["c", "d"], "{product:?}");
@@ -217,10 +222,10 @@ async fn leases_expire_in_order_unless_renewed() {
             assert_eq!(renewals.next_response().await.ttl, 4, "{product:?}");
             tokio::time::sleep(Duration::from_millis(200)).await;
             let left = keys(&client).await;
-            let gone = [1, 2, 3]
+            let gone: Vec<i64> = [1, 2, 3]
                 .into_iter()
-                .filter(|id| !ended.contains(id) && !left.contains(&format!("key-{id}")));
-            let gone: Vec<i64> = gone.collect();
+                .filter(|id| !ended.contains(id) && !left.contains(&format!("key-{id}")))
+                .collect();
             ended.extend(gone);
         }
         assert_eq!(ended, [2, 3, 1], "{product:?}");

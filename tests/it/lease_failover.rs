@@ -29,12 +29,13 @@ async fn revoke(client: &Client, id: i64) -> Result<(), Status> {
 pub(crate) async fn renew(client: &Client, ids: &[i64]) -> Result<Vec<i64>, Status> {
     let requests: Vec<_> = ids.iter().map(|&id| LeaseKeepAliveRequest { id }).collect();
     let requests = tokio_stream::iter(requests);
-    let responses = client.lease.clone().lease_keep_alive(requests).await?;
-    let mut responses = responses.into_inner();
+    let mut responses = client.lease.clone().lease_keep_alive(requests).await?.into_inner();
     let mut left = Vec::new();
     for id in ids {
-        let response = responses.message().await?;
-        let response = response.ok_or_else(|| Status::unknown("the stream has ended"))?;
+        let response = responses
+            .message()
+            .await?
+            .ok_or_else(|| Status::unknown("the stream has ended"))?;
         assert_eq!(response.id, *id, "responses arrive in order");
         left.push(response.ttl);
     }

@@ -73,8 +73,11 @@ impl Host<'_> {
     fn etcdctl(self, endpoint: &str, arguments: &[&str]) -> Option<String> {
         let mut command = self.command(etcd_program(EtcdVersion::V3_5, "etcdctl"));
         command.env("ETCDCTL_API", "3").arg("--endpoints");
-        let output = command.arg(endpoint).args(arguments).output();
-        let output = output.expect("etcdctl can be run");
+        let output = command
+            .arg(endpoint)
+            .args(arguments)
+            .output()
+            .expect("etcdctl can be run");
         let is_success = output.status.success();
         is_success.then(|| String::from_utf8_lossy(&output.stdout).into_owned())
     }
@@ -279,8 +282,8 @@ async fn idle_http1_connection_stays_open() {
     }
     tokio::time::sleep(SILENCE).await;
     for (member, mut stream, mut slow) in connections {
-        let response = http_get(&mut stream, "/version");
-        let response = response.unwrap_or_else(|error| panic!("{:?}: {error}", member.product()));
+        let response =
+            http_get(&mut stream, "/version").unwrap_or_else(|error| panic!("{:?}: {error}", member.product()));
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
         if member.product() == Product::Holdfast {
             slow.set_read_timeout(Some(CONNECT_TIME_MAX)).expect("set");

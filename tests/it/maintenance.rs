@@ -30,10 +30,18 @@ async fn alarm(client: &Client, action: i32, member_id: u64, alarm: i32) -> Vec<
         member_id,
         alarm,
     };
-    let response = client.maintenance.clone().alarm(request).await;
-    let response: AlarmResponse = response.expect("a response").into_inner();
-    let alarms = response.alarms.iter();
-    alarms.map(|alarm| (alarm.member_id, alarm.alarm)).collect()
+    let response: AlarmResponse = client
+        .maintenance
+        .clone()
+        .alarm(request)
+        .await
+        .expect("a response")
+        .into_inner();
+    response
+        .alarms
+        .iter()
+        .map(|alarm| (alarm.member_id, alarm.alarm))
+        .collect()
 }
 
 /// Sends one request of each kind that an alarm may block, and returns the errors.
@@ -232,8 +240,9 @@ async fn response_headers_carry_the_revision() {
         let member = PRODUCTION.start(product).await;
         let client = member.client();
         let revision = async |path: &str, message: Vec<u8>| {
-            let response = call(&client, path, message.into(), "").await;
-            let response = response.unwrap_or_else(|status| panic!("{product:?}, {path}: {status:?}"));
+            let response = call(&client, path, message.into(), "")
+                .await
+                .unwrap_or_else(|status| panic!("{product:?}, {path}: {status:?}"));
             let header = &response["header"];
             let has_ids = header["cluster_id"].is_string() && header["member_id"].is_string();
             assert!(

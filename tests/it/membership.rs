@@ -52,8 +52,9 @@ async fn learner_is_promoted_only_when_in_sync() {
     let leader = cluster.members[index].client();
     let follower = cluster.members[(index + 2) % 3].client();
     for is_learner in [false, true] {
-        let refused = add(&leader, "http://127.0.0.1:1", is_learner).await;
-        let refused = refused.expect_err("a fourth voting member would cost the quorum");
+        let refused = add(&leader, "http://127.0.0.1:1", is_learner)
+            .await
+            .expect_err("a fourth voting member would cost the quorum");
         assert_eq!(refused.message(), "etcdserver: unhealthy cluster");
     }
     cluster.members[down].launch();
@@ -148,8 +149,12 @@ async fn last_voter_cannot_be_removed() {
     let client = cluster.members[0].client();
     add(&client, "http://127.0.0.1:1", true).await.expect("a learner");
     let request = MemberRemoveRequest { id: own };
-    let refused = client.cluster.clone().member_remove(request).await;
-    let refused = refused.expect_err("no voting member would be left");
+    let refused = client
+        .cluster
+        .clone()
+        .member_remove(request)
+        .await
+        .expect_err("no voting member would be left");
     assert_eq!(
         (refused.code(), refused.message()),
         (
@@ -184,8 +189,9 @@ async fn concurrent_membership_changes_fail_with_unavailable() {
     let client = cluster.members[0].client();
     let mut refused = 0;
     for round in 0.. {
-        let urls = (0..16).map(|number| format!("http://127.0.0.1:{}", 1 + round * 16 + number));
-        let urls: Vec<String> = urls.collect();
+        let urls: Vec<String> = (0..16)
+            .map(|number| format!("http://127.0.0.1:{}", 1 + round * 16 + number))
+            .collect();
         let responses = join_all(urls.iter().map(|url| add(&client, url, true))).await;
         assert!(responses.iter().any(Result::is_ok), "{responses:?}");
         for status in responses.into_iter().filter_map(Result::err) {
@@ -252,8 +258,13 @@ async fn watchers_miss_no_events_across_snapshot_install() {
     let index = cluster.leader_index().await;
     let lagging = &cluster.members[(index + 1) % 3];
     let client = cluster.members[index].client();
-    let first = client.put("w/0", "0").await.expect("a put");
-    let first = first.header.expect("a header").revision;
+    let first = client
+        .put("w/0", "0")
+        .await
+        .expect("a put")
+        .header
+        .expect("a header")
+        .revision;
     let create = |watch_id, start_revision| WatchCreateRequest {
         key: b"w/".to_vec().into(),
         range_end: b"w0".to_vec().into(),

@@ -25,8 +25,8 @@ const BOTH_PRODUCTS: [Product; 2] = [Product::Holdfast, Product::Etcd(EtcdVersio
 /// The lines with this message in a member's log.
 fn lines(member: &Member, message: &str) -> Vec<Map<String, Value>> {
     let log = member.log();
-    let lines = log.lines().filter_map(|line| serde_json::from_str(line).ok());
-    lines
+    log.lines()
+        .filter_map(|line| serde_json::from_str(line).ok())
         .filter(|line: &Map<String, Value>| line["msg"].as_str().is_some_and(|text| text.contains(message)))
         .collect()
 }
@@ -142,8 +142,7 @@ async fn slow_request_logs_match_etcd() {
         let message = "apply request took too long";
         let applies = wait_for_lines(&member, message, about, calls.len()).await;
         let by = |name: &str, lines: Vec<Map<String, Value>>| -> BTreeMap<String, _> {
-            let lines = lines.into_iter();
-            lines.map(|line| (normalize(&line[name]), line)).collect()
+            lines.into_iter().map(|line| (normalize(&line[name]), line)).collect()
         };
         logged.push([by("response type", stats), by("request", applies)]);
         assert!(!member.log().contains("secret"), "{}", member.log());
@@ -152,8 +151,7 @@ async fn slow_request_logs_match_etcd() {
         assert!(ours.keys().eq(etcds.keys()), "{ours:#?} {etcds:#?}");
         for (ours, etcds) in ours.values().zip(etcds.values()) {
             for (name, expected) in etcds {
-                let found = ours.get(name);
-                let found = found.unwrap_or_else(|| panic!("no {name} in {ours:?}"));
+                let found = ours.get(name).unwrap_or_else(|| panic!("no {name} in {ours:?}"));
                 match name.as_str() {
                     "ts" | "caller" | "took" | "start time" | "time spent" | "remote" | "response size"
                     | "response" => {}
@@ -356,10 +354,11 @@ async fn log_outputs_flag_is_honoured() {
 async fn prefix_keys(endpoint: &str) -> BTreeSet<String> {
     retry(async || {
         let metrics = request("GET", endpoint, "/metrics").body;
-        let lines = metrics
+        let lines: BTreeSet<String> = metrics
             .lines()
-            .filter_map(|line| line.strip_prefix("holdfast_prefix_keys"));
-        let lines: BTreeSet<String> = lines.map(str::to_owned).collect();
+            .filter_map(|line| line.strip_prefix("holdfast_prefix_keys"))
+            .map(str::to_owned)
+            .collect();
         if lines.is_empty() {
             return Err(Status::unavailable("not counted yet"));
         }

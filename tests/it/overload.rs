@@ -98,8 +98,9 @@ async fn stalled_handshakes_do_not_block_other_clients() {
     }
     let more = secure.member.resident_bytes().saturating_sub(before);
     assert!(more < MEMORY_BYTES_MAX, "{more} more bytes for idle connections");
-    let files = std::fs::read_dir(format!("/proc/{}/fd", secure.member.pid()));
-    let files = files.expect("readable").count();
+    let files = std::fs::read_dir(format!("/proc/{}/fd", secure.member.pid()))
+        .expect("readable")
+        .count();
     assert!(files < 2_000, "{files} files are open");
     // The server also closes the last connection, although no later connection has displaced it.
     let last = silent.pop().expect("many");
@@ -207,8 +208,10 @@ async fn message_can_be_split_across_frames() {
             let body = framed(0, &put.encode_to_vec());
             let at = body.len().min(cut * bytes / 20);
             let chunks = [body.slice(..at), body.slice(at..)];
-            let response = connection.try_send_chunks("/etcdserverpb.KV/Put", &GRPC, &chunks);
-            let response = response.await.expect("an answer");
+            let response = connection
+                .try_send_chunks("/etcdserverpb.KV/Put", &GRPC, &chunks)
+                .await
+                .expect("an answer");
             assert_eq!(status_of(response).await, "0", "{bytes} bytes cut at {at}");
             let found = client.value_of("pieces").await;
             assert_eq!(found.as_deref(), Some(&value[..]), "cut at {at}");
@@ -261,12 +264,13 @@ async fn frame_floods_close_the_connection() {
     // A thousand frames in each write, so that they arrive together.
     let rapid = (0..1_000u32).map(|batch| {
         let streams = streams().skip(batch as usize * 1_000).take(1_000);
-        let both = streams.flat_map(|stream| {
-            let begun = frame(HEADERS, END_HEADERS, stream, BLOCK);
-            let canceled = frame(RESET, 0, stream, &8u32.to_be_bytes());
-            [begun, canceled].concat()
-        });
-        both.collect()
+        streams
+            .flat_map(|stream| {
+                let begun = frame(HEADERS, END_HEADERS, stream, BLOCK);
+                let canceled = frame(RESET, 0, stream, &8u32.to_be_bytes());
+                [begun, canceled].concat()
+            })
+            .collect()
     });
     let begun = || std::iter::once(frame(HEADERS, 0, 1, BLOCK));
     // An 8 kB header that is not added to the compression table.
@@ -498,8 +502,10 @@ fn random_message(rng: &mut Rng, depth: u32) -> Vec<u8> {
 /// The metric series that count calls.
 fn call_series(member: &Member) -> Vec<String> {
     let metrics = request("GET", &member.endpoint(), "/metrics").body;
-    let lines = metrics.lines().filter_map(|line| line.rsplit_once(' '));
-    let names = lines.map(|(name, _)| name.to_owned());
+    let names = metrics
+        .lines()
+        .filter_map(|line| line.rsplit_once(' '))
+        .map(|(name, _)| name.to_owned());
     names
         .filter(|name| name.contains('{') && !name.contains("client_api_version"))
         // These series start with the first request of each kind.

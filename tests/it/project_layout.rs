@@ -71,8 +71,9 @@ fn crate_dependencies_follow_the_layering() {
             continue;
         };
         let name = name.trim_end_matches('"');
-        let permitted = allowed.get(name);
-        let permitted = permitted.unwrap_or_else(|| panic!("{} is missing from the list of crates", name));
+        let permitted = allowed
+            .get(name)
+            .unwrap_or_else(|| panic!("{} is missing from the list of crates", name));
         seen += 1;
         for dependency in dependencies(&text) {
             let ours = allowed.contains_key(&dependency[..]);
@@ -92,9 +93,12 @@ fn crate_dependencies_follow_the_layering() {
 
 /// The names under `[dependencies]`; dependencies of tests and build scripts are not restricted.
 fn dependencies(manifest: &str) -> Vec<String> {
-    let lines = manifest.lines().skip_while(|line| *line != "[dependencies]").skip(1);
-    let section = lines.take_while(|line| !line.starts_with('['));
-    let names = section.filter_map(|line| line.split(['.', ' ', '=']).next());
+    let names = manifest
+        .lines()
+        .skip_while(|line| *line != "[dependencies]")
+        .skip(1)
+        .take_while(|line| !line.starts_with('['))
+        .filter_map(|line| line.split(['.', ' ', '=']).next());
     names
         .filter(|name| !name.is_empty() && !name.starts_with('#'))
         .map(str::to_owned)
@@ -104,10 +108,9 @@ fn dependencies(manifest: &str) -> Vec<String> {
 #[test]
 fn every_test_file_is_declared() {
     let sources = files(|path| path.extension().is_some_and(|extension| extension == "rs"));
-    let mains = sources
+    let test_crates: Vec<&Path> = sources
         .iter()
-        .filter(|path| path.ends_with("main.rs") && !path.starts_with("provision/src"));
-    let test_crates: Vec<&Path> = mains
+        .filter(|path| path.ends_with("main.rs") && !path.starts_with("provision/src"))
         .filter_map(|main| main.parent())
         .filter(|dir| dir.parent().is_some_and(|above| above.ends_with("tests")))
         .collect();
@@ -125,9 +128,10 @@ fn every_test_file_is_declared() {
         let dir = module.parent().expect("a module has a directory");
         let name = module.file_name().expect("a module has a name");
         let declaration = format!("mod {};", name.display());
-        let parents = [dir.join("main.rs"), dir.join("mod.rs"), dir.with_extension("rs")];
-        let mut parents = parents.iter().filter(|parent| sources.contains(parent));
-        let found = parents.any(|parent| read(parent).lines().any(|line| code(line).ends_with(&declaration)));
+        let found = [dir.join("main.rs"), dir.join("mod.rs"), dir.with_extension("rs")]
+            .iter()
+            .filter(|parent| sources.contains(parent))
+            .any(|parent| read(parent).lines().any(|line| code(line).ends_with(&declaration)));
         assert!(found, "{} is not declared in its parent module", file.display());
         declared += 1;
     }

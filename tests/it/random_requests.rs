@@ -58,8 +58,8 @@ async fn random_requests_match_etcd() {
     let count = if replayed { 1 } else { worlds.unwrap_or(DEFAULT_RUNS) };
     let seeds = first..first + count;
     let keep: Option<Vec<usize>> = std::env::var("TEST_KEEP").ok().map(|list| {
-        let numbers = list.split(',').map(|number| number.trim().parse());
-        numbers
+        list.split(',')
+            .map(|number| number.trim().parse())
             .collect::<Result<_, _>>()
             .expect("TEST_KEEP is a list of numbers")
     });
@@ -125,8 +125,7 @@ async fn shrink(seed: u64, mut kept: Vec<usize>, mut divergence: Divergence) -> 
     while part > 0 && tries < SHRINKING_TRIES {
         let mut at = 0;
         while at < kept.len() && tries < SHRINKING_TRIES {
-            let rest = kept[..at].iter().chain(kept.iter().skip(at + part));
-            let rest: Vec<usize> = rest.copied().collect();
+            let rest: Vec<usize> = kept[..at].iter().chain(kept.iter().skip(at + part)).copied().collect();
             tries += 1;
             match run_sequence(seed, &rest).await {
                 Err(found) => {

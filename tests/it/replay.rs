@@ -37,8 +37,7 @@ async fn log_after(client: &Client, index: u64) -> Vec<PastLogResponse> {
     let mut chunks = Vec::new();
     let mut last = index;
     while last < applied {
-        let response = responses.message().await.expect("no error");
-        let response = response.expect("the log goes on");
+        let response = responses.message().await.expect("no error").expect("the log goes on");
         for entry in &response.entries {
             assert_eq!(entry.index, last + 1);
             last = entry.index;

@@ -200,8 +200,9 @@ fn read_until(socket: &UnixDatagram, wanted: &str) -> Vec<String> {
     let mut before = Vec::new();
     let mut buffer = [0; NOTIFY_BYTES_MAX];
     loop {
-        let length = socket.recv(&mut buffer);
-        let length = length.unwrap_or_else(|error| panic!("no {wanted} after {before:?}: {error}"));
+        let length = socket
+            .recv(&mut buffer)
+            .unwrap_or_else(|error| panic!("no {wanted} after {before:?}: {error}"));
         for line in String::from_utf8_lossy(&buffer[..length]).lines() {
             if line.starts_with(wanted) {
                 return before;

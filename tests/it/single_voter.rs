@@ -23,8 +23,13 @@ const NOT_ENOUGH_STARTED: &str = "etcdserver: re-configuration failed due to not
 
 async fn list(client: &Client, linearizable: bool) -> Vec<MemberMessage> {
     let request = MemberListRequest { linearizable };
-    let response = client.cluster.clone().member_list(request).await;
-    let response = response.expect("a list").into_inner();
+    let response = client
+        .cluster
+        .clone()
+        .member_list(request)
+        .await
+        .expect("a list")
+        .into_inner();
     assert_eq!(response.header.expect("a header").revision, 0);
     response.members
 }
@@ -180,8 +185,12 @@ async fn membership_api_matches_etcd_with_one_voter() {
         let member = FIXTURE.start_on(product, dir, &[]).await;
         let client = member.client();
         assert_eq!(list(&client, false).await.len(), 2, "{product:?}");
-        let left = remove(&client, learner.id).await.expect("removed");
-        let left: Vec<u64> = left.iter().map(|member| member.id).collect();
+        let left: Vec<u64> = remove(&client, learner.id)
+            .await
+            .expect("removed")
+            .iter()
+            .map(|member| member.id)
+            .collect();
         assert_eq!(left, [own.id], "{product:?}");
         assert_error(remove(&client, learner.id).await, Code::NotFound, MEMBER_NOT_FOUND);
         client.put("still", "works").await.expect("a put");
@@ -266,8 +275,13 @@ async fn database_hash_depends_on_content() {
         let member = FIXTURE.start(product).await;
         let client = member.client();
         let hash = async || {
-            let response = client.maintenance.clone().hash(HashRequest {}).await;
-            let response = response.expect("a hash").into_inner();
+            let response = client
+                .maintenance
+                .clone()
+                .hash(HashRequest {})
+                .await
+                .expect("a hash")
+                .into_inner();
             (response.hash, response.header.expect("a header").revision)
         };
         let (before, revision) = hash().await;

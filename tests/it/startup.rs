@@ -315,8 +315,7 @@ fn assert_start_fails_cleanly(dir: MemberDir, named: &Path) {
     assert!(message.contains(named), "{named} is not named: {message}");
     let after = member.dir().contents();
     let differs = |path: &Path| before.get(path) != after.get(path);
-    let all = before.keys().chain(after.keys());
-    let changed: Vec<_> = all.filter(|path| differs(path)).collect();
+    let changed: Vec<_> = before.keys().chain(after.keys()).filter(|path| differs(path)).collect();
     assert!(changed.is_empty(), "changed by a failed start: {changed:?}");
 }
 

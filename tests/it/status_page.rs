@@ -67,8 +67,10 @@ async fn page_shows_cluster_sizes_and_key_history() {
 async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
     require!(Need::Clients, "node");
     let cluster = FIXTURE.cluster(&[HOLDFAST; 3], &["--status-page"]).await;
-    let members = cluster.members.iter().enumerate();
-    let processes: Vec<String> = members
+    let processes: Vec<String> = cluster
+        .members
+        .iter()
+        .enumerate()
         .map(|(number, member)| format!("n{}={}", number + 1, member.pid()))
         .collect();
     let mut arguments = vec!["--faults"];

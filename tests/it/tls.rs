@@ -146,8 +146,8 @@ async fn https_serves_http_endpoints_gateway_and_grpc() {
             .args(["--endpoints", &server.url, "--cacert", &certificates.path("ca.crt")])
             .args(["put", "a", "b"])
             .env("ETCDCTL_API", "3")
-            .output();
-        let etcdctl = etcdctl.expect("etcdctl runs");
+            .output()
+            .expect("etcdctl runs");
         assert_eq!(String::from_utf8_lossy(&etcdctl.stdout), "OK\n", "{product:?}");
     }
 }
@@ -270,8 +270,8 @@ async fn trusted_ca_file_alone_requires_client_certificates() {
                 .args(["--cert", &path("root.crt"), "--key", &path("root.key")])
                 .args(arguments)
                 .env("ETCDCTL_API", "3")
-                .output();
-            let output = output.expect("etcdctl runs");
+                .output()
+                .expect("etcdctl runs");
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
         };
         etcdctl(&["user", "add", "root:secret"]);

@@ -136,8 +136,12 @@ async fn outlive_token(flag: &str) {
     watching.created().await;
     let (renew, requests) = tokio::sync::mpsc::channel(1);
     let requests = with_token(ReceiverStream::new(requests), &token);
-    let renewals = client.lease.lease_keep_alive(requests).await;
-    let mut renewals = renewals.expect("a stream").into_inner();
+    let mut renewals = client
+        .lease
+        .lease_keep_alive(requests)
+        .await
+        .expect("a stream")
+        .into_inner();
     let mut renew = async || {
         let sent = renew.send(LeaseKeepAliveRequest { id: 7 }).await;
         sent.expect("the stream is open");

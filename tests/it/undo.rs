@@ -23,8 +23,13 @@ use crate::configuration::Server;
 use crate::history::{PRODUCTS, delete, run_tool, without_times};
 
 async fn content(client: &Client) -> BTreeMap<Bytes, Bytes> {
-    let all = client.all_keys().await.kvs.into_iter();
-    all.map(|pair| (pair.key, pair.value)).collect()
+    client
+        .all_keys()
+        .await
+        .kvs
+        .into_iter()
+        .map(|pair| (pair.key, pair.value))
+        .collect()
 }
 
 async fn keys(client: &Client) -> Vec<Bytes> {
@@ -180,8 +185,8 @@ async fn undo_skips_writes_made_after_the_preview_and_is_idempotent() {
         ] {
             assert!(result.stdout.contains(line), "{result:?}");
         }
-        let values = [("/a", "good"), ("/b", "later"), ("/d", "later"), ("/e", "later")];
-        let values = values.map(|(key, value)| (key.into(), value.into()));
+        let values = [("/a", "good"), ("/b", "later"), ("/d", "later"), ("/e", "later")]
+            .map(|(key, value)| (key.into(), value.into()));
         assert_eq!(content(&client).await, values.into());
     }
 }

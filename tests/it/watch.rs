@@ -718,9 +718,10 @@ fn watch_gauges(member: &Member) -> Vec<(String, i64)> {
         name.starts_with("etcd_debugging_mvcc_")
             && (name.ends_with("watcher_total") || name.ends_with("watch_stream_total"))
     };
-    let lines = page.lines().filter_map(|line| line.split_once(' '));
-    let gauges = lines.filter(|(name, _)| is_gauge(name));
-    let gauges: Vec<_> = gauges
+    let gauges: Vec<_> = page
+        .lines()
+        .filter_map(|line| line.split_once(' '))
+        .filter(|(name, _)| is_gauge(name))
         .map(|(name, value)| (name.to_owned(), value.parse().expect("a whole number")))
         .collect();
     assert_eq!(gauges.len(), 3, "{gauges:?}");

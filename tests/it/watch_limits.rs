@@ -59,8 +59,10 @@ async fn stalled_replay(member: &Member, encoding: &str) -> (DynamicClient, h2::
 }
 
 fn revisions(response: &WatchResponse) -> impl Iterator<Item = i64> {
-    let events = response.events.iter();
-    events.map(|event| event.kv.as_ref().expect("a pair").mod_revision)
+    response
+        .events
+        .iter()
+        .map(|event| event.kv.as_ref().expect("a pair").mod_revision)
 }
 
 /// [WA-24]
@@ -120,10 +122,12 @@ async fn stalled_unsynced_watcher_releases_memory_budget_to_a_waiting_watcher() 
 async fn events_are_compressed_for_a_client_that_sends_gzip() {
     const VALUE_BYTES: usize = 500_000;
     let member = member_with_history(&[], 1, VALUE_BYTES).await;
-    let client = member.client().watch;
-    let mut client = client.send_compressed(Gzip).accept_compressed(Gzip);
-    let responses = client.watch(tokio_stream::once(replay())).await;
-    let mut responses = responses.expect("a stream").into_inner();
+    let mut client = member.client().watch.send_compressed(Gzip).accept_compressed(Gzip);
+    let mut responses = client
+        .watch(tokio_stream::once(replay()))
+        .await
+        .expect("a stream")
+        .into_inner();
     let mut next = async || responses.message().await.expect("no error").expect("open");
     assert!(next().await.created);
     let pair = next().await.events.remove(0).kv.expect("a pair");

@@ -176,8 +176,9 @@ fn log_entry_decodes_to_same_request_for_every_encoding() {
 
 /// The response without the ids of member and cluster, or the error.
 async fn send(member: &Member, method: &str, request: &Bytes) -> Result<Value, (i32, String)> {
-    let response = call(&member.client(), method, request.clone(), "").await;
-    let mut response = response.map_err(|status| (status.code() as i32, status.message().into()))?;
+    let mut response = call(&member.client(), method, request.clone(), "")
+        .await
+        .map_err(|status| (status.code() as i32, status.message().into()))?;
     response["header"] = response["header"]["revision"].clone();
     Ok(response)
 }

@@ -122,11 +122,14 @@ impl Applier {
     /// The state that must be the same on all members, as text.
     pub(crate) fn digest(&self) -> Result<String, Failure> {
         let machine = self.apply_loop.machine();
-        let leases = machine.leases().iter().map(|(id, lease)| {
-            let keys: Vec<_> = lease.keys().collect();
-            format!("{id:?} for {} s with {keys:?}", lease.ttl)
-        });
-        let mut leases: Vec<String> = leases.collect();
+        let mut leases: Vec<String> = machine
+            .leases()
+            .iter()
+            .map(|(id, lease)| {
+                let keys: Vec<_> = lease.keys().collect();
+                format!("{id:?} for {} s with {keys:?}", lease.ttl)
+            })
+            .collect();
         leases.sort();
         let keys = machine.view().hash(None)?;
         let members = machine.members().to_json();

@@ -412,9 +412,13 @@ impl World {
     }
 
     pub(crate) fn break_connections(&mut self, host: u64) {
-        let clients = self.clients.all.iter();
-        let broken = clients.filter(|client| client.host == host);
-        let broken: Vec<u64> = broken.filter_map(|client| client.pending_request).collect();
+        let broken: Vec<u64> = self
+            .clients
+            .all
+            .iter()
+            .filter(|client| client.host == host)
+            .filter_map(|client| client.pending_request)
+            .collect();
         broken.into_iter().for_each(|it| self.abort_request(it));
     }
 }

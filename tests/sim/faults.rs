@@ -205,8 +205,10 @@ impl World {
 
     /// The members that believe they are the leader.
     fn leaders(&self) -> impl Iterator<Item = &Member> {
-        let members = self.hosts.values().filter_map(|it| it.member.as_deref());
-        members.filter(|member| member.is_leader())
+        self.hosts
+            .values()
+            .filter_map(|it| it.member.as_deref())
+            .filter(|member| member.is_leader())
     }
 
     /// The leader with the highest term.
@@ -215,8 +217,9 @@ impl World {
     }
 
     fn maybe_leader(&mut self) -> Option<u64> {
-        let leader = self.leader().map(|leader| leader.instance.id);
-        leader.filter(|_| self.rng.one_in(2))
+        self.leader()
+            .map(|leader| leader.instance.id)
+            .filter(|_| self.rng.one_in(2))
     }
 
     /// Proposes a random membership change, which may be unreasonable, through any member. At least two of the initial

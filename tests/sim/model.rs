@@ -102,8 +102,9 @@ impl Model {
     /// The changes of some keys from a revision on.
     pub(crate) fn changes(&self, from: i64, keys: &KeyRange) -> impl Iterator<Item = &KeyValue> {
         let first = self.changes.partition_point(|it| it.mod_revision.0 < from);
-        let later = self.changes[first..].iter();
-        later.filter(|change| keys.contains(change.key()))
+        self.changes[first..]
+            .iter()
+            .filter(|change| keys.contains(change.key()))
     }
 
     fn current(&self, key: &Bytes) -> Option<&KeyValue> {
@@ -190,8 +191,11 @@ impl Model {
 
     /// Deletes keys and returns how many.
     fn delete(&mut self, revision: i64, matches: impl Fn(&KeyValue) -> bool) -> u64 {
-        let gone = self.at(revision).filter(|pair| matches(pair));
-        let gone: Vec<Bytes> = gone.map(KeyValue::key_bytes).collect();
+        let gone: Vec<Bytes> = self
+            .at(revision)
+            .filter(|pair| matches(pair))
+            .map(KeyValue::key_bytes)
+            .collect();
         for key in &gone {
             self.change(&wire::KeyValue {
                 key: key.clone(),

@@ -120,9 +120,12 @@ impl World {
     /// The ids of the members, as the leader knows them.
     pub(crate) fn member_ids(&self) -> Vec<u64> {
         let status = self.leader().map(|leader| leader.raft.status());
-        let ids = status.map(|status| [status.voters, status.learners].concat());
-        let ids = ids.into_iter().flatten();
-        ids.map(|NodeId(id)| id).collect()
+        status
+            .map(|status| [status.voters, status.learners].concat())
+            .into_iter()
+            .flatten()
+            .map(|NodeId(id)| id)
+            .collect()
     }
 
     /// The first remaining problem, if any.
@@ -206,8 +209,10 @@ impl World {
     /// Describes the state of all members, for debugging.
     fn describe(&self) -> Vec<String> {
         let describe = |host: &Host| {
-            let member = host.member.as_ref();
-            let state = member.map(|it| (it.applier.published_index, it.raft.status()));
+            let state = host
+                .member
+                .as_ref()
+                .map(|it| (it.applier.published_index, it.raft.status()));
             format!("{}: {state:?}", host.instance.id)
         };
         let (entries, revision) = (self.model.last_index(), self.model.revision());

@@ -27,13 +27,16 @@ impl Watcher {
             (KeyRange::Range { from, to }, 20),
             (KeyRange::Single(Bytes::from_static(b"k0")), 2),
         ];
-        let watchers = wanted.into_iter().map(|(keys, next)| Watcher {
-            keys,
-            at: None,
-            next,
-            events: 0,
-        });
-        watchers.take(scenario.watchers).collect()
+        wanted
+            .into_iter()
+            .map(|(keys, next)| Watcher {
+                keys,
+                at: None,
+                next,
+                events: 0,
+            })
+            .take(scenario.watchers)
+            .collect()
     }
 
     /// Handles one response.
@@ -84,8 +87,9 @@ impl World {
         let is_slow = self.rng.one_in(20) && !self.faults_stopped;
         let wait = self.random_delay(if is_slow { 1000 } else { 20 } * MILLISECOND);
         self.after(wait, move |world| world.watcher_turn(number));
-        let at = self.watchers[number].at;
-        let at = at.filter(|instance| self.hosts[&instance.id].paused_until <= self.now);
+        let at = self.watchers[number]
+            .at
+            .filter(|instance| self.hosts[&instance.id].paused_until <= self.now);
         let Some(member) = at.and_then(|instance| self.member(instance)) else {
             self.move_watcher(number);
             return Ok(());

@@ -184,8 +184,11 @@ impl World {
     }
 
     pub(crate) fn running(&self) -> Vec<u64> {
-        let ids = self.hosts.keys().copied();
-        ids.filter(|id| self.running_instance(*id).is_some()).collect()
+        self.hosts
+            .keys()
+            .copied()
+            .filter(|id| self.running_instance(*id).is_some())
+            .collect()
     }
 
     /// Runs a step of a member, if it is still running, and checks its state.

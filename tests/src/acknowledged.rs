@@ -133,8 +133,9 @@ impl WriteLedger {
         let mut explained = HashSet::new();
         for (at, write) in &self.acknowledged {
             for key in &write.keys {
-                let pair = pairs.get(key.as_bytes());
-                let pair = pair.unwrap_or_else(|| panic!("{when}: {key} of revision {at} is lost"));
+                let pair = pairs
+                    .get(key.as_bytes())
+                    .unwrap_or_else(|| panic!("{when}: {key} of revision {at} is lost"));
                 assert_eq!(pair.value, write.value, "{when}: value of {key}");
                 let revisions = (pair.create_revision, pair.mod_revision, pair.version);
                 assert_eq!(revisions, (*at, *at, 1), "{when}: revisions of {key}");
@@ -202,8 +203,7 @@ async fn put(client: &Client, write: &Write) -> Option<i64> {
     let header = if let [key] = &write.keys[..] {
         client.kv.clone().put(put(key)).await.ok()?.into_inner().header
     } else {
-        let puts = write.keys.iter().map(put);
-        let success = puts.map(|put| RequestOp {
+        let success = write.keys.iter().map(put).map(|put| RequestOp {
             request: Some(Operation::RequestPut(put)),
         });
         let txn = TxnRequest {

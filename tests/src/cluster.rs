@@ -57,8 +57,7 @@ impl Cluster {
         flags: &[&str],
         options: ClusterOptions<'_>,
     ) -> Cluster {
-        let dirs = (0..products.len()).map(|number| options.dir(number));
-        let dirs: Vec<MemberDir> = dirs.collect();
+        let dirs: Vec<MemberDir> = (0..products.len()).map(|number| options.dir(number)).collect();
         let urls: Vec<PeerUrls> = dirs
             .iter()
             .enumerate()
@@ -152,11 +151,14 @@ impl Cluster {
         let new_name = name(self.started);
         self.started += 1;
         let is_new = |member: &wire::Member| member.peer_urls[0] == urls.advertise;
-        let initial = listed.iter().map(|member| {
-            let of = if is_new(member) { &new_name } else { &member.name };
-            format!("{of}={}", member.peer_urls[0])
-        });
-        let initial = initial.collect::<Vec<_>>().join(",");
+        let initial = listed
+            .iter()
+            .map(|member| {
+                let of = if is_new(member) { &new_name } else { &member.name };
+                format!("{of}={}", member.peer_urls[0])
+            })
+            .collect::<Vec<_>>()
+            .join(",");
         let id = listed.iter().find(|member| is_new(member)).expect("the new member").id;
         (id, member_flags(&new_name, urls, &initial, "existing", &self.flags))
     }
@@ -232,8 +234,11 @@ impl Cluster {
             let mut hashes = Vec::new();
             for member in &self.members {
                 let mut maintenance = member.client().maintenance.clone();
-                let response = maintenance.hash_kv(HashKvRequest { revision: 0 }).await;
-                let response = response.expect("a hash").into_inner();
+                let response = maintenance
+                    .hash_kv(HashKvRequest { revision: 0 })
+                    .await
+                    .expect("a hash")
+                    .into_inner();
                 let revision = response.header.as_ref().expect("a header").revision;
                 hashes.push((revision, response.compact_revision, response.hash));
             }
@@ -298,8 +303,10 @@ struct PeerUrls {
 
 impl ClusterOptions<'_> {
     fn dir(&self, number: usize) -> MemberDir {
-        let data = self.data.get(number).cloned();
-        data.map_or_else(MemberDir::new, MemberDir::with_data_at)
+        self.data
+            .get(number)
+            .cloned()
+            .map_or_else(MemberDir::new, MemberDir::with_data_at)
     }
 
     fn peer_urls(&self, security: Security, dir: &MemberDir, host: usize) -> PeerUrls {

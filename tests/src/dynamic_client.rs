@@ -391,8 +391,11 @@ fn to_json(method: &MethodDescriptor, message: &[u8]) -> String {
 /// The code and text of an error.
 fn error_text(headers: &HeaderMap) -> String {
     let text = |name| {
-        let value = headers.get(name).and_then(|value| value.to_str().ok());
-        value.unwrap_or("").to_owned()
+        headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or("")
+            .to_owned()
     };
     let message = text("grpc-message").replace("%20", " ").replace("%22", "\"");
     format!("{}: {message}", text("grpc-status"))

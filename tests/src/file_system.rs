@@ -184,8 +184,10 @@ pub(crate) fn kernel_supports(feature: &str, setup: Result<(), String>) -> bool 
 }
 
 fn run(program: &str, arguments: &[&OsStr]) -> Result<(), String> {
-    let output = Command::new(program).args(arguments).output();
-    let output = output.map_err(|error| format!("{program}: {error}"))?;
+    let output = Command::new(program)
+        .args(arguments)
+        .output()
+        .map_err(|error| format!("{program}: {error}"))?;
     if output.status.success() {
         Ok(())
     } else {

@@ -293,8 +293,11 @@ impl<'h> History<'h> {
 
     fn changes(&self, revision: i64) -> &'h [Change] {
         let index = usize::try_from(revision - FIRST_REVISION - 1);
-        let index = index.ok().and_then(|index| self.revisions.get(index));
-        index.copied().unwrap_or_default()
+        index
+            .ok()
+            .and_then(|index| self.revisions.get(index))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// The pair of a key at a revision.
@@ -305,9 +308,10 @@ impl<'h> History<'h> {
 
     /// The pairs of a range at a revision, in the order of keys.
     fn all_at<'a>(&'a self, keys: &'a Keys, revision: i64) -> impl Iterator<Item = &'h Pair> + 'a {
-        let range = self.keys.range(&keys.first[..]..);
-        let range = range.take_while(move |(key, _)| keys.contains(key));
-        range.filter_map(move |(key, _)| self.at(key, revision))
+        self.keys
+            .range(&keys.first[..]..)
+            .take_while(move |(key, _)| keys.contains(key))
+            .filter_map(move |(key, _)| self.at(key, revision))
     }
 
     /// Checks that a watcher received all changes of some keys, except those that were compacted when it started;
@@ -333,8 +337,9 @@ impl<'h> History<'h> {
                     part.from
                 ));
             }
-            let revisions = (part.from..=part.until).flat_map(|revision| self.changes(revision));
-            let mut expected = revisions.filter(|change| keys.contains(&change.key));
+            let mut expected = (part.from..=part.until)
+                .flat_map(|revision| self.changes(revision))
+                .filter(|change| keys.contains(&change.key));
             let mut seen = part.seen.iter();
             loop {
                 let (expected, seen) = (expected.next(), seen.next());
@@ -566,11 +571,14 @@ impl<'h> Checker<'h> {
     }
 
     fn compactions(&self, which: impl Fn(&Call) -> bool) -> i64 {
-        let requested = self.compactions.iter().filter_map(|call| match call.action {
-            Action::Compact { revision } if which(call) => Some(revision),
-            _ => None,
-        });
-        requested.max().unwrap_or(0)
+        self.compactions
+            .iter()
+            .filter_map(|call| match call.action {
+                Action::Compact { revision } if which(call) => Some(revision),
+                _ => None,
+            })
+            .max()
+            .unwrap_or(0)
     }
 
     /// Checks that every change has a cause.
@@ -631,8 +639,11 @@ impl<'h> Checker<'h> {
     fn lease_of(&self, changes: &[Change]) -> Option<i64> {
         let before = changes[0].revision - 1;
         let lease = self.history.at(&changes[0].key, before)?.lease;
-        let keys = self.history.keys.keys();
-        let mut attached = keys.filter(|key| self.history.at(key, before).is_some_and(|it| it.lease == lease));
+        let mut attached = self
+            .history
+            .keys
+            .keys()
+            .filter(|key| self.history.at(key, before).is_some_and(|it| it.lease == lease));
         let mut gone: Vec<&str> = changes.iter().map(|change| &change.key[..]).collect();
         gone.sort_unstable();
         let all = gone
@@ -657,8 +668,10 @@ impl<'h> Checker<'h> {
     fn check_unattributed_deletions(&self, unattributed: &[&Change]) -> Result<(), String> {
         let mut unknown = self.unknown_deletions.clone();
         for change in unattributed {
-            let left = unknown.get_mut(&change.key[..]).filter(|left| **left > 0);
-            let left = left.ok_or_else(|| format!("no client deleted this: {change:?}"))?;
+            let left = unknown
+                .get_mut(&change.key[..])
+                .filter(|left| **left > 0)
+                .ok_or_else(|| format!("no client deleted this: {change:?}"))?;
             *left -= 1;
         }
         Ok(())
@@ -705,10 +718,10 @@ impl<'h> Checker<'h> {
 
 /// The earliest time at which each revision was seen by any client, sorted by both revision and time.
 fn first_seen_times(calls: &[Call]) -> Vec<(i64, Duration)> {
-    let seen = calls
+    let mut seen: Vec<(i64, Duration)> = calls
         .iter()
-        .filter_map(|call| Some((call.response.as_ref()?.revision()?, call.end?)));
-    let mut seen: Vec<(i64, Duration)> = seen.collect();
+        .filter_map(|call| Some((call.response.as_ref()?.revision()?, call.end?)))
+        .collect();
     seen.sort_unstable();
     let mut earliest = Duration::MAX;
     for (_, time) in seen.iter_mut().rev() {
@@ -1013,8 +1026,10 @@ mod tests {
         let history = History::from_changes(&changes).expect("a history");
         let keys = Keys::one("k");
         let befores = [None, Some(a), Some(b)];
-        let events = changes.iter().cloned().zip(befores);
-        let seen: Vec<WatchEvent> = events
+        let seen: Vec<WatchEvent> = changes
+            .iter()
+            .cloned()
+            .zip(befores)
             .map(|(change, before)| WatchEvent {
                 change,
                 before,

@@ -51,8 +51,10 @@ impl Effect {
 /// The first `first` operations on a key, as known when the next one begins.
 pub fn operations(calls: &[Call], key: &str, first: usize) -> Vec<Operation> {
     let known = |until: Duration| {
-        let begun = calls.iter().filter(move |call| call.begin < until);
-        begun.filter_map(move |call| operation(call, key, until))
+        calls
+            .iter()
+            .filter(move |call| call.begin < until)
+            .filter_map(move |call| operation(call, key, until))
     };
     let mut begins: Vec<Duration> = known(Duration::MAX).map(|it| it.begin).collect();
     begins.sort_unstable();
@@ -105,8 +107,10 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
     while let Some(state) = stack.pop() {
         let left = || (0..operations.len()).filter(|index| !state.has_done(*index));
         // The next operation to take effect must have begun before the first of the others ended.
-        let first_end = left().map(|index| operations[index].latest()).min();
-        let first_end = first_end.unwrap_or(Duration::MAX);
+        let first_end = left()
+            .map(|index| operations[index].latest())
+            .min()
+            .unwrap_or(Duration::MAX);
         if first_end == Duration::MAX {
             return true;
         }

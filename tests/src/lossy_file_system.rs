@@ -213,8 +213,10 @@ impl FuseHandler {
 
     /// The entries of a directory whose inode number is greater than `above`, sorted by inode number.
     fn list(&self, dir: INodeNo, above: u64) -> Result<Vec<Entry>, Errno> {
-        let names = self.dir(dir, |dir| dir.names().clone())?;
-        let names = names.into_iter().filter(|(_, number)| *number > above);
+        let names = self
+            .dir(dir, |dir| dir.names().clone())?
+            .into_iter()
+            .filter(|(_, number)| *number > above);
         let entry = |(name, number)| {
             let number = INodeNo(number);
             Ok((number, self.attributes(number)?.kind, name))
@@ -338,8 +340,9 @@ impl Filesystem for FuseHandler {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let written = self.check_power();
-        let written = written.and_then(|()| self.file(number, |file| file.write(offset, bytes)));
+        let written = self
+            .check_power()
+            .and_then(|()| self.file(number, |file| file.write(offset, bytes)));
         answer!(reply, written, () => reply.written(bytes.len() as u32));
     }
 
@@ -348,8 +351,7 @@ impl Filesystem for FuseHandler {
     }
 
     fn fsyncdir(&self, _: &Request, number: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        let synced = self.check_power();
-        let synced = synced.and_then(|()| self.dir(number, Dir::sync));
+        let synced = self.check_power().and_then(|()| self.dir(number, Dir::sync));
         answer!(reply, synced, () => reply.ok());
     }
 
@@ -367,8 +369,7 @@ impl Filesystem for FuseHandler {
         if mode != 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        let grown = self.check_power();
-        let grown = grown.and_then(|()| {
+        let grown = self.check_power().and_then(|()| {
             self.file(number, |file| {
                 if file.size() < offset + length {
                     file.resize(offset + length);

@@ -35,8 +35,7 @@ impl Page {
     /// # Panics
     /// If the file cannot be read, or a block is not closed.
     pub fn read(top: &Path, path: &Path) -> Page {
-        let text = fs::read_to_string(top.join(path));
-        let text = text.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        let text = fs::read_to_string(top.join(path)).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         Page::parse(path, &text)
     }
 
@@ -76,21 +75,23 @@ impl Page {
         }
         let spans = line.split('`').skip(1).step_by(2);
         self.spans.extend(spans.map(|span| (number, span.to_owned())));
-        let links = line.split("](").skip(1);
-        let links = links.filter_map(|rest| rest.split_once(')'));
+        let links = line.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
         self.links.extend(links.map(|(link, _)| (number, link.to_owned())));
     }
 }
 
 /// The anchor of a heading, by GitHub's rules.
 fn anchor(heading: &str) -> String {
-    let kept = heading.trim().to_lowercase();
-    let kept = kept.chars().filter_map(|letter| match letter {
-        ' ' => Some('-'),
-        '-' | '_' => Some(letter),
-        _ => letter.is_alphanumeric().then_some(letter),
-    });
-    kept.collect()
+    heading
+        .trim()
+        .to_lowercase()
+        .chars()
+        .filter_map(|letter| match letter {
+            ' ' => Some('-'),
+            '-' | '_' => Some(letter),
+            _ => letter.is_alphanumeric().then_some(letter),
+        })
+        .collect()
 }
 
 /// The shell commands of a block with their line numbers. Continued lines are joined, comments are removed.

@@ -148,8 +148,11 @@ impl Member {
     /// # Panics
     /// If the program cannot be run.
     pub fn launch(&mut self) {
-        let output = File::options().create(true).append(true).open(&self.log);
-        let output = output.expect("a log file can be made");
+        let output = File::options()
+            .create(true)
+            .append(true)
+            .open(&self.log)
+            .expect("a log file can be made");
         let errors = output.try_clone().expect("a file handle can be copied");
         let mut command = self.command();
         command.stdin(Stdio::null()).stdout(output).stderr(errors);
@@ -294,8 +297,11 @@ impl Member {
         if self.product == Product::Holdfast {
             let endpoint = self.endpoint();
             let level = ["level", release.name(), "--endpoints", &endpoint];
-            let level = [&level, auth_flags].concat();
-            let level: Vec<String> = level.into_iter().map(ToOwned::to_owned).collect();
+            let level: Vec<String> = [&level, auth_flags]
+                .concat()
+                .into_iter()
+                .map(ToOwned::to_owned)
+                .collect();
             // The members may reach each other through a proxy that runs on this runtime, which must not be blocked.
             let set = tokio::task::spawn_blocking(|| offline_tool::run(level)).await;
             set.expect("no panic").success();
@@ -358,8 +364,7 @@ impl Member {
     /// # Panics
     /// If the member is not running.
     pub fn cpu_time(&self) -> Duration {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid()));
-        let stat = stat.expect("a running process has statistics");
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).expect("a running process has statistics");
         // The process name in parentheses may contain spaces; user and system time are the 12th and 13th fields after
         // it.
         let fields: Vec<&str> = stat[stat.rfind(')').expect("name") + 2..].split(' ').collect();
@@ -388,8 +393,8 @@ impl Member {
     }
 
     fn memory_bytes(&self, field: &str) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid()));
-        let status = status.expect("a running process has a status");
+        let status =
+            fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("a running process has a status");
         let line = status.lines().find_map(|line| line.strip_prefix(field));
         let kibibytes: u64 = line
             .and_then(|line| line.trim().strip_suffix(" kB"))

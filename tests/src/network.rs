@@ -155,8 +155,10 @@ fn address(host: usize) -> String {
 }
 
 fn ip(arguments: &[&str]) -> Result<(), String> {
-    let output = Command::new("ip").args(arguments).output();
-    let output = output.map_err(|error| format!("cannot run ip: {error}"))?;
+    let output = Command::new("ip")
+        .args(arguments)
+        .output()
+        .map_err(|error| format!("cannot run ip: {error}"))?;
     if output.status.success() {
         Ok(())
     } else {

@@ -64,10 +64,11 @@ impl Proxy {
     /// Creates a proxy between the hosts of a network, which this thread must have entered.
     pub fn new(network: &Network, seed: u64) -> Proxy {
         let hosts: Vec<String> = network.addresses().collect();
-        let pairs = hosts
+        let links = hosts
             .iter()
-            .flat_map(|from| hosts.iter().map(move |to| (from.clone(), to.clone())));
-        let links = pairs.map(|direction| (direction, watch::Sender::default())).collect();
+            .flat_map(|from| hosts.iter().map(move |to| (from.clone(), to.clone())))
+            .map(|direction| (direction, watch::Sender::default()))
+            .collect();
         Proxy {
             address: network.switch_address(),
             shared: Arc::new(Shared {

@@ -48,8 +48,9 @@ impl EtcdVersion {
     }
 
     fn named(name: &str) -> EtcdVersion {
-        let mut all = EtcdVersion::ALL.into_iter();
-        all.find(|version| version.name() == name.trim())
+        EtcdVersion::ALL
+            .into_iter()
+            .find(|version| version.name() == name.trim())
             .unwrap_or_else(|| panic!("TEST_ETCD names releases from 3.4 to 3.8, not {name:?}"))
     }
 

@@ -112,8 +112,9 @@ impl WatchSession {
             return Ok(buffered);
         }
         let wait = Duration::from_secs(RESPONSE_SECONDS_MAX);
-        let response = tokio::time::timeout(wait, self.responses.message());
-        let response = response.await.expect("a response in time")?;
+        let response = tokio::time::timeout(wait, self.responses.message())
+            .await
+            .expect("a response in time")?;
         Ok(response.expect("the stream is open"))
     }
 

@@ -198,8 +198,10 @@ impl Settings {
     /// # Errors
     /// When a setting has no equivalent.
     pub(crate) fn configuration(&self, own: u64, members: &[PeerMember]) -> Result<String, String> {
-        let own = members.iter().find(|member| member.id == own);
-        let own = own.ok_or("it is not in its own member list")?;
+        let own = members
+            .iter()
+            .find(|member| member.id == own)
+            .ok_or("it is not in its own member list")?;
         let mut table = TomlBuilder::default();
         table.add("node", "name", text(&own.name));
         table.add("node", "data_dir", path_text(&self.data_dir()));
@@ -247,9 +249,11 @@ impl Settings {
         if requires_cert && !cn_is_user {
             table.add("tls", "names_users", false);
         }
-        let plain = [("client", &client_urls), ("peer", &peer_urls)];
-        let plain = plain.iter().filter(|(_, urls)| !urls.iter().all(is_secure));
-        let plain: Vec<&str> = plain.map(|(kind, _)| *kind).collect();
+        let plain: Vec<&str> = [("client", &client_urls), ("peer", &peer_urls)]
+            .iter()
+            .filter(|(_, urls)| !urls.iter().all(is_secure))
+            .map(|(kind, _)| *kind)
+            .collect();
         if !plain.is_empty() {
             table.add("tls", "plain", list(plain.into_iter()));
         }
@@ -287,12 +291,11 @@ impl Settings {
 
     /// Passes settings that have no key in provision.toml to the server unchanged.
     fn add_flags(&self, table: &mut TomlBuilder) {
-        let flags = self
+        let flags: Vec<String> = self
             .effective
             .settings
             .iter()
-            .filter(|(name, _)| is_unreserved_flag(name) && !AUTO_TLS_FLAGS.contains(&name.as_str()));
-        let flags: Vec<String> = flags
+            .filter(|(name, _)| is_unreserved_flag(name) && !AUTO_TLS_FLAGS.contains(&name.as_str()))
             .filter(|(name, _)| !name.starts_with(DISCOVERY_PREFIX))
             .filter(|(name, _)| *name != LOG_OUTPUTS || self.log_files().is_empty())
             .map(|(name, value)| format!("{} = {}", text(name), text(value)))
@@ -361,11 +364,13 @@ fn add_members(members: &[PeerMember], table: &mut TomlBuilder) {
         return;
     }
     table.add("cluster", "mode", text("static"));
-    let lines = members.iter().map(|member| {
-        let peer = member.peer_urls.first().map_or("", String::as_str);
-        format!("    {{ name = {}, peer = {} }},\n", text(&member.name), text(peer))
-    });
-    let lines: String = lines.collect();
+    let lines: String = members
+        .iter()
+        .map(|member| {
+            let peer = member.peer_urls.first().map_or("", String::as_str);
+            format!("    {{ name = {}, peer = {} }},\n", text(&member.name), text(peer))
+        })
+        .collect();
     table.add("cluster", "members", format!("[\n{lines}]"));
 }
 

@@ -41,8 +41,9 @@ fn members(case: &Path) -> Vec<PeerMember> {
 }
 
 fn settings(process: &EtcdProcess) -> Result<Settings, String> {
-    let effective = server_tool_built().settings(process, Duration::from_secs(30));
-    let effective = effective.map_err(|error| error.to_string())?;
+    let effective = server_tool_built()
+        .settings(process, Duration::from_secs(30))
+        .map_err(|error| error.to_string())?;
     Ok(Settings::new(effective, &process.folder))
 }
 

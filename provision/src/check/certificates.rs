@@ -30,8 +30,11 @@ pub(super) fn certificates(spec: &Spec) -> Result<Certificates, String> {
     }
     // The scraper's key pair is left out: it is copied to the monitoring host.
     let roles = [LeafRole::Server, LeafRole::Peer, LeafRole::Client];
-    let pairs = roles.map(|role| [dir.certificate_path(role), dir.key_path(role)]);
-    let files = pairs.into_iter().flatten().chain([dir.bundle_path()]);
+    let files = roles
+        .map(|role| [dir.certificate_path(role), dir.key_path(role)])
+        .into_iter()
+        .flatten()
+        .chain([dir.bundle_path()]);
     // If the service cannot enter the directory, its files are not reported as unreadable, because the plan corrects
     // the directory's owner.
     let can_enter = service_can_read(dir.path()) != Some(false);

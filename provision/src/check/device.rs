@@ -270,8 +270,7 @@ fn descend(sys: &Path, dir: &Path, stack: &DeviceStack, found: &mut Vec<LeafDevi
     if let Some(device) = backing_device(disk) {
         descend_to(sys, device, &stack.below(Some("a loop device")), found);
     }
-    let below = std::fs::read_dir(disk.join("slaves"));
-    let below = below.into_iter().flatten();
+    let below = std::fs::read_dir(disk.join("slaves")).into_iter().flatten();
     for device in below.filter_map(|entry| entry.ok()?.path().canonicalize().ok()) {
         descend(sys, &device, &stack.below(layer), found);
     }
@@ -557,8 +556,7 @@ mod tests {
 30 22 254:16 / /var/lib rw - xfs /dev/vdb rw
 31 22 0:40 / /var/lib/x\\040y rw - tmpfs tmpfs rw
 ";
-        let mount = mount_of(mountinfo, Path::new("/var/lib/holdfast"), (254, 16));
-        let mount = mount.expect("mount");
+        let mount = mount_of(mountinfo, Path::new("/var/lib/holdfast"), (254, 16)).expect("mount");
         assert_eq!(
             (mount.dir.as_path(), mount.kind.as_str()),
             (Path::new("/var/lib"), "xfs")

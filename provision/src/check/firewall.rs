@@ -86,17 +86,21 @@ fn ports(spec: &Spec) -> BTreeSet<u16> {
     if spec.cluster != Cluster::Single {
         urls.push(&listen.peer);
     }
-    let urls = urls.into_iter().flatten();
-    let outside = urls.filter(|url| !url.is_loopback());
-    outside.map(HttpUrl::port).collect()
+    urls.into_iter()
+        .flatten()
+        .filter(|url| !url.is_loopback())
+        .map(HttpUrl::port)
+        .collect()
 }
 
 /// Whether firewalld opens `port`. `zone` is the output of `firewall-cmd --list-all`, and `service` returns the
 /// definition of a service.
 fn firewalld_opens(zone: &str, service: impl Fn(&str) -> String, port: u16) -> bool {
     let value = |text: &str, name: &str| {
-        let mut lines = text.lines().map(str::trim);
-        let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        let value = text
+            .lines()
+            .map(str::trim)
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         value.unwrap_or_default().trim().to_owned()
     };
     let has_port = |text: &str| {
@@ -113,11 +117,13 @@ fn firewalld_opens(zone: &str, service: impl Fn(&str) -> String, port: u16) -> b
 
 /// Whether ufw opens `port`. `status` is the output of `ufw status verbose`.
 fn ufw_opens(status: &str, port: u16) -> bool {
-    let rules = status.lines().filter_map(|line| {
-        let (to, _) = line.split_once(" ALLOW").or(line.split_once(" LIMIT"))?;
-        to.split_whitespace().next()
-    });
-    let mut rules = rules.filter(|to| *to == "Anywhere" || covers(to, port));
+    let mut rules = status
+        .lines()
+        .filter_map(|line| {
+            let (to, _) = line.split_once(" ALLOW").or(line.split_once(" LIMIT"))?;
+            to.split_whitespace().next()
+        })
+        .filter(|to| *to == "Anywhere" || covers(to, port));
     status.contains("Default: allow (incoming)") || rules.next().is_some()
 }
 

@@ -75,8 +75,10 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
     let machine = &measured.machine;
     let mut fixes = Vec::new();
     if is_bad(CheckId::DiskScheduler) {
-        let storages = measured.wal_storage.iter();
-        let storages = storages.chain(measured.data_storage.iter().flatten());
+        let storages = measured
+            .wal_storage
+            .iter()
+            .chain(measured.data_storage.iter().flatten());
         // The log and the database may share a disk.
         let leaves: BTreeMap<_, _> = storages
             .flat_map(|storage| &storage.leaves)
@@ -105,8 +107,10 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
         fixes.push(setting(id, HUGE_PAGES, value, "madvise"));
     }
     if is_bad(CheckId::CpuGovernor) {
-        let slow = machine.governors.iter();
-        let slow = slow.filter(|(_, value)| SLOW_GOVERNORS.contains(&value.as_str()));
+        let slow = machine
+            .governors
+            .iter()
+            .filter(|(_, value)| SLOW_GOVERNORS.contains(&value.as_str()));
         fixes.extend(slow.map(|(file, value)| setting(CheckId::CpuGovernor, file, value, "performance")));
     }
     if is_bad(CheckId::LimitNofile)
@@ -386,8 +390,7 @@ mod tests {
         ];
         apply_fixes(root, &both).expect("applied");
         assert_eq!([read("a"), read("b")], ["madvise", "madvise"]);
-        let lines = std::fs::read_to_string(root.join("etc/tmpfiles.d/60-holdfast-fixes.conf"));
-        let lines = lines.expect("boot lines");
+        let lines = std::fs::read_to_string(root.join("etc/tmpfiles.d/60-holdfast-fixes.conf")).expect("boot lines");
         assert!(
             lines.ends_with("w /sys/a - - - - madvise\nw /sys/b - - - - madvise\n"),
             "{lines}"

@@ -96,8 +96,7 @@ pub(crate) fn measure(spec: &Spec, others: &OtherMembers, mut progress: impl FnM
     if !others.peers.is_empty() {
         progress("measuring the network to the other members");
     }
-    let members = others.peers.iter();
-    let members: Vec<_> = members.map(|url| peer_address(spec, url.clone())).collect();
+    let members: Vec<_> = others.peers.iter().map(|url| peer_address(spec, url.clone())).collect();
     let peers = peers(&members);
     progress("checking the remaining settings");
     let ports = ports(&listen_ports(spec), proc);
@@ -160,8 +159,13 @@ pub(crate) fn taken_port(spec: &Spec) -> Option<String> {
 
 /// The load of the server on this host. If another process holds the server's port, that process is not queried.
 fn own_server_load(spec: &Spec, ports: Option<&[Port]>, proc: &Path) -> Option<MemberLoad> {
-    let plain = spec.listen.metrics.iter().map(HttpUrl::for_local_connect);
-    let endpoint = plain.chain([spec.local_client()]).find(|url| !url.is_https())?;
+    let endpoint = spec
+        .listen
+        .metrics
+        .iter()
+        .map(HttpUrl::for_local_connect)
+        .chain([spec.local_client()])
+        .find(|url| !url.is_https())?;
     let is_ours = |port: &Port| port.number == endpoint.port() && port.usage == PortUse::Ours;
     ports?.iter().any(is_ours).then_some(())?;
     load(&endpoint, spec.local_client().port(), proc)

@@ -127,8 +127,9 @@ impl ClockBounds {
 pub(crate) fn peers(members: &[MemberAddress]) -> Vec<PeerLink> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = members.iter().map(|member| scope.spawn(move || peer(member))).collect();
-        let results = threads.into_iter().map(std::thread::ScopedJoinHandle::join);
-        results
+        threads
+            .into_iter()
+            .map(std::thread::ScopedJoinHandle::join)
             .map(|link| link.expect("measuring a peer does not panic"))
             .collect()
     })

@@ -33,8 +33,11 @@ pub(crate) fn ports(numbers: &BTreeSet<u16>, proc: &Path) -> Option<Vec<Port>> {
     let sockets = |table| sockets(table, LISTENING);
     let listeners: Vec<(u16, u64)> = sockets(&tcp).chain(sockets(&tcp6)).collect();
     let port = |number: &u16| {
-        let holders = listeners.iter().filter(|(port, _)| port == number);
-        let holders: Vec<PortUse> = holders.map(|(_, inode)| holder(proc, *inode)).collect();
+        let holders: Vec<PortUse> = listeners
+            .iter()
+            .filter(|(port, _)| port == number)
+            .map(|(_, inode)| holder(proc, *inode))
+            .collect();
         // Other processes may listen on the same port at another address, so the port counts as ours if any of the
         // listeners is the server.
         let usage = if holders.contains(&PortUse::Ours) {
@@ -96,8 +99,9 @@ fn pid_of(proc: &Path, inode: u64) -> Option<String> {
         let pid = entry.file_name().into_string().ok()?;
         pid.parse::<u32>().ok()?;
         let open = std::fs::read_dir(entry.path().join("fd")).ok()?;
-        let mut links = open.filter_map(|fd| std::fs::read_link(fd.ok()?.path()).ok());
-        links.any(|link| link.as_os_str() == wanted.as_str()).then_some(pid)
+        open.filter_map(|fd| std::fs::read_link(fd.ok()?.path()).ok())
+            .any(|link| link.as_os_str() == wanted.as_str())
+            .then_some(pid)
     })
 }
 

@@ -144,8 +144,10 @@ pub(crate) fn newest_report(dir: &Path) -> Result<Option<SavedReport>, HostError
     let Some(path) = reports(dir)?.pop() else {
         return Ok(None);
     };
-    let read = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-    read.map(Some).map_err(file_error("read", path.display()))
+    std::fs::read(&path)
+        .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+        .map(Some)
+        .map_err(file_error("read", path.display()))
 }
 
 #[cfg(test)]

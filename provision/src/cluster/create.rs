@@ -100,8 +100,11 @@ pub(crate) fn unknown_members(listed: &[ListedMember], members: &[PeerMember]) -
             .iter()
             .any(|member| member.name == listed.name.as_str() || member.peer_urls.contains(&listed.peer.to_string()))
     };
-    let unknown = listed.iter().filter(|listed| !is_known(listed));
-    unknown.map(|listed| listed.name.to_string()).collect()
+    listed
+        .iter()
+        .filter(|listed| !is_known(listed))
+        .map(|listed| listed.name.to_string())
+        .collect()
 }
 
 /// Decides whether this host may start, from the responses of the other listed members.

@@ -70,8 +70,11 @@ mod tests {
         };
         let targets = ["n1.kv.test", "n2.kv.test", "n2.elsewhere.test"].map(target);
         let own = ["http://n1.kv.test:2380".to_owned()];
-        let found = members(&targets, "http", "db", &own).expect("listed");
-        let found: Vec<String> = found.iter().map(ToString::to_string).collect();
+        let found: Vec<String> = members(&targets, "http", "db", &own)
+            .expect("listed")
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         let expected = [
             "db=http://n1.kv.test:2380",
             "n2=http://n2.kv.test:2380",

@@ -120,8 +120,10 @@ impl HostEntry {
 
 impl RawHost {
     fn destination(&self) -> String {
-        let given = self.ssh.as_ref().map(|ssh| ssh.get_ref().0.clone());
-        given.unwrap_or_else(|| self.address.get_ref().0.bare())
+        self.ssh
+            .as_ref()
+            .map(|ssh| ssh.get_ref().0.clone())
+            .unwrap_or_else(|| self.address.get_ref().0.bare())
     }
 }
 
@@ -155,9 +157,14 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
     check_setting_types(text).map_err(syntax)?;
     let table: Table = text.parse().map_err(syntax)?;
     let shared = without(&table, &FILE_KEYS);
-    let entries = table.get("hosts").and_then(Value::as_array).into_iter();
-    let own = entries.flatten().filter_map(Value::as_table);
-    let own: Vec<Settings> = own.map(|host| without(host, &HOST_KEYS)).collect();
+    let own: Vec<Settings> = table
+        .get("hosts")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_table)
+        .map(|host| without(host, &HOST_KEYS))
+        .collect();
 
     let mut issues = duplicates(text, &raw.hosts);
     if raw.hosts.is_empty() || own.len() != raw.hosts.len() {
@@ -323,8 +330,7 @@ mod tests {
     }
 
     fn members(host: &HostEntry) -> Vec<String> {
-        let listed = host.spec.cluster.listed().iter();
-        listed.map(ToString::to_string).collect()
+        host.spec.cluster.listed().iter().map(ToString::to_string).collect()
     }
 
     #[test]

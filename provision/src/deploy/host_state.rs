@@ -74,8 +74,10 @@ impl HostState {
 
     /// The id of the host's member, even if it does not run.
     pub(crate) fn member_id(&self) -> Option<&str> {
-        let running = self.member.as_ref().map(|member| member.id.as_str());
-        running.or_else(|| self.record.as_ref()?.member_id.as_deref())
+        self.member
+            .as_ref()
+            .map(|member| member.id.as_str())
+            .or_else(|| self.record.as_ref()?.member_id.as_deref())
     }
 }
 

@@ -165,11 +165,13 @@ impl Observed<'_> {
 }
 
 fn first_url(urls: &[AdvertisedUrl]) -> Option<HttpUrl> {
-    let fixed = urls.iter().filter_map(|url| match url {
-        AdvertisedUrl::Fixed(url) => Some(url),
-        AdvertisedUrl::HostName { .. } => None,
-    });
-    fixed.min_by_key(|url| url.is_loopback()).cloned()
+    urls.iter()
+        .filter_map(|url| match url {
+            AdvertisedUrl::Fixed(url) => Some(url),
+            AdvertisedUrl::HostName { .. } => None,
+        })
+        .min_by_key(|url| url.is_loopback())
+        .cloned()
 }
 
 impl<'a> Planner<'a> {
@@ -213,8 +215,12 @@ impl<'a> Planner<'a> {
                 );
                 self.refuse(host, &text);
             }
-            let mut skipped = host.entry.spec.skipped_checks.iter();
-            let is_behind_nat = skipped.any(|check| check.id == CheckId::NameResolve);
+            let is_behind_nat = host
+                .entry
+                .spec
+                .skipped_checks
+                .iter()
+                .any(|check| check.id == CheckId::NameResolve);
             if !host.state.addresses.contains(ip) && !is_behind_nat {
                 let text = format!(
                     "no interface of {} has the address {ip}; correct it. Behind NAT, override the check name.resolve in [preflight] skip",
@@ -328,8 +334,12 @@ impl<'a> Planner<'a> {
             self.prepare(&all, &[]);
             return self.together(Action::Bootstrap, &all);
         }
-        let records = self.hosts.iter().filter_map(|it| it.state.record.as_ref());
-        let size = records.map(|record| record.members.len()).max();
+        let size = self
+            .hosts
+            .iter()
+            .filter_map(|it| it.state.record.as_ref())
+            .map(|record| record.members.len())
+            .max();
         let needed = quorum(size.unwrap_or(1).min(all.len()));
         let stopped = self.select(|it| self.keeps_data(it) && it.state.running_version.is_none());
         if with_data.is_empty() {
@@ -464,8 +474,9 @@ impl<'a> Planner<'a> {
         let is_full = members.iter().any(|member| member.is_out_of_space);
 
         // The disk probes would slow down a quorum if they ran on all members at once.
-        let changed = serving.iter().copied();
-        let changed: Vec<usize> = changed
+        let changed: Vec<usize> = serving
+            .iter()
+            .copied()
             .filter(|host| !is_full && !hosts[*host].changes.is_empty())
             .collect();
         self.one_by_one(&Action::Check, &changed);
@@ -522,15 +533,21 @@ impl<'a> Planner<'a> {
     }
 
     fn install(&mut self, hosts: &[usize]) {
-        let hosts = hosts.iter().copied();
-        let hosts: Vec<usize> = hosts.filter(|it| self.hosts[*it].needs_install).collect();
+        let hosts: Vec<usize> = hosts
+            .iter()
+            .copied()
+            .filter(|it| self.hosts[*it].needs_install)
+            .collect();
         self.together(Action::Install, &hosts);
     }
 
     /// Checks the hosts that are about to start, installs their package, and gets the certificates of all hosts.
     fn prepare(&mut self, starting: &[usize], serving: &[usize]) {
-        let empty = starting.iter().copied();
-        let empty: Vec<usize> = empty.filter(|it| !self.hosts[*it].state.has_data).collect();
+        let empty: Vec<usize> = starting
+            .iter()
+            .copied()
+            .filter(|it| !self.hosts[*it].state.has_data)
+            .collect();
         self.together(Action::Check, &empty);
         self.install(starting);
         self.certificates(&[serving, starting].concat());
@@ -543,8 +560,11 @@ impl<'a> Planner<'a> {
             return;
         }
         // The CAs of the members; in a new cluster, the first that a host or the operator has.
-        let members = hosts.iter().filter(|host| self.keeps_data(host));
-        let mut trusted: Vec<&String> = members.flat_map(|it| &it.state.pki.trusted).collect();
+        let mut trusted: Vec<&String> = hosts
+            .iter()
+            .filter(|host| self.keeps_data(host))
+            .flat_map(|it| &it.state.pki.trusted)
+            .collect();
         let is_in_use = !trusted.is_empty();
         if !is_in_use {
             let existing = hosts.iter().find_map(|it| it.state.pki.authority.as_ref());
@@ -578,15 +598,18 @@ impl<'a> Planner<'a> {
         if holder.is_none() || is_unusable(&signer) {
             self.together(Action::InitCa, &[signer]);
         }
-        let address = hosts[signer].client_url().with_port(SIGNER_PORT);
-        let address = address.authority();
+        let address = hosts[signer].client_url().with_port(SIGNER_PORT).authority();
         let can_renew = |host: &usize| {
             let (own, known) = (&hosts[*host].state.pki, &hosts[signer].state.pki.renewable);
             let is_known = own.peer.as_ref().is_some_and(|peer| known.contains(peer));
             is_trusted(&own.authority) || (holder.is_some() && is_known && own.signer.as_ref() == Some(&address))
         };
-        let joining = wanted.iter().copied().filter(|host| *host != signer);
-        let joining: Vec<usize> = joining.filter(|host| is_unusable(host) || !can_renew(host)).collect();
+        let joining: Vec<usize> = wanted
+            .iter()
+            .copied()
+            .filter(|host| *host != signer)
+            .filter(|host| is_unusable(host) || !can_renew(host))
+            .collect();
         let present = hosts[signer].present.as_ref();
         let has_signing_unit =
             hosts[signer].state.has_data && present.is_some_and(|spec| spec.tls.mode == TlsMode::ClusterCa);

@@ -85,8 +85,10 @@ impl SecretsDir {
 
     /// Stores the trusted CAs, the certificate and the key.
     pub(crate) fn save_client(&self, texts: [&str; 3]) -> Result<(), HostError> {
-        let mut files = CLIENT_FILES.iter().zip(texts);
-        files.try_for_each(|((name, _), text)| self.write(name, text))
+        CLIENT_FILES
+            .iter()
+            .zip(texts)
+            .try_for_each(|((name, _), text)| self.write(name, text))
     }
 
     /// Stores the variables for `holdfast` and `etcdctl`.

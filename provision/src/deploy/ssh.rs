@@ -190,11 +190,13 @@ impl Ssh {
 
     /// The cause of a failed connection, and the next step.
     fn explain(&self, stderr: &str, has_started: bool) -> String {
-        let config = self.config.as_ref();
-        let config = config.map(|path| format!(" -F {}", path.display()));
+        let config = self.config.as_ref().map(|path| format!(" -F {}", path.display()));
         let login = format!("ssh{} {}", config.unwrap_or_default(), self.destination);
-        let last = stderr.lines().map(str::trim).rfind(|line| !line.is_empty());
-        let last = last.unwrap_or("no message");
+        let last = stderr
+            .lines()
+            .map(str::trim)
+            .rfind(|line| !line.is_empty())
+            .unwrap_or("no message");
         if has_started {
             format!("the connection was lost during a command, which may still be running. Check: {login}")
         } else if stderr.contains("REMOTE HOST IDENTIFICATION HAS CHANGED") {
@@ -235,8 +237,11 @@ fn remote_command(use_sudo: bool, script: &str, arguments: &[&str]) -> String {
         "echo; echo {MARKER}; set -eu; umask 022; cd /; export LC_ALL=C PATH=/usr/sbin:/usr/bin:/sbin:/bin; {}",
         lines.join(" ")
     );
-    let words = ["sh", "-c", &script, "sh"].into_iter();
-    let words: Vec<String> = words.chain(arguments.iter().copied()).map(quote).collect();
+    let words: Vec<String> = ["sh", "-c", &script, "sh"]
+        .into_iter()
+        .chain(arguments.iter().copied())
+        .map(quote)
+        .collect();
     let sudo = if use_sudo { "sudo -n " } else { "" };
     format!("{sudo}{}", words.join(" "))
 }

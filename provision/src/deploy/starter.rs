@@ -94,9 +94,12 @@ impl Starter {
             host.own = host.own.clone().merged(&present.own);
             let is_derived = |key: &Key| DERIVED_KEYS.contains(&key.join(".").as_str());
             host.own.0.retain(|key, _| !is_derived(key));
-            let listed = present.spec().map(|spec| spec.cluster.listed().to_vec());
-            let mut listed = listed.unwrap_or_default().into_iter();
-            let peer = listed.find(|member| member.name.as_str() == name);
+            let peer = present
+                .spec()
+                .map(|spec| spec.cluster.listed().to_vec())
+                .unwrap_or_default()
+                .into_iter()
+                .find(|member| member.name.as_str() == name);
             if let Some(peer) = peer.map(|it| it.peer).filter(|it| !it.is_loopback()) {
                 host.address = HttpUrl::host(&peer).bare();
             }
@@ -171,8 +174,9 @@ mod tests {
     #[test]
     fn names_default_to_first_label_or_position() {
         let file = parse(&starter(&["a=admin@10.0.0.1", "kv2.example.org", "root@fd00::3"]));
-        let hosts = file.hosts.iter();
-        let hosts: Vec<String> = hosts
+        let hosts: Vec<String> = file
+            .hosts
+            .iter()
             .map(|host| format!("{} {} {}", host.name, host.address, host.ssh))
             .collect();
         let expected = [

@@ -48,8 +48,12 @@ pub(crate) fn explain(name: &str) -> Result<Explanation, ExplainError> {
         return Ok(setting);
     }
     let names: Vec<String> = names()?.into_iter().map(|(name, _)| name).collect();
-    let containing = names.iter().filter(|known| known.contains(name));
-    let containing: Vec<&str> = containing.map(String::as_str).take(HINTS_MAX).collect();
+    let containing: Vec<&str> = names
+        .iter()
+        .filter(|known| known.contains(name))
+        .map(String::as_str)
+        .take(HINTS_MAX)
+        .collect();
     let hint = match nearest(name, names.iter().map(String::as_str)) {
         Some(word) => format!("did you mean {word:?}?"),
         None if !containing.is_empty() && name.len() > 2 => {

@@ -44,8 +44,11 @@ pub(crate) fn server_drop_ins(target: &Target) -> Vec<DropInSetting> {
 
 /// See systemd.syntax(7).
 fn parse(file: &str, text: &str, settings: &mut Vec<DropInSetting>) {
-    let lines = text.lines().map(str::trim);
-    let lines: Vec<&str> = lines.filter(|line| !line.starts_with(['#', ';'])).collect();
+    let lines: Vec<&str> = text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.starts_with(['#', ';']))
+        .collect();
     for line in lines.join("\n").replace("\\\n", " ").lines() {
         let Some((key, value)) = line.split_once('=') else {
             continue;

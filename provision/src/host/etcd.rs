@@ -236,8 +236,7 @@ fn classify_cgroup(groups: &str, is_in_container: bool, has_manifest: bool) -> R
     }
     let last = |line: &str| line.rsplit('/').next().unwrap_or_default().to_owned();
     if is_in_container {
-        let names = groups.lines().map(last);
-        let name = names.max_by_key(String::len).unwrap_or_default();
+        let name = groups.lines().map(last).max_by_key(String::len).unwrap_or_default();
         return Err(format!(
             "an etcd on this host runs in a container ({name}), whose paths differ from the host's; only kubeadm's static pod can be taken over from a container. Stop the container, start the same etcd on the same data as a systemd unit of this host, then run this command again"
         ));

@@ -88,9 +88,11 @@ mod tests {
         let port = listener.local_addr().expect("an address").port();
         std::thread::spawn(move || {
             for mut client in listener.incoming().flatten() {
-                let lines = BufReader::new(client.try_clone().expect("a socket")).lines();
-                let lines = lines.map(|line| line.expect("text"));
-                let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+                let head: Vec<String> = BufReader::new(client.try_clone().expect("a socket"))
+                    .lines()
+                    .map(|line| line.expect("text"))
+                    .take_while(|line| !line.is_empty())
+                    .collect();
                 let has_flavor_header = head.iter().any(|line| line == "metadata-flavor: Google");
                 let path = head[0].split(' ').nth(1).unwrap_or_default();
                 let (status, body) = match path {

@@ -83,8 +83,11 @@ fn check_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<Str
 
 fn check_sysctl(key: &str, value: &str) -> Result<String, String> {
     let path = Path::new("/proc/sys").join(key.replace('.', "/"));
-    let found = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-    let found = found.split_whitespace().collect::<Vec<_>>().join(" ");
+    let found = fs::read_to_string(&path)
+        .map_err(|error| format!("{}: {error}", path.display()))?
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
     if found == value {
         Ok(found)
     } else {

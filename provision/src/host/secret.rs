@@ -36,8 +36,10 @@ fn credential_path(name: &str, unit_dir: Option<&Path>) -> Result<PathBuf, HostE
         .map(|directory| directory.join(format!("{name}{BY_PATH_SUFFIX}")))
         .filter(|path| std::fs::read(path).is_ok_and(|content| content != PLACEHOLDER));
     let stored = STORES.iter().map(|store| Path::new(store).join(name));
-    let mut paths = by_name.into_iter().chain(by_path).chain(stored);
-    paths
+    by_name
+        .into_iter()
+        .chain(by_path)
+        .chain(stored)
         .find(|path| path.is_file())
         .ok_or_else(|| HostError::NoCredential(name.to_owned()))
 }

@@ -158,8 +158,7 @@ impl ServerTool {
     /// # Errors
     /// When holdfast does not know a setting, or the tool cannot be run.
     pub(crate) fn settings(&self, process: &EtcdProcess, timeout: Duration) -> Result<EffectiveSettings, ToolError> {
-        let variables = process.environment.iter();
-        let variables = variables.filter(|(name, _)| name.starts_with("ETCD_"));
+        let variables = process.environment.iter().filter(|(name, _)| name.starts_with("ETCD_"));
         let printed = self
             .child(timeout)
             .variables(&variables.cloned().collect::<Vec<_>>())
@@ -181,8 +180,7 @@ impl ServerTool {
         wal_dir: Option<&Path>,
         timeout: Duration,
     ) -> Result<CheckSummary, ToolError> {
-        let child = self.child(timeout).args(["check", "--data-dir"]);
-        let mut child = child.arg(data_dir);
+        let mut child = self.child(timeout).args(["check", "--data-dir"]).arg(data_dir);
         if let Some(wal_dir) = wal_dir {
             child = child.arg("--wal-dir").arg(wal_dir);
         }
@@ -208,8 +206,10 @@ impl ServerTool {
         struct LevelOutput {
             level: String,
         }
-        let child = self.child(timeout).args(["level", "-w", "json"]);
-        let child = child.args(connection_flags(endpoint));
+        let child = self
+            .child(timeout)
+            .args(["level", "-w", "json"])
+            .args(connection_flags(endpoint));
         let printed = child.args(new).run_checked()?.stdout;
         Ok(parse_json::<LevelOutput>("holdfast level", printed)?.level)
     }
@@ -244,9 +244,11 @@ impl ServerTool {
         timeout: Duration,
     ) -> Result<String, ToolError> {
         let form = if query.in_json { "json" } else { "simple" };
-        let child = self.child(timeout).args(["snapshot", "history", "-w", form]);
-        let child = child.args(query.is_prefix.then_some("--prefix"));
-        let child = child.args(["--since".to_owned(), format!("@{}", query.since)]);
+        let child = self
+            .child(timeout)
+            .args(["snapshot", "history", "-w", form])
+            .args(query.is_prefix.then_some("--prefix"))
+            .args(["--since".to_owned(), format!("@{}", query.since)]);
         let until = query.until.map(|until| format!("--until=@{until}"));
         let child = child.args(until).args(sources.arguments());
         Ok(child.args(["--", query.key]).run_checked()?.stdout)

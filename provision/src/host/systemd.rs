@@ -199,8 +199,9 @@ fn describe_failure(state: &ServerState) -> Option<String> {
 
 /// The last log line of the program itself, without systemd's own messages about the unit.
 fn last_line(name: &str) -> Option<String> {
-    let child = ChildCommand::new("journalctl").args(["--no-pager", "-q", "-o", "cat", "-n", "1"]);
-    let child = child.arg(format!("_SYSTEMD_UNIT={name}"));
+    let child = ChildCommand::new("journalctl")
+        .args(["--no-pager", "-q", "-o", "cat", "-n", "1"])
+        .arg(format!("_SYSTEMD_UNIT={name}"));
     let output = child.run_checked().ok()?.stdout;
     let line = output.trim();
     (!line.is_empty()).then(|| message(line))
@@ -209,8 +210,11 @@ fn last_line(name: &str) -> Option<String> {
 /// Extracts the message from a JSON log line.
 fn message(line: &str) -> String {
     let parsed = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
-    let words = ["msg", "message", "error"].map(|key| parsed[key].as_str());
-    let words: Vec<&str> = words.into_iter().flatten().collect();
+    let words: Vec<&str> = ["msg", "message", "error"]
+        .map(|key| parsed[key].as_str())
+        .into_iter()
+        .flatten()
+        .collect();
     if words.is_empty() {
         line.to_owned()
     } else {

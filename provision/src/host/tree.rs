@@ -113,8 +113,9 @@ fn entries(dir: &Path, depth: usize) -> Result<Vec<PathBuf>, HostError> {
         let deep = io::Error::other("it is nested too deeply to be a member's data directory");
         return Err(file_error("read", dir.display())(deep));
     }
-    let read = std::fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut paths: Vec<PathBuf> = read.map_err(file_error("read", dir.display()))?;
+    let mut paths: Vec<PathBuf> = std::fs::read_dir(dir)
+        .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect())
+        .map_err(file_error("read", dir.display()))?;
     paths.sort();
     Ok(paths)
 }

@@ -60,12 +60,18 @@ fn backup(spec: &Spec) -> BackupOverview {
 }
 
 fn certificates(spec: &Spec) -> Vec<CertificateOverview> {
-    let watched = spec.alerts.certificates.iter();
-    let watched = watched.map(|(role, path)| (role.clone(), path.clone()));
+    let watched = spec
+        .alerts
+        .certificates
+        .iter()
+        .map(|(role, path)| (role.clone(), path.clone()));
     let roles = [LeafRole::Server, LeafRole::Peer, LeafRole::Client];
-    let own = roles.into_iter().filter(|_| spec.tls.is_on());
-    let own = own.map(|role| (role.name().to_owned(), spec.tls.certificate(role)));
-    let files: BTreeMap<String, AbsolutePath> = own.chain(watched).collect();
+    let files: BTreeMap<String, AbsolutePath> = roles
+        .into_iter()
+        .filter(|_| spec.tls.is_on())
+        .map(|role| (role.name().to_owned(), spec.tls.certificate(role)))
+        .chain(watched)
+        .collect();
     files
         .into_iter()
         .map(|(role, path)| CertificateOverview {

@@ -114,14 +114,16 @@ impl ClusterQuery<'_> {
 /// Extracts the cluster's alarms from the responses. Every member that responds reports the alarms of the whole
 /// cluster.
 fn alarms(members: &[MemberOverview]) -> Result<Vec<Alarm>, String> {
-    let responses = members.iter().flat_map(|member| &member.response);
-    let statuses: Vec<&MemberStatus> = responses.map(|(status, _)| status).collect();
+    let statuses: Vec<&MemberStatus> = members
+        .iter()
+        .flat_map(|member| &member.response)
+        .map(|(status, _)| status)
+        .collect();
     if statuses.is_empty() {
         let mut unresponsive = members.iter().filter_map(|it| it.response.as_ref().err());
         return Err(unresponsive.next().cloned().unwrap_or_default());
     }
-    let raised = statuses.iter().flat_map(|status| status.alarms());
-    let raised: BTreeSet<Alarm> = raised.collect();
+    let raised: BTreeSet<Alarm> = statuses.iter().flat_map(|status| status.alarms()).collect();
     Ok(raised.into_iter().collect())
 }
 

@@ -277,16 +277,22 @@ pub(crate) fn render_json(overview: &Overview) -> Value {
 /// The member that reports itself as the leader.
 pub(crate) fn leader_name(members: &[MemberOverview]) -> Option<&str> {
     let leads = |member: &&MemberOverview| {
-        let response = member.response.as_ref();
-        response.is_ok_and(|(status, _)| status.leader_id == Some(status.member_id))
+        member
+            .response
+            .as_ref()
+            .is_ok_and(|(status, _)| status.leader_id == Some(status.member_id))
     };
     members.iter().find(leads).map(|leader| &*leader.name)
 }
 
 fn applied_max(overview: &Overview) -> u64 {
-    let responses = overview.members.iter().flat_map(|member| &member.response);
-    let applied = responses.map(|(status, _)| status.applied_index);
-    applied.max().unwrap_or(0)
+    overview
+        .members
+        .iter()
+        .flat_map(|member| &member.response)
+        .map(|(status, _)| status.applied_index)
+        .max()
+        .unwrap_or(0)
 }
 
 fn role(status: &MemberStatus) -> &'static str {

@@ -152,9 +152,10 @@ fn forecast(inputs: &DefragInputs<'_>) -> Duration {
         return Duration::ZERO;
     }
     let in_use = inputs.status.in_use;
-    let by_rate = inputs.last.and_then(|last| last.forecast(in_use));
-    let estimate =
-        by_rate.unwrap_or_else(|| Duration::from_secs_f64(in_use.bytes() as f64 / DEFAULT_COPY_RATE.bytes() as f64));
+    let estimate = inputs
+        .last
+        .and_then(|last| last.forecast(in_use))
+        .unwrap_or_else(|| Duration::from_secs_f64(in_use.bytes() as f64 / DEFAULT_COPY_RATE.bytes() as f64));
     estimate + estimate * FORECAST_MARGIN_PERCENT / 100
 }
 

@@ -97,8 +97,10 @@ mod tests {
         let (hourly, daily, weekly) = retention;
         let backups = backups.iter().map(|(time, is_valid)| (at(*time), *is_valid));
         let retention = Retention { hourly, daily, weekly };
-        let left = left(&backups.collect(), retention);
-        let left: Vec<u64> = left.keys().map(|name| name.unix_seconds).collect();
+        let left: Vec<u64> = left(&backups.collect(), retention)
+            .keys()
+            .map(|name| name.unix_seconds)
+            .collect();
         assert_eq!(left, kept);
     }
 

@@ -109,8 +109,10 @@ impl TlsFiles {
     /// When a file is invalid. The error names the file and the reason.
     pub(crate) fn client_config(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let authorities = TrustStore::from_file(&self.ca_file)?;
-        let pair = self.pair.as_ref();
-        let identity = pair.map(|(certificate, key)| (certificate.as_path(), key.as_path()));
+        let identity = self
+            .pair
+            .as_ref()
+            .map(|(certificate, key)| (certificate.as_path(), key.as_path()));
         Ok(certificates::client_config(authorities, identity)?)
     }
 

@@ -83,12 +83,13 @@ pub(crate) fn reported_date(peer: &MemberAddress, timeout: Duration) -> Option<S
 
 /// Requests the state of the host at a peer URL.
 pub(crate) fn probe_peer(peer: &MemberAddress, timeout: Duration) -> ProbeResult {
-    let result = probe_members(peer, timeout).and_then(|members| match members {
-        Some(members) => Ok(members),
-        // Before its server runs, a host serves only `READY_PATH`, so try that path next.
-        None => probe_ready(peer, timeout),
-    });
-    result.unwrap_or_else(|failure| failure)
+    probe_members(peer, timeout)
+        .and_then(|members| match members {
+            Some(members) => Ok(members),
+            // Before its server runs, a host serves only `READY_PATH`, so try that path next.
+            None => probe_ready(peer, timeout),
+        })
+        .unwrap_or_else(|failure| failure)
 }
 
 fn probe_members(peer: &MemberAddress, timeout: Duration) -> Result<Option<ProbeResult>, ProbeResult> {

@@ -24,8 +24,9 @@ pub(crate) fn slow_disk(address: &MemberAddress) -> Option<SlowDisk> {
 
 fn parse(page: &str) -> Option<SlowDisk> {
     let value = |name: &str| {
-        let mut values = page.lines().filter_map(|line| line.strip_prefix(name));
-        values.find_map(|rest| rest.strip_prefix(' ')?.parse::<u64>().ok())
+        page.lines()
+            .filter_map(|line| line.strip_prefix(name))
+            .find_map(|rest| rest.strip_prefix(' ')?.parse::<u64>().ok())
     };
     (value("holdfast_disk_slow")? == 1).then(|| SlowDisk {
         unsynced_bytes: value("holdfast_wal_unsynced_bytes").unwrap_or(0),

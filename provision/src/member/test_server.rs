@@ -51,6 +51,9 @@ pub(crate) fn rendered_env(spec: &Spec) -> Vec<(String, String)> {
         let (key, value) = line.split_once('=')?;
         Some((key.to_owned(), value.trim_matches('"').to_owned()))
     };
-    let lines = file.content.lines().filter(|line| line.starts_with("ETCD_"));
-    lines.filter_map(variable).collect()
+    file.content
+        .lines()
+        .filter(|line| line.starts_with("ETCD_"))
+        .filter_map(variable)
+        .collect()
 }

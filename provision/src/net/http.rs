@@ -121,8 +121,7 @@ impl HttpEndpoint {
 
     /// Connects through an HTTP proxy.
     pub(crate) fn with_proxy(mut self, proxy: &Url) -> HttpEndpoint {
-        let host = proxy.host_str().unwrap_or_default();
-        let host = host.trim_matches(['[', ']']).to_owned();
+        let host = proxy.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         self.proxy = Some((host, proxy.port_or_known_default().unwrap_or(80)));
         self
     }
@@ -169,8 +168,10 @@ impl HttpEndpoint {
                 .await
                 .map_err(|error| HttpError::exchange_failed(&*error))?
                 .into_parts();
-            let body = Limited::new(body, outgoing.bytes_max).collect().await;
-            let body = body.map_err(|error| HttpError::exchange_failed(&*error))?;
+            let body = Limited::new(body, outgoing.bytes_max)
+                .collect()
+                .await
+                .map_err(|error| HttpError::exchange_failed(&*error))?;
             Ok(HttpResponse {
                 status: head.status.as_u16(),
                 headers: head.headers,

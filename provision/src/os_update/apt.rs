@@ -148,8 +148,9 @@ fn install_arguments(packages: &[String]) -> Vec<&str> {
 /// Whether a run of dpkg was interrupted, or is still going on.
 pub(crate) fn is_interrupted() -> Result<bool, OsUpdateError> {
     let is_record = |name: &str| name.bytes().all(|byte| byte.is_ascii_digit());
-    let journal = std::fs::read_dir(DPKG_JOURNAL).into_iter().flatten();
-    let has_journal = journal
+    let has_journal = std::fs::read_dir(DPKG_JOURNAL)
+        .into_iter()
+        .flatten()
         .flatten()
         .any(|entry| is_record(&entry.file_name().to_string_lossy()));
     Ok(has_journal || !unfinished_packages()?.is_empty())
@@ -180,8 +181,9 @@ fn unfinished_packages() -> Result<Vec<String>, OsUpdateError> {
 }
 
 fn parse_unfinished(output: &str) -> Vec<String> {
-    let states = output.lines().filter_map(|line| line.split_once(' '));
-    states
+    output
+        .lines()
+        .filter_map(|line| line.split_once(' '))
         .filter(|(state, _)| !["installed", "config-files", "not-installed"].contains(state))
         .map(|(_, package)| package.to_owned())
         .collect()
@@ -211,8 +213,7 @@ fn run_unattended(program: &str, arguments: &[&str], lock_timeout: Duration) -> 
 }
 
 fn is_locked(output: &CommandOutput) -> bool {
-    let mut messages = LOCK_MESSAGES.iter();
-    messages.any(|message| output.stderr.contains(message))
+    LOCK_MESSAGES.iter().any(|message| output.stderr.contains(message))
 }
 
 fn simulate(arguments: &[&str], timeout: Duration) -> Result<Vec<Change>, OsUpdateError> {
@@ -246,8 +247,10 @@ impl Change {
         let (package, details) = rest.split_once(' ').unwrap_or((rest, ""));
         let is_security = || {
             let origins = details.split_once('(').map_or("", |(_, origins)| origins);
-            let mut words = origins.split([' ', ',']).skip(1);
-            words.any(|word| word.ends_with(SECURITY_SUFFIX))
+            origins
+                .split([' ', ','])
+                .skip(1)
+                .any(|word| word.ends_with(SECURITY_SUFFIX))
         };
         let kind = match action {
             "Remv" | "Purg" => ChangeKind::Remove,

@@ -24,10 +24,10 @@ pub(crate) fn find() -> Option<String> {
 /// Like [`find`], after `packages` were installed. Records the result for the sandboxed `provision check`.
 pub(crate) fn record(packages: &[String]) -> Result<Option<String>, HostError> {
     // An update without a change of the ABI replaces the running kernel under the same name.
-    let replaced_kernel = running_kernel()
+    let reason = running_kernel()
         .filter(|release| packages.contains(&format!("linux-image-{release}")))
-        .map(|release| format!("the running kernel {release} was replaced"));
-    let reason = replaced_kernel.or_else(find);
+        .map(|release| format!("the running kernel {release} was replaced"))
+        .or_else(find);
     if reason.is_some() && !Path::new(REBOOT_REQUIRED).exists() {
         fs::write(REBOOT_REQUIRED, "*** System restart required ***\n")
             .map_err(file_error("write", REBOOT_REQUIRED))?;
@@ -47,8 +47,11 @@ fn running_kernel() -> Option<String> {
 
 fn newer_kernel() -> Option<String> {
     let running = running_kernel()?;
-    let files = fs::read_dir("/boot").ok()?.flatten();
-    let names: Vec<_> = files.flat_map(|it| it.file_name().into_string()).collect();
+    let names: Vec<_> = fs::read_dir("/boot")
+        .ok()?
+        .flatten()
+        .flat_map(|it| it.file_name().into_string())
+        .collect();
     let newest = newest_kernel_after(&running, &names)?;
     Some(format!("kernel {newest} is installed, but {running} runs"))
 }
@@ -56,8 +59,9 @@ fn newer_kernel() -> Option<String> {
 /// The newest release among the files of `/boot` that has the flavour of `running`, if it is newer.
 fn newest_kernel_after<'a>(running: &str, files: &'a [String]) -> Option<&'a str> {
     let (version, flavour) = parse_release(running);
-    let releases = files.iter().filter_map(|it| it.strip_prefix("vmlinuz-"));
-    releases
+    files
+        .iter()
+        .filter_map(|it| it.strip_prefix("vmlinuz-"))
         .filter(|release| {
             let (other_version, other_flavour) = parse_release(release);
             other_flavour == flavour && other_version > version
@@ -100,8 +104,11 @@ mod tests {
     #[test]
     fn only_a_newer_kernel_of_the_same_flavour_counts() {
         let check = |running: &str, installed: &[&str], expected: Option<&str>| {
-            let files = installed.iter().map(|it| format!("vmlinuz-{it}"));
-            let files: Vec<_> = files.chain(["config-9.9.9-1-amd64".to_owned()]).collect();
+            let files: Vec<_> = installed
+                .iter()
+                .map(|it| format!("vmlinuz-{it}"))
+                .chain(["config-9.9.9-1-amd64".to_owned()])
+                .collect();
             assert_eq!(newest_kernel_after(running, &files), expected);
         };
         let debian = ["6.1.0-9-amd64", "6.1.0-40-amd64", "6.1.0-10-amd64"];

@@ -144,8 +144,12 @@ pub(crate) fn join(
 impl JoinRequest {
     /// Uses the keys in `dir`, and generates those that are missing.
     pub(super) fn new(dir: &CertDir, spec: &Spec, host: &str) -> Result<JoinRequest, PkiError> {
-        let roles = spec.tls.roles().iter();
-        let certificates: Vec<CertificateSpec> = roles.map(|role| certificate_spec(spec, *role, host)).collect();
+        let certificates: Vec<CertificateSpec> = spec
+            .tls
+            .roles()
+            .iter()
+            .map(|role| certificate_spec(spec, *role, host))
+            .collect();
         let (csrs, keys) = certificate_requests(dir, &certificates, KeyPolicy::Reuse)?;
         Ok(JoinRequest {
             host: host.to_owned(),

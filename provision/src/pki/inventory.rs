@@ -34,8 +34,10 @@ impl PkiInventory {
         let dir = CertDir::for_host(&spec.tls);
         let authority = dir.has_authority().then(|| dir.authority()).transpose()?;
         let joined = JoinedHosts::read(&dir)?.hosts.into_iter();
-        let roles = LeafRole::ALL.into_iter();
-        let mut names: Vec<String> = roles.flat_map(|role| names(spec, role, host)).collect();
+        let mut names: Vec<String> = LeafRole::ALL
+            .into_iter()
+            .flat_map(|role| names(spec, role, host))
+            .collect();
         names.sort();
         names.dedup();
         // A damaged certificate counts as missing, and is replaced.

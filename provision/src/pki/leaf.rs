@@ -48,8 +48,10 @@ impl LeafCertificate {
     /// Parses a single certificate.
     pub(super) fn from_der(der: &CertificateDer<'_>) -> Result<LeafCertificate, String> {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| format!("a damaged certificate: {error}"))?;
-        let common_name = parsed.subject().iter_common_name().last();
-        let common_name = common_name
+        let common_name = parsed
+            .subject()
+            .iter_common_name()
+            .last()
             .and_then(|name| name.as_str().ok())
             .unwrap_or_default()
             .to_owned();

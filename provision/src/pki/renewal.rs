@@ -221,8 +221,12 @@ fn issue_certificates(
     let wanted = |trust: &TrustedCas, issuer: Option<&TrustedCas>| -> Vec<(CertificateSpec, RenewalReason)> {
         // The server and peer certificates are renewed last, because other hosts use those two to track this host's
         // progress.
-        let roles = spec.tls.roles().iter().rev();
-        let request = roles.map(|role| certificate_spec(spec, *role, host));
+        let request = spec
+            .tls
+            .roles()
+            .iter()
+            .rev()
+            .map(|role| certificate_spec(spec, *role, host));
         request
             .filter_map(|request| {
                 let why = select(renewal_reason(dir, spec, &request, trust, issuer, now))?;

@@ -49,8 +49,10 @@ fn check_refused(node: &Node, signer: &HttpUrl, token: &TokenSecret, reason: &st
     let join = prepare(node, signer, token);
     // A server that closes after an alert may reset the connection first. The first boot also tries again.
     let is_final = |error: &PkiError| !matches!(error, PkiError::SignerUnreachable { .. });
-    let error = (0..5).map(|_| join.send().expect_err(reason)).find(is_final);
-    let error = error.expect("a response");
+    let error = (0..5)
+        .map(|_| join.send().expect_err(reason))
+        .find(is_final)
+        .expect("a response");
     assert!(error.to_string().contains(reason), "{error}");
     assert!(node.dir.trust().expect("readable").is_none());
 }
@@ -183,8 +185,9 @@ fn only_a_host_with_a_seed_counts_as_waiting() {
     };
     assert!(seen(&|| drop(TcpStream::connect(url.authority()))).is_empty());
     let (pin, id) = ("0".repeat(64), "0".repeat(12));
-    let target = format!("NT1.{pin}.{id}.{pin}@{}", url.authority());
-    let target: JoinTarget = target.parse().expect("a token");
+    let target: JoinTarget = format!("NT1.{pin}.{id}.{pin}@{}", url.authority())
+        .parse()
+        .expect("a token");
     assert!(seen(&|| drop(join(&n2.dir, &n2.spec, n2.name, &target, 0))).is_empty());
     assert_eq!(seen(&|| drop(prepare(&n2, &url, &new_token()).send())), ["n2"]);
 }

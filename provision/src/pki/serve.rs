@@ -301,12 +301,16 @@ fn authorize_joined_host(
     request: &SigningRequest,
     names: &[String],
 ) -> Result<Vec<String>, String> {
-    let presented = connection.tls().peer_certificates().and_then(<[_]>::first);
-    let presented = presented.ok_or("the host sent neither a token nor a certificate")?;
+    let presented = connection
+        .tls()
+        .peer_certificates()
+        .and_then(<[_]>::first)
+        .ok_or("the host sent neither a token nor a certificate")?;
     let leaf = LeafCertificate::from_der(presented)?;
     let host = hosts.find_by_fingerprint(&fingerprint(presented));
-    let host = host.filter(|host| host.name == request.host && leaf.common_name == PEER_COMMON_NAME);
-    let host = host.ok_or("no host has joined with this certificate; join again with a token")?;
+    let host = host
+        .filter(|host| host.name == request.host && leaf.common_name == PEER_COMMON_NAME)
+        .ok_or("no host has joined with this certificate; join again with a token")?;
     match names.iter().find(|name| !allows(&host.allowed, name)) {
         None => Ok(host.allowed.clone()),
         Some(name) => Err(format!(

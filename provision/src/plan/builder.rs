@@ -182,8 +182,12 @@ impl PlanBuilder<'_> {
                 FileRole::Accounts | FileRole::Unit { .. } => {}
                 FileRole::KernelSettings => {
                     self.file(file);
-                    let unfinished = self.facts.state.unfinished.as_ref();
-                    let was_interrupted = unfinished.is_some_and(|run| run.files.contains_key(&file.path));
+                    let was_interrupted = self
+                        .facts
+                        .state
+                        .unfinished
+                        .as_ref()
+                        .is_some_and(|run| run.files.contains_key(&file.path));
                     let writes = self.writes(|role| role == FileRole::KernelSettings);
                     if self.facts.is_live() && (writes || was_interrupted) {
                         self.steps.push(Step::SetKernelSettings);

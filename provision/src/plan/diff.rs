@@ -73,8 +73,11 @@ impl FileDiff {
     /// The changes as JSON.
     pub(crate) fn to_json(&self) -> Value {
         let texts = |is_new: bool| {
-            let lines = self.lines.iter().filter(|line| line.is_new == is_new);
-            lines.map(|line| &*line.text).collect::<Vec<_>>()
+            self.lines
+                .iter()
+                .filter(|line| line.is_new == is_new)
+                .map(|line| &*line.text)
+                .collect::<Vec<_>>()
         };
         json!({ "removed": texts(false), "added": texts(true) })
     }

@@ -123,9 +123,11 @@ fn rendered_trees_match_golden() {
 fn flags_that_provision_renders_are_reserved_in_server_config_section() {
     for case in all_cases() {
         let rendered = render(case);
-        let files = rendered.files.iter();
-        let files = files.filter(|file| file.path.ends_with(".env"));
-        let lines = files.flat_map(|file| file.content.lines());
+        let lines = rendered
+            .files
+            .iter()
+            .filter(|file| file.path.ends_with(".env"))
+            .flat_map(|file| file.content.lines());
         // The lines after this marker come from the `[server]` section itself, so they are not checked.
         let lines = lines.take_while(|line| !line.contains("[server]"));
         for line in lines.filter_map(|line| line.strip_prefix("ETCD_")) {
@@ -283,8 +285,8 @@ fn services_stay_within_systemd_analyze_security_exposure_limit() {
 /// If the server of an image started automatically, two hosts would create two clusters.
 #[test]
 fn cluster_image_enables_no_unit_and_sets_no_initial_cluster() {
-    let text = std::fs::read_to_string(golden().join("../../../images/cluster/provision.toml"));
-    let text = text.expect("the image's configuration");
+    let text = std::fs::read_to_string(golden().join("../../../images/cluster/provision.toml"))
+        .expect("the image's configuration");
     let desired = desired_for(&text);
     assert!(desired.units.iter().all(|unit| !unit.enabled));
     let cluster_env = content(&desired, paths::CLUSTER_FILE);

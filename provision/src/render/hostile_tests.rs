@@ -102,8 +102,10 @@ fn key_paths(table: &Table) -> Vec<Vec<String>> {
 
 fn table_of<'a>(table: &'a mut Table, key_path: &[String]) -> &'a mut Table {
     key_path.iter().fold(table, |table, key| {
-        let inner = table.get_mut(key).and_then(Value::as_table_mut);
-        inner.expect("a path in this table")
+        table
+            .get_mut(key)
+            .and_then(Value::as_table_mut)
+            .expect("a path in this table")
     })
 }
 
@@ -163,8 +165,10 @@ fn skeleton(file: &super::DesiredFile) -> BTreeSet<String> {
     if !is_unit && !file.path.ends_with(".env") {
         return BTreeSet::new();
     }
-    let lines = file.content.lines();
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = file
+        .content
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines
         .map(|line| {
             let name = line.split_once('=').map_or(line, |(name, _)| name);
@@ -242,8 +246,7 @@ proptest! {
         // The first file has all sections, and each further file has some of the sections.
         let mut layers = vec![Layer { name: "provision.toml".to_owned(), text: table.to_string() }];
         for (number, cut) in cuts.iter().enumerate() {
-            let some = table.iter().skip(cut.index(table.len() + 1));
-            let some: Table = some.map(|(key, value)| (key.clone(), value.clone())).collect();
+ let some: Table = table.iter().skip(cut.index(table.len() + 1)).map(|(key, value)| (key.clone(), value.clone())).collect();
             layers.push(Layer { name: format!("provision.d/{number}.toml"), text: some.to_string() });
         }
         match spec::parse_layers(&layers, None) {

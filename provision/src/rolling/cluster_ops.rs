@@ -107,8 +107,10 @@ impl ClusterOps for LiveCluster<'_> {
     }
 
     fn move_leader(&mut self, view: &ClusterView, to: u64) -> Result<(), RollingError> {
-        let leader = view.leader().map(|leader| leader.listed.id);
-        let leader = leader.ok_or_else(|| RollingError::Deferred(vec!["the cluster has no leader".to_owned()]))?;
+        let leader = view
+            .leader()
+            .map(|leader| leader.listed.id)
+            .ok_or_else(|| RollingError::Deferred(vec!["the cluster has no leader".to_owned()]))?;
         Ok(MemberClient::connect(&address(view, leader)?)?.move_leader(to)?)
     }
 
@@ -143,6 +145,7 @@ impl ClusterOps for LiveCluster<'_> {
 }
 
 fn address(view: &ClusterView, member: u64) -> Result<MemberAddress, RollingError> {
-    let address = view.member(member).and_then(|it| it.address.clone());
-    address.ok_or_else(|| RollingError::Deferred(vec![format!("member {member:x} has no client address")]))
+    view.member(member)
+        .and_then(|it| it.address.clone())
+        .ok_or_else(|| RollingError::Deferred(vec![format!("member {member:x} has no client address")]))
 }

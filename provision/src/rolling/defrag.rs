@@ -144,8 +144,7 @@ pub(crate) fn run(
                 }
                 cluster.check_lock().map_err(RollingError::LockLost)?;
                 on_step(&view, &step);
-                let name = view.member(member).map(MemberView::name);
-                let name = name.unwrap_or_default();
+                let name = view.member(member).map(MemberView::name).unwrap_or_default();
                 let failed = |why: String| failed(&done, &name, why);
                 let elapsed = cluster
                     .defragment(&view, member)

@@ -116,8 +116,13 @@ fn check_disks(view: &ClusterView, offline: u64, blockers: &mut Vec<String>) {
         return;
     }
     let is_behind = |it: &&MemberView| it.slow_disk.is_some_and(|disk| disk.unsynced_bytes > 0);
-    let voters = view.members.iter().filter(|it| !it.listed.is_learner);
-    let behind: Vec<String> = voters.filter(is_behind).map(MemberView::name).collect();
+    let behind: Vec<String> = view
+        .members
+        .iter()
+        .filter(|it| !it.listed.is_learner)
+        .filter(is_behind)
+        .map(MemberView::name)
+        .collect();
     if !behind.is_empty() && view.voters() < quorum(view.voters()) + behind.len() + 1 {
         blockers.push(format!(
             "without it, writes would wait for the slow disk of {}",

@@ -63,7 +63,7 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     }
     check(&[], |_| {});
     check(&["n3 is unavailable (gone)", "1 of 3 members would be left"], |view| {
-        view.members[2].status = Err("gone".to_owned())
+        view.members[2].status = Err("gone".to_owned());
     });
     check(&["n2 is unavailable"], |view| {
         view.members[1].status = Err("gone".to_owned());
@@ -100,7 +100,7 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     check(&["CORRUPT"], |view| view.alarms = vec![(3, Alarm::Corrupt)]);
     check(&[], |view| view.alarms = vec![(3, Alarm::NoSpace)]);
     check(&["n3 is a learner", "1 of 2 members would be left"], |view| {
-        view.members[2].listed.is_learner = true
+        view.members[2].listed.is_learner = true;
     });
     check(&["different clusters"], |view| {
         status(view, 0).cluster_id = 8;
@@ -108,7 +108,7 @@ fn safety_gate_reports_every_reason_not_to_take_a_member_offline() {
     // With one of two members left there is no quorum. A single-member cluster passes the gate, because the length of
     // its pause is judged separately.
     check(&["1 of 2 members would be left, but 2 are needed"], |view| {
-        view.members.truncate(2)
+        view.members.truncate(2);
     });
     check(&[], |view| {
         view.members.truncate(1);
@@ -401,7 +401,7 @@ fn unhealthy_upgrade_is_rolled_back_locally() {
         cluster.broken = &["restart"];
     });
     check(&["restart", "roll back"], Exit::VerificationFailed, |cluster| {
-        cluster.exits_after_restart = true
+        cluster.exits_after_restart = true;
     });
     check(&[], Exit::PartlyDone, |cluster| {
         cluster.broken = &["restart", "roll back"];
@@ -482,8 +482,11 @@ mod real {
                 // etcd updates its free space only when it commits, so write a key to cause a commit.
                 client.put("tick", Vec::new()).expect("a put");
                 let view = self.inspect();
-                let mut statuses = view.members.iter().flat_map(|it| &it.status);
-                let free = statuses.all(|it| it.in_use.bytes() < 4 << 20);
+                let free = view
+                    .members
+                    .iter()
+                    .flat_map(|it| &it.status)
+                    .all(|it| it.in_use.bytes() < 4 << 20);
                 free.then_some(())
             });
             assert!(seen.is_some(), "{:?}", self.inspect());
@@ -592,8 +595,9 @@ mod real {
         let cluster = Cluster::start(&["--election-timeout=1000"]);
         let view = cluster.inspect();
         let leader = view.leader().expect("a leader").name();
-        let index = (0..3).find(|index| leader == format!("n{}", index + 1));
-        let index = index.expect("its name");
+        let index = (0..3)
+            .find(|index| leader == format!("n{}", index + 1))
+            .expect("its name");
         cluster.members[index].signal(nix::sys::signal::Signal::SIGSTOP);
         // Requests forwarded to the frozen leader are now lost.
         let outcome = acquire_lock(&view, &cluster.endpoint((index + 1) % 3), "restart").expect("a response");

@@ -80,14 +80,21 @@ impl ClusterView {
 
     /// The highest index that any member has applied.
     pub(crate) fn applied_max(&self) -> u64 {
-        let statuses = self.members.iter().flat_map(|member| &member.status);
-        statuses.map(|status| status.applied_index).max().unwrap_or(0)
+        self.members
+            .iter()
+            .flat_map(|member| &member.status)
+            .map(|status| status.applied_index)
+            .max()
+            .unwrap_or(0)
     }
 
     /// The ids of all reported clusters; more than one if members of different clusters respond.
     pub(super) fn clusters(&self) -> BTreeSet<u64> {
-        let statuses = self.members.iter().flat_map(|member| &member.status);
-        statuses.map(|status| status.cluster_id).collect()
+        self.members
+            .iter()
+            .flat_map(|member| &member.status)
+            .map(|status| status.cluster_id)
+            .collect()
     }
 }
 
@@ -97,8 +104,7 @@ pub(crate) fn no_space_advice(view: &ClusterView) -> String {
     const COMMAND: &str = "provision defrag --recover-space";
     match view.leader() {
         Some(leader) if view.members.len() > 1 => {
-            let at = leader.address.as_ref();
-            let at = at.map(|address| format!(", {address}"));
+            let at = leader.address.as_ref().map(|address| format!(", {address}"));
             format!(
                 "on the host of {}, the leader{}: {COMMAND}",
                 leader.name(),

@@ -142,8 +142,7 @@ fn refuse_other_set(
 }
 
 fn first_expiry(hosts: &[SeededHost<'_>], secrets: &Secrets) -> u64 {
-    let expiries = hosts.iter().map(|host| secrets.expiry(host));
-    expiries.min().unwrap_or_default()
+    hosts.iter().map(|host| secrets.expiry(host)).min().unwrap_or_default()
 }
 
 fn read_record(dir: &Path) -> Result<Option<SetRecord>, SeedError> {

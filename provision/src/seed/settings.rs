@@ -105,8 +105,9 @@ fn public_keys(entry: &str, number: usize, base: &Path) -> Result<Vec<String>, S
     if text.contains("PRIVATE KEY") || text.starts_with("PuTTY-User-Key-File") {
         return Err(private_key_error(&what));
     }
-    let lines = text.lines().map(|line| line.trim().replace('\t', " "));
-    let keys: Vec<String> = lines
+    let keys: Vec<String> = text
+        .lines()
+        .map(|line| line.trim().replace('\t', " "))
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .collect();
     if keys.is_empty() || !keys.iter().all(|key| is_public_key(key)) {

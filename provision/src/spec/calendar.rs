@@ -116,12 +116,12 @@ mod tests {
     fn validation_matches_systemd_analyze() {
         prerequisites::require!("systemd-analyze");
         let number = || prop_oneof![0..70u32, Just(1999), Just(2199), Just(2200)];
-        let part = (number(), prop::option::of(number()), prop::option::of(0..32u32));
-        let part = part.prop_map(|(start, end, every)| {
-            let end = end.map(|end| format!("..{end}")).unwrap_or_default();
-            let every = every.map(|every| format!("/{every}")).unwrap_or_default();
-            format!("{start}{end}{every}")
-        });
+        let part =
+            (number(), prop::option::of(number()), prop::option::of(0..32u32)).prop_map(|(start, end, every)| {
+                let end = end.map(|end| format!("..{end}")).unwrap_or_default();
+                let every = every.map(|every| format!("/{every}")).unwrap_or_default();
+                format!("{start}{end}{every}")
+            });
         // The strategy is boxed, because all its alternatives together would overflow the stack of a test thread.
         let part = part.boxed();
         let field = prop_oneof![
@@ -132,28 +132,31 @@ mod tests {
         ]
         .boxed();
         let days = "((Mon|tue|Wednesday|Thu|SUNDAY|Sa)(\\.\\.|,|-| |\\.)){0,3} ?";
-        let date = (field.clone(), field.clone(), field.clone(), "[-~]", "[-~]");
-        let date = date.prop_map(|(year, month, day, one, two)| match year.len() {
-            0..=2 => format!("{month}{one}{day} "),
-            _ => format!("{year}{one}{month}{two}{day} "),
-        });
-        let time = (field.clone(), field.clone(), field, "(\\.[0-9]{0,8})?", 0..3u8);
-        let time = time.prop_map(|(hour, minute, second, fraction, parts)| match parts {
-            0 => hour,
-            1 => format!("{hour}:{minute}"),
-            _ => format!("{hour}:{minute}:{second}{fraction}"),
-        });
+        let date =
+            (field.clone(), field.clone(), field.clone(), "[-~]", "[-~]").prop_map(|(year, month, day, one, two)| {
+                match year.len() {
+                    0..=2 => format!("{month}{one}{day} "),
+                    _ => format!("{year}{one}{month}{two}{day} "),
+                }
+            });
+        let time = (field.clone(), field.clone(), field, "(\\.[0-9]{0,8})?", 0..3u8).prop_map(
+            |(hour, minute, second, fraction, parts)| match parts {
+                0 => hour,
+                1 => format!("{hour}:{minute}"),
+                _ => format!("{hour}:{minute}:{second}{fraction}"),
+            },
+        );
         let zone = prop_oneof![
             4 => Just(""),
             1 => Just(" UTC"),
             1 => Just(" Europe/Berlin"),
             1 => Just(" Europe/Nowhere"),
         ];
-        let whole = (days, prop::option::of(date), prop::option::of(time), zone);
-        let whole = whole.prop_map(|(days, date, time, zone)| {
-            let (date, time) = (date.unwrap_or_default(), time.unwrap_or_default());
-            format!("{days}{date}{time}{zone}")
-        });
+        let whole =
+            (days, prop::option::of(date), prop::option::of(time), zone).prop_map(|(days, date, time, zone)| {
+                let (date, time) = (date.unwrap_or_default(), time.unwrap_or_default());
+                format!("{days}{date}{time}{zone}")
+            });
         let noise = "[a-z0-9*:/,.~ -]{1,12}";
         let any = prop_oneof![8 => whole, 1 => noise];
         let mut runner = TestRunner::new(Config::with_cases(16));

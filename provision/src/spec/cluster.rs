@@ -128,10 +128,10 @@ pub(crate) fn size_warning(members: usize) -> Option<String> {
     };
     let mut text = format!("a cluster of {members} members is not recommended: {why}");
     text.push_str("\n  members  quorum  may fail");
-    let shown = (1..=MEMBERS_ADVISED)
+    let mut shown: Vec<usize> = (1..=MEMBERS_ADVISED)
         .step_by(2)
-        .chain(Some(members).filter(|members| members % 2 == 0 || *members > MEMBERS_ADVISED));
-    let mut shown: Vec<usize> = shown.collect();
+        .chain(Some(members).filter(|members| members % 2 == 0 || *members > MEMBERS_ADVISED))
+        .collect();
     shown.sort_unstable();
     for size in shown {
         let may_fail = size - quorum(size);
@@ -158,8 +158,11 @@ impl StartMode {
         let Some(record) = record else {
             return match &spec.cluster {
                 Cluster::Static { members, .. } => {
-                    let others = members.iter().filter(|member| member.name.as_str() != name);
-                    let others: Vec<String> = others.map(ToString::to_string).collect();
+                    let others: Vec<String> = members
+                        .iter()
+                        .filter(|member| member.name.as_str() != name)
+                        .map(ToString::to_string)
+                        .collect();
                     StartMode::AwaitingBootstrap {
                         others: others.join(","),
                     }
@@ -170,8 +173,12 @@ impl StartMode {
             };
         };
         let list = |keep: &dyn Fn(&str) -> bool| {
-            let kept = record.members.iter().filter(|member| keep(&member.name));
-            let entries: Vec<String> = kept.map(|member| format!("{}={}", member.name, member.peer)).collect();
+            let entries: Vec<String> = record
+                .members
+                .iter()
+                .filter(|member| keep(&member.name))
+                .map(|member| format!("{}={}", member.name, member.peer))
+                .collect();
             entries.join(",")
         };
         match record.stage {

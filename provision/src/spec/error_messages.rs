@@ -93,8 +93,11 @@ fn suggest_line(line: &str) -> Option<String> {
     let list = value.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
     let value = match list {
         Some(list) if !list.contains(['{', '[']) => {
-            let items = list.split(',').filter(|item| !item.trim().is_empty());
-            let items: Vec<String> = items.map(|item| to_toml_value(item.trim())).collect();
+            let items: Vec<String> = list
+                .split(',')
+                .filter(|item| !item.trim().is_empty())
+                .map(|item| to_toml_value(item.trim()))
+                .collect();
             format!("[{}]", items.join(", "))
         }
         Some(_) => return None,

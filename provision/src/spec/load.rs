@@ -183,8 +183,12 @@ pub(crate) fn syntax_issue(text: &str, error: &toml::de::Error) -> ConfigIssue {
 /// The line and the message of each issue in a configuration.
 #[cfg(test)]
 pub(super) fn issues(text: &str) -> Vec<(Option<usize>, String)> {
-    let found = parse(text, None).err().unwrap_or_default().into_iter();
-    found.map(|issue| (issue.line, issue.message)).collect()
+    parse(text, None)
+        .err()
+        .unwrap_or_default()
+        .into_iter()
+        .map(|issue| (issue.line, issue.message))
+        .collect()
 }
 
 /// Asserts that a configuration has exactly one issue, at `line`, whose message contains `words`.

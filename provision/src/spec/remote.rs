@@ -162,8 +162,9 @@ pub(super) fn check_remote(raw: &RawRemote, validator: &mut Validator<'_>) -> Op
     }
     check_recipients(raw, validator);
     let proxy = raw.proxy.as_ref().and_then(|proxy| {
-        let found = Url::parse(proxy.get_ref()).ok();
-        let found = found.filter(|url| url.scheme() == "http" && url.host_str().is_some());
+        let found = Url::parse(proxy.get_ref())
+            .ok()
+            .filter(|url| url.scheme() == "http" && url.host_str().is_some());
         if found.is_none() {
             let message = format!(
                 "backup.remote.proxy = {:?} is not the address of an HTTP proxy; write \"http://HOST:PORT\"",

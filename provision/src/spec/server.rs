@@ -68,8 +68,10 @@ pub(crate) fn is_unreserved_flag(name: &str) -> bool {
 
 /// The files in a value of `log-outputs`.
 pub(crate) fn log_files(outputs: &str) -> impl Iterator<Item = &str> {
-    let outputs = outputs.split(',').map(str::trim);
-    outputs.filter(|output| !LOG_STREAMS.contains(output))
+    outputs
+        .split(',')
+        .map(str::trim)
+        .filter(|output| !LOG_STREAMS.contains(output))
 }
 
 pub(super) fn check_server(raw: &RawServer, tls: &Tls, validator: &mut Validator<'_>) -> Flags {

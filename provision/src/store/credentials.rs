@@ -33,10 +33,10 @@ pub(super) enum AzureKey {
 /// `source` is the name of the file.
 pub(super) fn parse_azure(text: &str, source: &str) -> Result<AzureKeys, StoreError> {
     let value = |name: &str| {
-        let mut parts = unquoted(text.trim_start_matches('\u{feff}'))
+        let found = unquoted(text.trim_start_matches('\u{feff}'))
             .split(';')
-            .filter_map(|part| part.split_once('='));
-        let found = parts.find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
+            .filter_map(|part| part.split_once('='))
+            .find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
         found.map(|(_, value)| unquoted(value).to_owned())
     };
     let signature = || value("SharedAccessSignature").map(AzureKey::Signature);
@@ -96,8 +96,11 @@ pub(super) fn parse_amazon(text: &str, profile: Option<&str>, source: &str) -> R
 }
 
 fn profile_names(profiles: &[Profile<'_>]) -> String {
-    let names = profiles.iter().map(|profile| profile.name);
-    let names: Vec<&str> = names.filter(|name| !name.is_empty()).collect();
+    let names: Vec<&str> = profiles
+        .iter()
+        .map(|profile| profile.name)
+        .filter(|name| !name.is_empty())
+        .collect();
     if names.is_empty() {
         "no profiles".to_owned()
     } else {
@@ -132,8 +135,10 @@ fn profiles(text: &str) -> Vec<Profile<'_>> {
 impl Profile<'_> {
     fn credentials(&self) -> Option<AmazonKeys> {
         let value = |name: &str| {
-            let mut lines = self.lines.iter();
-            let found = lines.find(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_empty());
+            let found = self
+                .lines
+                .iter()
+                .find(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_empty());
             found.map(|(_, value)| (*value).to_owned())
         };
         Some(AmazonKeys {

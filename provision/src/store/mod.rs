@@ -237,8 +237,7 @@ impl Store {
             ..PaginatedListOptions::default()
         };
         loop {
-            let page = self.bucket.list_paginated(prefix, options.clone());
-            let page = page.await?;
+            let page = self.bucket.list_paginated(prefix, options.clone()).await?;
             let dirs = page.result.common_prefixes;
             names.extend(dirs.iter().filter_map(Path::filename).map(str::to_owned));
             if page.page_token.is_none() {

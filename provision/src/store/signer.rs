@@ -46,8 +46,10 @@ impl Md5Signer {
         let credential = provider.get_credential().await.map_err(failed)?;
         let (mut head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let digest = BASE64_STANDARD.encode(Md5::digest(&body));
-        let digest = digest.parse().expect("base64 is ASCII");
+        let digest = BASE64_STANDARD
+            .encode(Md5::digest(&body))
+            .parse()
+            .expect("base64 is ASCII");
         head.headers.insert("content-md5", digest);
         let mut request = HttpRequest::from_parts(head, body.into());
         AwsAuthorizer::new(&credential, "s3", &self.region)

@@ -130,8 +130,7 @@ impl HttpTransport {
 
     async fn exchange(&self, request: HttpRequest) -> Result<Response<Incoming>, (HttpErrorKind, String)> {
         let (head, body) = request.into_parts();
-        let endpoint = self.endpoint(&head.uri);
-        let endpoint = endpoint.map_err(|why| (HttpErrorKind::Unknown, why))?;
+        let endpoint = self.endpoint(&head.uri).map_err(|why| (HttpErrorKind::Unknown, why))?;
         let server = head.uri.authority();
         let is_store = server.is_some_and(|it| it.as_str() == self.0.authority);
         let limit = if !is_store && head.uri.scheme_str() == Some("http") {
@@ -146,8 +145,11 @@ impl HttpTransport {
             .map_err(|error| connect_error(root_cause(&error)))?;
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let mut request = endpoint.request(&head.method, path);
-        let body = body.collect().await;
-        let body = body.map_err(|error| connect_error(error.to_string()))?.to_bytes();
+        let body = body
+            .collect()
+            .await
+            .map_err(|error| connect_error(error.to_string()))?
+            .to_bytes();
         if let Some(headers) = request.headers_mut() {
             headers.extend(head.headers);
             if body.is_empty() && matches!(head.method, Method::POST | Method::PUT) {
@@ -205,8 +207,7 @@ impl HttpService for HttpTransport {
             Some(signer) => signer.with_content_md5(request).await?,
             None => request,
         };
-        let server = request.uri().authority().map(ToString::to_string);
-        let server = server.unwrap_or_default();
+        let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         // Amazon may send status 200 and then report an error in the body.
         let may_hide_errors = request.method() == Method::POST;
         let response = self.exchange(request).await.map_err(|(kind, cause)| {
@@ -222,8 +223,8 @@ impl HttpService for HttpTransport {
         let (head, body) = response.into_parts();
         if !head.status.is_success() || may_hide_errors {
             let body = Limited::new(body, RESPONSE_BYTES_MAX).collect();
-            let body = timeout(IDLE_TIMEOUT, body).await;
-            let body = body
+            let body = timeout(IDLE_TIMEOUT, body)
+                .await
                 .map_err(|_| self.interrupted("no complete response in time".to_owned()))?
                 .map_err(|error| self.interrupted(root_cause(&*error)))?;
             return Ok(self.classify_response(&server, head, body.to_bytes()));

@@ -43,8 +43,8 @@ impl Archiver {
         let log = std::fs::File::options()
             .append(true)
             .create(true)
-            .open(host.path("archive.log"));
-        let log = log.expect("a file");
+            .open(host.path("archive.log"))
+            .expect("a file");
         command.stdout(log.try_clone().expect("a file")).stderr(log);
         Archiver(command.spawn().expect("provision runs"))
     }

@@ -48,8 +48,8 @@ fn contents(dir: &Path) -> Vec<(PathBuf, u64)> {
 
 fn removed(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).expect("a directory");
-    let paths = entries.map(|entry| entry.expect("an entry").path());
-    let mut removed: Vec<PathBuf> = paths
+    let mut removed: Vec<PathBuf> = entries
+        .map(|entry| entry.expect("an entry").path())
         .filter(|path| path.display().to_string().contains("removed-"))
         .collect();
     removed.sort();
@@ -61,8 +61,8 @@ fn check(data: &Path) {
         .arg("check")
         .arg("--data-dir")
         .arg(data)
-        .output();
-    let output = output.expect("the tool");
+        .output()
+        .expect("the tool");
     assert!(output.status.success(), "{output:?}");
 }
 

@@ -102,8 +102,10 @@ impl Host {
     pub(crate) fn spans(&self, arguments: &[&str]) -> Vec<RangeInclusive<u64>> {
         let listed = self.backup("list", arguments).expect(0);
         let second = |time: &Value| timespec::parse(time.as_str().expect("a time"), u64::MAX).expect("a time");
-        let spans = listed.result()["spans"].as_array().expect("a list").iter();
-        spans
+        listed.result()["spans"]
+            .as_array()
+            .expect("a list")
+            .iter()
             .map(|span| second(&span["from"])..=second(&span["until"]))
             .collect()
     }

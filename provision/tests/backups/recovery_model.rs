@@ -126,8 +126,11 @@ fn keys_at(member: &Member, revision: i64) -> Keys {
         .ok()
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let pairs = wait_for("a read", read).kvs.into_iter();
-    pairs.map(|pair| (text(&pair.key), text(&pair.value))).collect()
+    wait_for("a read", read)
+        .kvs
+        .into_iter()
+        .map(|pair| (text(&pair.key), text(&pair.value)))
+        .collect()
 }
 
 /// A host with its member and its archiver.

@@ -216,8 +216,11 @@ fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
     let (dir, member) = follower(20, 1000);
     let store = S3Server::plain();
     let identity = dir.path().join("identity.txt");
-    let made = Command::new("age-keygen").arg("-o").arg(&identity).output();
-    let made = made.expect("age-keygen can be run");
+    let made = Command::new("age-keygen")
+        .arg("-o")
+        .arg(&identity)
+        .output()
+        .expect("age-keygen can be run");
     let stderr = String::from_utf8_lossy(&made.stderr).into_owned();
     let recipient = stderr.trim().rsplit(' ').next().expect("a recipient");
     let encrypt_config = format!("encrypt_to = [\"{recipient}\"]");

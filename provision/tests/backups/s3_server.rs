@@ -102,8 +102,11 @@ impl S3Server {
     /// `list-type=2`.
     pub(crate) fn requests(&self, method: &str) -> Vec<String> {
         let requests = self.state.requests.lock().expect("no panic");
-        let matching = requests.iter().filter(|(used, _)| used == method);
-        matching.map(|(_, target)| target.clone()).collect()
+        requests
+            .iter()
+            .filter(|(used, _)| used == method)
+            .map(|(_, target)| target.clone())
+            .collect()
     }
 
     /// The files of all objects with this name.
@@ -193,8 +196,11 @@ async fn respond(
     let (mut head, body) = request.into_parts();
     let logged = (head.method.clone(), head.uri.to_string());
     state.requests.lock().expect("no panic").push(logged);
-    let body = body.collect().await;
-    let body = body.map_err(|error| HttpError::new(error.into()))?.to_bytes();
+    let body = body
+        .collect()
+        .await
+        .map_err(|error| HttpError::new(error.into()))?
+        .to_bytes();
     if let Some(account) = &options.account {
         let token = head.headers.remove(header::AUTHORIZATION);
         assert!(is_signed(token.as_ref(), account), "{token:?}");

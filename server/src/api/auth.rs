@@ -101,8 +101,10 @@ impl AuthService {
             tracing::warn!(user, "password is short and easy to guess");
         }
         let cost = self.member.limits().bcrypt_cost;
-        let hash = self.run_hashing(move || auth::hash(&password, cost)).await?;
-        let hash = hash.map_err(|error| Status::unknown(error.to_string()))?;
+        let hash = self
+            .run_hashing(move || auth::hash(&password, cost))
+            .await?
+            .map_err(|error| Status::unknown(error.to_string()))?;
         Ok(STANDARD.encode(hash))
     }
 
@@ -229,8 +231,10 @@ impl auth_server::Auth for AuthService {
         if own != name {
             caller.require_root(&state)?;
         }
-        let user = state.auth.get_user(&name);
-        let user = user.ok_or_else(|| from_request_error(RequestError::UserNotFound))?;
+        let user = state
+            .auth
+            .get_user(&name)
+            .ok_or_else(|| from_request_error(RequestError::UserNotFound))?;
         Ok(Response::new(AuthUserGetResponse {
             header: self.header_of(&state),
             roles: user.roles().to_vec(),
@@ -300,8 +304,10 @@ impl auth_server::Auth for AuthService {
         if !own.is_some_and(|user| user.roles().contains(&name)) {
             caller.require_root(&state)?;
         }
-        let role = state.auth.get_role(&name);
-        let role = role.ok_or_else(|| from_request_error(RequestError::RoleNotFound))?;
+        let role = state
+            .auth
+            .get_role(&name)
+            .ok_or_else(|| from_request_error(RequestError::RoleNotFound))?;
         let perm = if name == ROOT {
             vec![root_permission()]
         } else {

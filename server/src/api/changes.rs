@@ -64,8 +64,7 @@ impl ChangeFinder {
             let has_peers = state.members.iter().nth(1).is_some();
             find(&state.view, &keys, from, &revision_log, has_peers)
         });
-        let found = found.await?;
-        let found = found.map_err(|error| self.member.handle_read_error(error))?;
+        let found = found.await?.map_err(|error| self.member.handle_read_error(error))?;
         Ok(Response::new(PastChangesResponse {
             header,
             left_out: left_out as u64,
@@ -96,8 +95,7 @@ fn find(
             });
             break;
         }
-        let metadata = metadata_reader.get(event.position.revision.0);
-        let metadata = metadata.unwrap_or_else(|error| {
+        let metadata = metadata_reader.get(event.position.revision.0).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the times and authors of changes");
             Default::default()
         });

@@ -349,8 +349,10 @@ impl LocalMember {
 
 /// Validates peer URLs and returns them trimmed, which is the form in which they are stored.
 fn peer_urls(urls: &[String]) -> Result<Vec<String>, Status> {
-    let parsed = urls.iter().map(|url| PeerUrl::to_advertise(url));
-    let urls = parsed.map(|url| url.map(|url| url.to_string()));
+    let urls = urls
+        .iter()
+        .map(|url| PeerUrl::to_advertise(url))
+        .map(|url| url.map(|url| url.to_string()));
     match urls.collect::<Result<Vec<_>, _>>() {
         Ok(urls) if !urls.is_empty() => Ok(urls),
         _ => Err(BadRequest::InvalidMemberUrls.into()),

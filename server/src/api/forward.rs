@@ -96,9 +96,9 @@ impl LocalMember {
         };
         match self.send_to_leader(&peer_request).await? {
             LeaderReply::Ok(body) => {
-                let response = decode_response::<LeaseInternalResponse>(body)?;
-                let response = response.lease_time_to_live_response;
-                let response = response.ok_or_else(|| Status::unknown("the leader sent an empty response"))?;
+                let response = decode_response::<LeaseInternalResponse>(body)?
+                    .lease_time_to_live_response
+                    .ok_or_else(|| Status::unknown("the leader sent an empty response"))?;
                 Ok(Some((response.ttl, response.granted_ttl)))
             }
             LeaderReply::Rejected(StatusCode::NOT_FOUND, _) => Ok(None),

@@ -121,9 +121,10 @@ impl KvService {
         TxnRequest::record_metric(&self.member.metrics.mvcc);
         let (txn, request) = (to_txn(&request)?, Arc::new(request));
         trace::with_current(|trace| trace.record_request(|| TracedRequest::Txn(request.clone())));
-        let mut operations = request.success.iter().chain(&request.failure);
-        let is_serializable = operations
-            .all(|operation| matches!(&operation.request, Some(Operation::RequestRange(range)) if range.serializable));
+        let is_serializable =
+            request.success.iter().chain(&request.failure).all(
+                |operation| matches!(&operation.request, Some(Operation::RequestRange(range)) if range.serializable),
+            );
         let received = clock::monotonic();
         let observe = move |member: &LocalMember, response: Option<&_>| {
             let kind = member.metrics.requests.read_only_txn();
@@ -219,6 +220,9 @@ fn charge_txn(budget: &mut Budget<'_>, view: &View, txn: &Txn) -> Result<(), Bud
 
 /// Whether all operations of a transaction are range reads.
 pub(super) fn is_read_only(request: &TxnRequest) -> bool {
-    let mut operations = request.success.iter().chain(&request.failure);
-    operations.all(|operation| matches!(operation.request, Some(Operation::RequestRange(_))))
+    request
+        .success
+        .iter()
+        .chain(&request.failure)
+        .all(|operation| matches!(operation.request, Some(Operation::RequestRange(_))))
 }

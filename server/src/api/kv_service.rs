@@ -108,8 +108,10 @@ async fn to_message(kv: &KvService, encoded: UnaryResponse, is_gzip: bool) -> Re
 
 fn compress(message: &[u8]) -> Bytes {
     let mut encoder = GzEncoder::new(vec![1; PREFIX_BYTES], Compression::fast());
-    let compressed = encoder.write_all(message).and_then(|()| encoder.finish());
-    let mut framed = compressed.expect("writing to memory does not fail");
+    let mut framed = encoder
+        .write_all(message)
+        .and_then(|()| encoder.finish())
+        .expect("writing to memory does not fail");
     let length = u32::try_from(framed.len() - PREFIX_BYTES).expect("responses are below 2 GiB");
     framed[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
     framed.into()

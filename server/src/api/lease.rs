@@ -121,8 +121,12 @@ impl LeaseService {
                 caller.require_lease_read(&state, id)?;
             }
         }
-        let leases = self.member.lessor.by_remaining_time();
-        let leases = leases.into_iter().map(|id| LeaseStatus { id: id.0 });
+        let leases = self
+            .member
+            .lessor
+            .by_remaining_time()
+            .into_iter()
+            .map(|id| LeaseStatus { id: id.0 });
         Ok(LeaseLeasesResponse {
             header: self.member.header(state.view.revision()),
             leases: leases.collect(),

@@ -78,8 +78,10 @@ impl LogStream {
         }
         let is_stopping = member.is_stopping();
         let now = member.transport.cluster_time().as_secs();
-        let current = tokio::time::timeout(QUORUM_TIMEOUT, member.linearizable_state()).await;
-        let current = current.ok().and_then(Result::ok);
+        let current = tokio::time::timeout(QUORUM_TIMEOUT, member.linearizable_state())
+            .await
+            .ok()
+            .and_then(Result::ok);
         let state = current.clone().unwrap_or_else(|| member.state());
         let applied = wal::Index(state.applied.index);
         if current.is_some() && applied < self.tailer.last().index {

@@ -67,8 +67,7 @@ impl MaintenanceService {
     async fn downgrade_target(&self, text: &str) -> Result<String, Status> {
         let (major, minor) = version_numbers(text).ok_or(BadRequest::InvalidDowngradeFormat)?;
         let state = self.member.linearizable_state().await?;
-        let version = state.members.version_numbers();
-        let version = version.ok_or(BadRequest::NoClusterVersion)?;
+        let version = state.members.version_numbers().ok_or(BadRequest::NoClusterVersion)?;
         if (major, minor + 1) != version {
             return Err(BadRequest::InvalidDowngradeTarget.into());
         }
@@ -200,8 +199,9 @@ impl maintenance_server::Maintenance for MaintenanceService {
         let hash = tokio::spawn(async move {
             let _permit = permit;
             member.hash_kv(Revision(revision)).await
-        });
-        let hash = hash.await.map_err(|lost| from_join_error(&lost))??;
+        })
+        .await
+        .map_err(|lost| from_join_error(&lost))??;
         Ok(Response::new(HashKvResponse {
             header: self.member.header(hash.current),
             hash: hash.hash,
@@ -340,8 +340,10 @@ fn send_chunks(
 /// Returns the storage version (level) recorded in a database. Databases below level 3.6 record none.
 fn storage_version(committed: &Committed) -> Result<String, StorageError> {
     let meta = committed.bucket(schema::META)?;
-    let version = meta.map(|meta| meta.get(schema::STORAGE_VERSION));
-    let version = version.transpose()?.flatten();
+    let version = meta
+        .map(|meta| meta.get(schema::STORAGE_VERSION))
+        .transpose()?
+        .flatten();
     Ok(version.map_or_else(String::new, |text| String::from_utf8_lossy(&text).into_owned()))
 }
 

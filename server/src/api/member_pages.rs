@@ -111,8 +111,12 @@ impl StatusProvider for MemberPages {
 
     fn connected_peers(&self) -> Vec<u64> {
         let (state, transport) = (self.member.state(), self.member.transport());
-        let ids = state.members.iter().map(|member| member.id.0);
-        ids.filter(|id| transport.active_for(NodeId(*id)).is_some()).collect()
+        state
+            .members
+            .iter()
+            .map(|member| member.id.0)
+            .filter(|id| transport.active_for(NodeId(*id)).is_some())
+            .collect()
     }
 
     fn has_leader(&self) -> bool {

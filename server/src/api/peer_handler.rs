@@ -46,8 +46,11 @@ impl PeerHandler {
 
     async fn route(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let path = request.uri().path().to_owned();
-        let member = self.member.get().and_then(Weak::upgrade);
-        let member = member.ok_or(HttpError::text(StatusCode::SERVICE_UNAVAILABLE, "starting"))?;
+        let member = self
+            .member
+            .get()
+            .and_then(Weak::upgrade)
+            .ok_or(HttpError::text(StatusCode::SERVICE_UNAVAILABLE, "starting"))?;
         if let Some(id) = path.strip_prefix("/members/promote/") {
             require_method(&request, &Method::POST, Some("POST"))?;
             return promote(&member, id, &request).await;
@@ -130,8 +133,7 @@ impl TransportHandler for PeerHandler {
 
     fn handle_request(&self, request: Request<Bytes>) -> BoxFuture<'_, Response<Bytes>> {
         Box::pin(async {
-            let response = self.route(request).await;
-            let mut response = response.unwrap_or_else(HttpError::into_response);
+            let mut response = self.route(request).await.unwrap_or_else(HttpError::into_response);
             let member = self.member.get().and_then(Weak::upgrade);
             if let Some(member) = member {
                 let cluster = format!("{:x}", member.identity().cluster.0);
@@ -326,8 +328,7 @@ async fn hash_kv(member: &LocalMember, request: &Request<Bytes>) -> Result<Respo
         return Err(HttpError::text(StatusCode::PRECONDITION_FAILED, text));
     }
     let params: HashKvParams = serde_json::from_slice(request.body()).map_err(|_| malformed())?;
-    let hash = member.hash_kv(Revision(params.revision)).await;
-    let hash = hash.map_err(|status| {
+    let hash = member.hash_kv(Revision(params.revision)).await.map_err(|status| {
         let text = status.message().replacen("etcdserver: ", "", 1);
         HttpError::text(StatusCode::BAD_REQUEST, text)
     })?;

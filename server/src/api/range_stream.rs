@@ -93,8 +93,10 @@ impl RangeCursor {
         let mut response = wire::range(&result, None);
         if is_last {
             let all = range_query(self.request.clone()).keys;
-            let count = state.view.count(&all, query.revision);
-            let count = count.map_err(|error| member.handle_read_error(error))?;
+            let count = state
+                .view
+                .count(&all, query.revision)
+                .map_err(|error| member.handle_read_error(error))?;
             response.count = i64::try_from(count).expect("fewer keys than 2^63");
             response.header = member.header(revision);
         } else {

@@ -66,8 +66,9 @@ impl LocalMember {
     /// Handles a batch of renewals on the leader. Leadership is confirmed once for the whole batch.
     pub(crate) async fn renew_batch(&self, query: Option<&str>, ids: &[u8]) -> Result<Bytes, Status> {
         self.require_primary()?;
-        let index = tokio::time::timeout(self.requests.timeout(), self.batch_read_index(query));
-        let index = index.await.map_err(|_| SubmitError::TimedOut)??;
+        let index = tokio::time::timeout(self.requests.timeout(), self.batch_read_index(query))
+            .await
+            .map_err(|_| SubmitError::TimedOut)??;
         let applied = self.views.load().applied;
         self.require_primary()?;
         let revocations = &self.consensus.revocations;

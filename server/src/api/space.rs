@@ -35,8 +35,12 @@ impl space_server::Space for SpaceService {
         let SpaceUsageRequest { prefix, top } = request.into_inner();
         let (first, end) = prefix_range(&prefix);
         caller.require_read(&self.member.state(), &first.into(), &end.into())?;
-        let permit = self.scan_permits.clone().acquire_owned().await;
-        let permit = permit.expect("the semaphore is never closed");
+        let permit = self
+            .scan_permits
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("the semaphore is never closed");
         let minute_ago = self.member.revision_a_minute_ago();
         let state = self.member.state();
         let revision = state.view.revision();
@@ -57,11 +61,13 @@ impl space_server::Space for SpaceService {
         });
         let scanned = scanned.await?;
         let (rows, writers) = scanned.map_err(|error: MvccError| self.member.handle_read_error(error))?;
-        let writers = writers.into_iter().map(|(user, writes)| SpaceWriter {
-            user,
-            writes_last_minute: writes,
-        });
-        let mut writers: Vec<SpaceWriter> = writers.collect();
+        let mut writers: Vec<SpaceWriter> = writers
+            .into_iter()
+            .map(|(user, writes)| SpaceWriter {
+                user,
+                writes_last_minute: writes,
+            })
+            .collect();
         writers.sort_by_key(|writer| std::cmp::Reverse(writer.writes_last_minute));
         let listed = match top {
             0 => rows.len(),

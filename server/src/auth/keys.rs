@@ -64,8 +64,7 @@ fn ecdsa_pair(algorithm: Algorithm, key: &PrivateKeyDer<'_>) -> Result<JwtKeyPai
         PrivateKeyDer::Sec1(key) => sec1_to_pkcs8(curve, key.secret_sec1_der()),
         _ => return Err("not an elliptic curve key".to_owned()),
     };
-    let pair = EcdsaKeyPair::from_pkcs8(signing, &pkcs8);
-    let pair = pair.map_err(|error| error.to_string())?;
+    let pair = EcdsaKeyPair::from_pkcs8(signing, &pkcs8).map_err(|error| error.to_string())?;
     Ok(JwtKeyPair {
         signing_key: EncodingKey::from_ec_der(&pkcs8),
         verifying_key: DecodingKey::from_ec_der(pair.public_key().as_ref()),
@@ -77,8 +76,7 @@ fn ed25519_pair(key: &PrivateKeyDer<'_>) -> Result<JwtKeyPair, String> {
         return Err("not an Ed25519 key".to_owned());
     };
     let pkcs8 = key.secret_pkcs8_der();
-    let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(pkcs8);
-    let pair = pair.map_err(|error| error.to_string())?;
+    let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(pkcs8).map_err(|error| error.to_string())?;
     Ok(JwtKeyPair {
         signing_key: EncodingKey::from_ed_der(pkcs8),
         verifying_key: DecodingKey::from_ed_der(pair.public_key().as_ref()),

@@ -54,8 +54,10 @@ impl SimpleTokens {
             let mut bytes = [0; LENGTH];
             random::fill_secure(&mut bytes)?;
             // Only bytes below 208 (4 * 52) are used, so that every letter is equally likely.
-            let letters = bytes.iter().filter(|byte| **byte < 208);
-            let letters = letters.map(|byte| char::from(LETTERS[usize::from(*byte) % 52]));
+            let letters = bytes
+                .iter()
+                .filter(|byte| **byte < 208)
+                .map(|byte| char::from(LETTERS[usize::from(*byte) % 52]));
             part.extend(letters.take(LENGTH - part.len()));
         }
         Ok(part)

@@ -87,9 +87,12 @@ impl ClientArguments {
 
     /// All configured endpoints.
     pub(super) fn endpoints(&self) -> Vec<&str> {
-        let endpoints = self.endpoint_lists().into_iter().flat_map(|list| list.split(','));
-        let endpoints = endpoints.map(str::trim);
-        endpoints.filter(|endpoint| !endpoint.is_empty()).collect()
+        self.endpoint_lists()
+            .into_iter()
+            .flat_map(|list| list.split(','))
+            .map(str::trim)
+            .filter(|endpoint| !endpoint.is_empty())
+            .collect()
     }
 
     /// Returns the single endpoint, for tools that accept only one. `reason` tells the user why several endpoints are
@@ -137,8 +140,7 @@ impl ClientArguments {
             keepalive: KEEPALIVE,
             keepalive_timeout: KEEPALIVE_TIMEOUT,
         };
-        let channel = target.connect(timeouts).await;
-        let channel = channel.map_err(|error| {
+        let channel = target.connect(timeouts).await.map_err(|error| {
             let advice = if error.contains("certificate") {
                 "check --cacert, and the names in the member's certificate"
             } else if error.contains("DNS lookup") {
@@ -226,8 +228,10 @@ impl ClientArguments {
             skip_verify: false,
         };
         if !text.starts_with("http://") {
-            let pair = tls.key_pair.iter().flat_map(|(cert, key)| [key, cert]);
-            pair.chain(&tls.ca_file)
+            tls.key_pair
+                .iter()
+                .flat_map(|(cert, key)| [key, cert])
+                .chain(&tls.ca_file)
                 .try_for_each(|path| host::require_access(path))?;
         }
         let tls = Some(&tls).filter(|tls| **tls != DiscoveryTls::default());
@@ -304,8 +308,10 @@ fn prompt_password(user: &str) -> Option<String> {
 
 /// Runs a tool's client calls to completion.
 pub(super) fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| CommandError::environment(format!("cannot start the client: {error}")))?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| CommandError::environment(format!("cannot start the client: {error}")))?;
     runtime.block_on(work)
 }
 

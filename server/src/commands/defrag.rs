@@ -56,8 +56,9 @@ fn defragment(disk: &Arc<dyn Disk>, path: &Path) -> Result<(u64, u64), CommandEr
     }
     // Truncate the space reserved for growth after the last page. The store still holds the lock.
     let after = store.committed().size();
-    let file = disk.open(path, OpenMode::Write);
-    let file = file.map_err(StorageError::io("open", path))?;
+    let file = disk
+        .open(path, OpenMode::Write)
+        .map_err(StorageError::io("open", path))?;
     file.set_size(after).map_err(StorageError::io("cut", path))?;
     file.sync().map_err(StorageError::io("sync", path))?;
     Ok((before, after))

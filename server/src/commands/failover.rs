@@ -112,8 +112,9 @@ impl ClientArguments {
         deadline: Instant,
     ) -> Result<Connection, SelectError> {
         let causes: Vec<_> = endpoints.iter().map(|it| RefCell::new(self.timed_out(it))).collect();
-        let attempts = (0..).zip(endpoints).zip(&causes);
-        let mut attempts: FuturesUnordered<_> = attempts
+        let mut attempts: FuturesUnordered<_> = (0..)
+            .zip(endpoints)
+            .zip(&causes)
             .map(|((number, endpoint), cause)| async move {
                 sleep(STAGGER.min(self.command_timeout / 20) * number).await;
                 self.try_member(endpoint, requirement, cause).await

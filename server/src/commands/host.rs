@@ -65,10 +65,12 @@ pub(super) fn require_access(path: &Path) -> Result<(), CommandError> {
 impl HostDefaults {
     /// Parses lines of the form `[export ]NAME="VALUE"`. The error is the number of the first invalid line.
     fn parse(text: &str) -> Result<HostDefaults, usize> {
-        let lines = (1..).zip(text.lines().map(str::trim));
-        let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-        let variables = lines.map(|(number, line)| parse_variable(line).ok_or(number));
-        variables.collect::<Result<_, _>>().map(HostDefaults)
+        (1..)
+            .zip(text.lines().map(str::trim))
+            .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+            .map(|(number, line)| parse_variable(line).ok_or(number))
+            .collect::<Result<_, _>>()
+            .map(HostDefaults)
     }
 
     /// The URL of this host's member.
@@ -116,12 +118,14 @@ fn is_this_host(host: &str) -> bool {
     let Ok(ip) = host.parse::<IpAddr>() else {
         return host == "localhost" || nix::unistd::gethostname().is_ok_and(|name| name == host);
     };
-    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let mut addresses = interfaces.filter_map(|interface| interface.address);
-    addresses.any(|address| {
-        address.as_sockaddr_in().is_some_and(|v4| v4.ip() == ip)
-            || address.as_sockaddr_in6().is_some_and(|v6| v6.ip() == ip)
-    })
+    nix::ifaddrs::getifaddrs()
+        .into_iter()
+        .flatten()
+        .filter_map(|interface| interface.address)
+        .any(|address| {
+            address.as_sockaddr_in().is_some_and(|v4| v4.ip() == ip)
+                || address.as_sockaddr_in6().is_some_and(|v6| v6.ip() == ip)
+        })
 }
 
 #[cfg(test)]

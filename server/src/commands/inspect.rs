@@ -323,8 +323,12 @@ fn snapshots(paths: &DataDirPaths) -> ReportResult {
     for name in raft_snapshot::list(&RealDisk, &paths.snap)? {
         match raft_snapshot::load(&RealDisk, &paths.snap, name) {
             Ok(snapshot) => {
-                let voters = snapshot.conf_state.voters.iter();
-                let voters: Vec<String> = voters.map(|id| format!("{:x}", id.0)).collect();
+                let voters: Vec<String> = snapshot
+                    .conf_state
+                    .voters
+                    .iter()
+                    .map(|id| format!("{:x}", id.0))
+                    .collect();
                 text += &format!(
                     "{} index {} term {} voters {} data {} bytes\n",
                     name.file_name(),

@@ -62,8 +62,7 @@ async fn request_level(connection: &Connection, level: Option<&str>) -> Result<L
         }
     };
     let endpoint = &connection.endpoint;
-    let response = tokio::time::timeout(RESPONSE_TIMEOUT, response).await;
-    let response = response.map_err(|_| {
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, response).await.map_err(|_| {
         let seconds = RESPONSE_TIMEOUT.as_secs();
         CommandError::environment(format!("{endpoint} did not answer within {seconds} s"))
     })?;
@@ -109,15 +108,18 @@ fn format_text(response: &LevelResponse) -> String {
 }
 
 fn format_json(response: &LevelResponse) -> String {
-    let members = response.members.iter().map(|member| {
-        json!({
-            "id": format!("{:x}", member.id),
-            "name": member.name,
-            "version": member.version,
-            "holdfast": member.holdfast,
+    let members: Vec<serde_json::Value> = response
+        .members
+        .iter()
+        .map(|member| {
+            json!({
+                "id": format!("{:x}", member.id),
+                "name": member.name,
+                "version": member.version,
+                "holdfast": member.holdfast,
+            })
         })
-    });
-    let members: Vec<serde_json::Value> = members.collect();
+        .collect();
     let response = json!({ "level": response.level, "newest": highest_supported(response), "members": members });
     format!("{response}\n")
 }
@@ -131,8 +133,11 @@ fn name(member: &MemberLevel) -> String {
 
 /// Returns the highest level that all members support, or `None` if that level is not above the current level.
 fn highest_supported(response: &LevelResponse) -> Option<String> {
-    let versions = response.members.iter().map(|member| version_numbers(&member.version));
-    let oldest = versions.min()??;
+    let oldest = response
+        .members
+        .iter()
+        .map(|member| version_numbers(&member.version))
+        .min()??;
     (version_numbers(&response.level)? < oldest).then(|| format!("{}.{}", oldest.0, oldest.1))
 }
 

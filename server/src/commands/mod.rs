@@ -100,14 +100,16 @@ fn parse<A: Parser>(name: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
         .into_iter()
         .chain(without_switch_values(&command, arguments));
     let matches = command.try_get_matches_from_mut(named);
-    let parsed = matches.and_then(|matches| A::from_arg_matches(&matches));
-    parsed.map_err(|error| ToolExit::Arguments(error.format(&mut command)))
+    matches
+        .and_then(|matches| A::from_arg_matches(&matches))
+        .map_err(|error| ToolExit::Arguments(error.format(&mut command)))
 }
 
 /// Rewrites `--SWITCH=true` and `--SWITCH=false`, which etcdctl accepts. As there, they override earlier occurrences.
 fn without_switch_values(command: &clap::Command, arguments: &[OsString]) -> Vec<OsString> {
-    let commands = [command].into_iter().chain(command.get_subcommands());
-    let switches: Vec<&str> = commands
+    let switches: Vec<&str> = [command]
+        .into_iter()
+        .chain(command.get_subcommands())
         .flat_map(clap::Command::get_arguments)
         .filter(|argument| matches!(argument.get_action(), clap::ArgAction::SetTrue))
         .filter_map(clap::Arg::get_long)
@@ -154,8 +156,10 @@ fn with_json_flag(command: clap::Command) -> clap::Command {
 /// variables to empty values.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |argument: &clap::Arg| {
-        let variable = argument.get_env().and_then(std::env::var_os);
-        variable.is_some_and(|value| value.is_empty())
+        argument
+            .get_env()
+            .and_then(std::env::var_os)
+            .is_some_and(|value| value.is_empty())
     };
     command
         .mut_args(|argument| {

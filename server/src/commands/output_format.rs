@@ -114,8 +114,9 @@ pub(super) fn format_columns(format: OutputFormat, columns: &[Column]) -> String
 /// Formats a table as etcd's tools do. Each row has a value for each title.
 pub(super) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
     let width = |(index, title): (usize, &&str)| {
-        let values = rows.iter().map(|row| row[index].chars().count());
-        values.fold(title.chars().count(), usize::max)
+        rows.iter()
+            .map(|row| row[index].chars().count())
+            .fold(title.chars().count(), usize::max)
     };
     let widths: Vec<usize> = titles.iter().enumerate().map(width).collect();
     let rule = |left: &str, middle: &str, right: &str| {
@@ -123,8 +124,10 @@ pub(super) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
         format!("{left}{}{right}\n", bars.join(middle))
     };
     let row = |texts: Vec<String>| format!("│ {} │\n", texts.join(" │ "));
-    let titles = titles.iter().zip(&widths);
-    let titles = titles.map(|(title, width)| format!("{:^width$}", title.to_uppercase()));
+    let titles = titles
+        .iter()
+        .zip(&widths)
+        .map(|(title, width)| format!("{:^width$}", title.to_uppercase()));
     let rows = rows.iter().map(|values| {
         let values = values.iter().zip(&widths);
         row(values.map(|(value, width)| format!("{value:>width$}")).collect())

@@ -36,9 +36,10 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
         let output = json!({ "settings": settings, "ignored": effective.ignored });
         return Ok(format!("{output}\n"));
     }
-    let settings = effective.settings.iter();
-    let settings = settings.map(|(name, value)| format!("--{name}={value}\n"));
-    let ignored = effective.ignored.iter();
-    let ignored = ignored.map(|name| format!("# no effect: {name}\n"));
+    let settings = effective
+        .settings
+        .iter()
+        .map(|(name, value)| format!("--{name}={value}\n"));
+    let ignored = effective.ignored.iter().map(|name| format!("# no effect: {name}\n"));
     Ok(settings.chain(ignored).collect())
 }

@@ -11,8 +11,8 @@ pub(super) const EXAMPLES: &str = "Examples of TIME: 10m, \"an hour ago\", \"14:
 
 /// Parses a time in the past, as seconds since 1970.
 pub(super) fn parse(flag: &str, text: &str) -> Result<i64, CommandError> {
-    let second = timespec::parse(text, clock::since_unix_epoch().as_secs());
-    let second = second.map_err(|what| CommandError::usage(format!("--{flag}={text}: {what}")))?;
+    let second = timespec::parse(text, clock::since_unix_epoch().as_secs())
+        .map_err(|what| CommandError::usage(format!("--{flag}={text}: {what}")))?;
     Ok(second.cast_signed())
 }
 
@@ -26,8 +26,9 @@ pub(super) fn format_utc(second: i64) -> String {
 pub(super) fn format_with_age(second: i64) -> String {
     let now = clock::since_unix_epoch().as_secs();
     let age = usize::try_from(now.saturating_sub(second.cast_unsigned())).unwrap_or(usize::MAX);
-    let mut units = [(86_400, "day"), (3_600, "hour"), (60, "minute")].into_iter();
-    let unit = units.find(|(seconds, _)| age >= 2 * seconds);
+    let unit = [(86_400, "day"), (3_600, "hour"), (60, "minute")]
+        .into_iter()
+        .find(|(seconds, _)| age >= 2 * seconds);
     let (seconds, name) = unit.unwrap_or((1, "second"));
     format!("{} ({} ago)", format_utc(second), pluralize(age / seconds, name))
 }

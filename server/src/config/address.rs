@@ -163,8 +163,7 @@ impl Address {
         match &self.target {
             UrlTarget::Port(host, _) => host.split_once('%').map_or(host, |(address, _)| address),
             UrlTarget::File(path) => {
-                let name = path.file_name().and_then(|name| name.to_str());
-                let name = name.unwrap_or_default();
+                let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
                 name.split_once(':').map_or(name, |(name, _)| name)
             }
         }

@@ -73,8 +73,9 @@ fn parse_part<'a>(text: &str, rest: &'a str) -> Result<(u64, &'a str), String> {
     } else {
         whole.parse().map_err(|_| invalid())?
     };
-    let nanoseconds = whole.checked_mul(length).ok_or_else(invalid)?;
-    let nanoseconds = nanoseconds
+    let nanoseconds = whole
+        .checked_mul(length)
+        .ok_or_else(invalid)?
         .checked_add(fraction_of(fraction, length))
         .ok_or_else(invalid)?;
     Ok((nanoseconds, rest))

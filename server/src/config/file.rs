@@ -139,8 +139,11 @@ impl SettingsCollector {
         source: impl Fn(&V) -> Source,
     ) -> Vec<(String, V)> {
         let entries: Vec<(String, V)> = entries.collect();
-        let positions = entries.iter().enumerate();
-        let last: BTreeMap<String, usize> = positions.map(|(at, (key, _))| (key.clone(), at)).collect();
+        let last: BTreeMap<String, usize> = entries
+            .iter()
+            .enumerate()
+            .map(|(at, (key, _))| (key.clone(), at))
+            .collect();
         let mut kept = Vec::with_capacity(last.len());
         for (at, (key, value)) in entries.into_iter().enumerate() {
             if last[&key] == at {
@@ -181,8 +184,7 @@ impl SettingsCollector {
     /// Stores a setting. If several keys differ only in letter case, the last in byte order wins, because etcd reads
     /// keys in that order.
     fn set(&mut self, raw_key: &str, flag: &'static FlagSpec, setting: RawSetting) {
-        let mut settings = self.settings.iter_mut();
-        let before = settings.find(|(other, _)| other.name == flag.name);
+        let before = self.settings.iter_mut().find(|(other, _)| other.name == flag.name);
         let Some((_, before)) = before else {
             self.keys.insert(flag.name, raw_key.to_owned());
             self.settings.push((flag, setting));
@@ -240,8 +242,7 @@ fn unsupported_key(raw_key: &str, name: &str, value: &Value, source: Source) -> 
 /// Returns the known key of which `name` is probably a misspelling. Typos must be detected, because ignoring one could
 /// start a member with the wrong data or without its certificates.
 fn nearest(name: &str) -> Option<&'static str> {
-    let settable = FLAGS.iter().filter(|flag| settable(flag));
-    let keys = settable.map(|flag| flag.name);
+    let keys = FLAGS.iter().filter(|flag| settable(flag)).map(|flag| flag.name);
     unsupported::nearest_of(
         name,
         keys.chain(SECTIONS.map(|(section, _)| section)).chain([DISCOVERY]),

@@ -153,8 +153,12 @@ impl Flag<Text> {
 impl Flag<List> {
     /// The non-empty items of the comma-separated list.
     pub(super) fn parts(&self, settings: &RawSettings) -> Vec<String> {
-        let parts = self.text(settings).split(',').map(str::trim);
-        parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
+        self.text(settings)
+            .split(',')
+            .map(str::trim)
+            .filter(|part| !part.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
 }
 

@@ -40,8 +40,7 @@ pub(super) fn tls(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Opt
                 Err(flag.invalid(settings, reason))
             }
             (Some(flag), false) => {
-                let mut urls = flag.text(settings).split(',').map(str::trim);
-                let address = urls.find_map(|url| {
+                let address = flag.text(settings).split(',').map(str::trim).find_map(|url| {
                     url.strip_prefix("https://")
                         .or_else(|| url.strip_prefix("unixs:").map(|of| of.trim_start_matches('/')))
                 });
@@ -184,8 +183,10 @@ fn certificate_unused(settings: &RawSettings, listener: Flag<List>) -> Notice {
 /// Returns the first flag in `listeners` that has a URL with TLS.
 fn first_https(settings: &RawSettings, listeners: &[Flag<List>]) -> Option<Flag<List>> {
     let uses_tls = |flag: &&Flag<List>| {
-        let mut urls = flag.text(settings).split(',').map(str::trim);
-        urls.any(|url| url.starts_with("https:") || url.starts_with("unixs:"))
+        flag.text(settings)
+            .split(',')
+            .map(str::trim)
+            .any(|url| url.starts_with("https:") || url.starts_with("unixs:"))
     };
     listeners.iter().find(uses_tls).copied()
 }

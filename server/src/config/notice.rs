@@ -118,7 +118,7 @@ impl Notice {
                 "recognized and used environment variable"
             ),
             Notice::VariableUnknown { name, meant: None } => {
-                tracing::warn!("environment-variable" = name, "unrecognized environment variable")
+                tracing::warn!("environment-variable" = name, "unrecognized environment variable");
             }
             Notice::VariableUnknown {
                 name,
@@ -129,7 +129,7 @@ impl Notice {
                 "unrecognized environment variable"
             ),
             Notice::VariableSpecial { name } => {
-                tracing::warn!("environment-variable" = name, "cannot set special environment variable")
+                tracing::warn!("environment-variable" = name, "cannot set special environment variable");
             }
             Notice::FileLoaded { path } => tracing::info!(
                 path = %path.display(),
@@ -147,7 +147,7 @@ impl Notice {
                 "duplicate key in the configuration file; this value is overridden"
             ),
             Notice::MaxSnapshotsDeprecated => {
-                tracing::warn!("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.")
+                tracing::warn!("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.");
             }
             Notice::FlagIgnored { name } if name == "--v2-deprecation" => tracing::warn!(
                 "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default \
@@ -161,7 +161,7 @@ impl Notice {
                 tracing::warn!(old, new, "a setting was renamed and its old name is deprecated");
             }
             Notice::CipherSuiteUnknown { name } => {
-                tracing::warn!("cipher-suite" = name, "ignoring an unsupported cipher suite")
+                tracing::warn!("cipher-suite" = name, "ignoring an unsupported cipher suite");
             }
             Notice::CertificateUnused { url } => tracing::warn!(
                 url,
@@ -178,7 +178,7 @@ impl Notice {
                 tracing::warn!(option = name, "unknown option of --auth-token");
             }
             Notice::DefaultName => {
-                tracing::warn!("it isn't recommended to use default name, please set a value for --name")
+                tracing::warn!("it isn't recommended to use default name, please set a value for --name");
             }
             Notice::DefaultDataDir { path } => tracing::warn!(
                 "data-dir" = %path.display(),

@@ -50,8 +50,10 @@ impl RawSettings {
 
     /// All settings that are not empty.
     pub(super) fn all(&self) -> impl Iterator<Item = (&'static str, &RawSetting)> {
-        let all = self.by_name.iter().map(|(name, setting)| (*name, setting));
-        all.filter(|(_, setting)| !setting.text.is_empty())
+        self.by_name
+            .iter()
+            .map(|(name, setting)| (*name, setting))
+            .filter(|(_, setting)| !setting.text.is_empty())
     }
 
     /// The setting of the flag `name`. An empty value counts as unset, as in etcd's environment.

@@ -200,7 +200,7 @@ const ACCEPTED: &[Accepted] = &[
         c.metrics_key_prefixes = true;
     }),
     ("feature-gates", "LeaseCheckpoint=true,AllAlpha=false", |c| {
-        c.lease_checkpoint = true
+        c.lease_checkpoint = true;
     }),
     ("grpc-keepalive-interval", "1m", |c| {
         c.grpc_keepalive_interval = Duration::from_secs(60);

@@ -266,8 +266,10 @@ fn status_page(settings: &RawSettings) -> Result<bool, ConfigError> {
 
 /// The items of a list in which `*` is a wildcard.
 fn allow_list(settings: &RawSettings, flag: Flag<List>) -> Vec<String> {
-    let parts = flag.text(settings).split(',');
-    parts.map(|part| part.trim().to_owned()).collect()
+    flag.text(settings)
+        .split(',')
+        .map(|part| part.trim().to_owned())
+        .collect()
 }
 
 fn corruption_checks(settings: &RawSettings, gates: &FeatureGates) -> Result<CorruptionChecks, ConfigError> {
@@ -332,12 +334,13 @@ fn timeouts(settings: &RawSettings) -> Result<(Duration, Duration), ConfigError>
 
 fn quota(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Quota, ConfigError> {
     let flag = flags::QUOTA_BACKEND_BYTES;
-    let bytes = parse_number(flag.text(settings)).and_then(|number| i64::try_from(number).ok());
-    let bytes = bytes.ok_or_else(|| {
-        let reason = "parse error, expected a whole number of bytes; 0 is the default of 2 GiB, a \
+    let bytes = parse_number(flag.text(settings))
+        .and_then(|number| i64::try_from(number).ok())
+        .ok_or_else(|| {
+            let reason = "parse error, expected a whole number of bytes; 0 is the default of 2 GiB, a \
                       negative number disables the quota";
-        flag.invalid(settings, reason)
-    })?;
+            flag.invalid(settings, reason)
+        })?;
     match u64::try_from(bytes) {
         Err(_) => Ok(Quota::Unlimited),
         Ok(0) => Ok(Quota::Bytes(QUOTA_BYTES_DEFAULT)),
@@ -410,9 +413,11 @@ struct FeatureGates {
 
 /// The first advertised IP address that is reachable from other hosts, chosen as in etcd.
 fn local_address(advertised: &[PeerUrl], gates: &FeatureGates) -> Option<IpAddr> {
-    let addresses = advertised.iter().filter_map(|url| url.host().parse().ok());
-    let mut others = addresses.filter(|it: &IpAddr| !it.is_loopback() && !it.is_unspecified());
-    others.next().filter(|_| gates.set_member_local_address)
+    advertised
+        .iter()
+        .filter_map(|url| url.host().parse().ok())
+        .find(|it: &IpAddr| !it.is_loopback() && !it.is_unspecified())
+        .filter(|_| gates.set_member_local_address)
 }
 
 /// etcd's feature gates.

@@ -280,8 +280,10 @@ async fn serve_socket<H, R, B>(
     let handshake = async {
         let stream = tls.acceptor().accept(stream).await?;
         let (_, session) = stream.get_ref();
-        let client = tls.authorize_client(session.peer_certificates(), from).await;
-        let client = client.map_err(io::Error::other)?;
+        let client = tls
+            .authorize_client(session.peer_certificates(), from)
+            .await
+            .map_err(io::Error::other)?;
         let stream = SniffedStream::new(stream).detect_http_version().await?;
         Ok::<_, io::Error>((client, stream))
     };

@@ -45,8 +45,9 @@ impl ConnectionWorkers {
     /// on `calls`.
     pub(crate) fn start(calls: Handle) -> io::Result<ConnectionWorkers> {
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        let workers = (0..cores.div_ceil(2)).map(|_| Worker::start());
-        let workers = workers.collect::<io::Result<_>>()?;
+        let workers = (0..cores.div_ceil(2))
+            .map(|_| Worker::start())
+            .collect::<io::Result<_>>()?;
         Ok(ConnectionWorkers {
             workers,
             selects: is_http2,
@@ -74,9 +75,11 @@ impl ConnectionWorkers {
     /// # Errors
     /// Fails on an OS error, in which case the connection is unchanged.
     pub(super) fn assign(&self, connection: &mut Connection) -> io::Result<WorkerSlot> {
-        let workers = self.workers.iter();
-        let worker = workers.min_by_key(|worker| Arc::strong_count(&worker.connections));
-        let worker = worker.expect("there is at least one worker");
+        let worker = self
+            .workers
+            .iter()
+            .min_by_key(|worker| Arc::strong_count(&worker.connections))
+            .expect("there is at least one worker");
         let slot = WorkerSlot {
             runtime: worker.runtime.clone(),
             connection_count: worker.connections.clone(),

@@ -80,14 +80,15 @@ pub(crate) async fn serve<G, B>(
     B::Error: Into<BoxError> + Send + Sync,
 {
     let policy = Arc::new(policy);
-    let unary = unary.filter(|_| policy.protocols != Protocols::Http);
-    let unary = unary.map(|service| FastPath {
-        service,
-        origin: Arc::new(CallOrigin {
-            provider: provider.clone(),
-            remote: None,
-        }),
-    });
+    let unary = unary
+        .filter(|_| policy.protocols != Protocols::Http)
+        .map(|service| FastPath {
+            service,
+            origin: Arc::new(CallOrigin {
+                provider: provider.clone(),
+                remote: None,
+            }),
+        });
     let calls = calls_runtime(listener_config.workers.as_ref());
     let handle = move |request: Request<RequestBody>| {
         if !gateway::waits_indefinitely(&request) {
@@ -200,15 +201,13 @@ impl HttpPolicy {
             return Some(HeaderValue::from_static("*"));
         }
         let origin = headers.get(ORIGIN)?;
-        let mut allowed = self.origins.iter();
-        allowed.any(|it| origin == it).then(|| origin.clone())
+        self.origins.iter().any(|it| origin == it).then(|| origin.clone())
     }
 }
 
 /// The host name in the request, without the port.
 fn host_of(request: &Request<RequestBody>) -> Option<String> {
-    let header = request.headers().get(HOST);
-    let header = header.and_then(|host| host.to_str().ok());
+    let header = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let authority = request.uri().authority().map(http::uri::Authority::as_str);
     let host = header.or(authority)?;
     let parsed: http::uri::Authority = host.parse().ok()?;

@@ -52,8 +52,9 @@ pub(crate) async fn open(urls: &[&Address], options: &SocketOptions) -> Result<V
 fn group_by_address<'u>(urls: &[&'u Address]) -> Vec<(BindAddress, Vec<&'u Address>)> {
     let mut groups: Vec<(BindAddress, Vec<&Address>)> = Vec::new();
     for url in urls {
-        let bind_address = url.bind_address();
-        let bind_address = bind_address.expect("a URL to listen on has an IP address, localhost or a file");
+        let bind_address = url
+            .bind_address()
+            .expect("a URL to listen on has an IP address, localhost or a file");
         match groups.iter_mut().find(|(other, _)| *other == bind_address) {
             Some((_, urls)) => urls.push(url),
             None => groups.push((bind_address, vec![url])),
@@ -87,17 +88,21 @@ mod tests {
     #[test]
     fn urls_with_same_address_share_a_socket_and_wildcard_addresses_are_bound_last() {
         let check = |urls: &[&str], expected: &[(&str, usize)]| {
-            let urls = urls.iter().map(|url| ClientUrl::to_listen(url));
-            let urls: Vec<ClientUrl> = urls.collect::<Result<_, _>>().expect("valid");
+            let urls: Vec<ClientUrl> = urls
+                .iter()
+                .map(|url| ClientUrl::to_listen(url))
+                .collect::<Result<_, _>>()
+                .expect("valid");
             let urls: Vec<&Address> = urls.iter().map(Deref::deref).collect();
             let bind_address = |(bind_address, urls): &(&str, usize)| match bind_address.parse() {
                 Ok(address) => (BindAddress::Port(address), *urls),
                 Err(_) => (BindAddress::File(bind_address.into()), *urls),
             };
             let expected: Vec<(BindAddress, usize)> = expected.iter().map(bind_address).collect();
-            let groups = group_by_address(&urls).into_iter();
-            let groups: Vec<(BindAddress, usize)> =
-                groups.map(|(bind_address, urls)| (bind_address, urls.len())).collect();
+            let groups: Vec<(BindAddress, usize)> = group_by_address(&urls)
+                .into_iter()
+                .map(|(bind_address, urls)| (bind_address, urls.len()))
+                .collect();
             assert_eq!(groups, expected);
         };
         check(&["http://localhost:1", "https://127.0.0.1:1"], &[("127.0.0.1:1", 2)]);

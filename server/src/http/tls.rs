@@ -158,8 +158,12 @@ impl TlsSettings {
         let (_, parsed) =
             X509Certificate::from_der(leaf).map_err(|error| format!("cannot parse the certificate: {error}"))?;
         // If there are several common names, the last one wins, as in etcd.
-        let common_name = parsed.subject().iter_common_name().last();
-        let common_name = common_name.and_then(|name| name.as_str().ok()).unwrap_or("");
+        let common_name = parsed
+            .subject()
+            .iter_common_name()
+            .last()
+            .and_then(|name| name.as_str().ok())
+            .unwrap_or("");
         if !allowed.is_empty() && !allowed.iter().any(|name| name == common_name) {
             return Err(format!(
                 "the common name {common_name:?} of the certificate is not allowed"
@@ -203,8 +207,7 @@ impl TlsSettings {
             (_, true) => &[&rustls::version::TLS13],
             _ => &[&rustls::version::TLS13, &rustls::version::TLS12],
         };
-        let builder = ServerConfig::builder_with_provider(provider);
-        let builder = builder
+        let builder = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(versions)
             .map_err(|error| TlsError::Settings(error.to_string()))?;
 
@@ -229,8 +232,7 @@ impl TlsSettings {
     }
 
     fn verifier(&self) -> Result<CertVerifier, TlsError> {
-        let verifier = CertVerifier::new(load_trusted_cas(self.ca_file.as_deref())?);
-        let verifier = verifier.with_crls(&self.load_crls()?);
+        let verifier = CertVerifier::new(load_trusted_cas(self.ca_file.as_deref())?).with_crls(&self.load_crls()?);
         verifier.map_err(|error| {
             let path = self.crl_file.as_deref().unwrap_or(Path::new(""));
             FileError::content(path, format!("not a revocation list: {error}")).into()

@@ -218,8 +218,9 @@ impl PeerClient {
     /// Sends a request. The connection returns to the pool only after a complete response; cancelling the request
     /// closes the connection.
     async fn send(&self, pool: &Pool, url: &str, request: Builder, body: Bytes) -> Result<Response<Bytes>, DialError> {
-        let request = request.body(body);
-        let request = request.map_err(|error| DialError::permanent(error.to_string()))?;
+        let request = request
+            .body(body)
+            .map_err(|error| DialError::permanent(error.to_string()))?;
         let _permit = pool.permits.acquire().await.expect("never closed");
         let outcome = Outcome {
             health: &self.dialer.urls,

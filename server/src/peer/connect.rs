@@ -251,8 +251,7 @@ pub(crate) fn client_config(tls: &DiscoveryTls) -> Result<ClientConfig, String> 
     let builder = if tls.skip_verify {
         builder.with_custom_certificate_verifier(Arc::new(NoVerification(provider)))
     } else {
-        let authorities = load_trusted_cas(tls.ca_file.as_deref());
-        let authorities = authorities.map_err(|error| error.to_string())?;
+        let authorities = load_trusted_cas(tls.ca_file.as_deref()).map_err(|error| error.to_string())?;
         builder.with_custom_certificate_verifier(Arc::new(CertVerifier::new(authorities)))
     };
     let Some((certificate, key)) = &tls.key_pair else {

@@ -41,8 +41,9 @@ pub(super) async fn run_pipeline(
         }
         last_use = (url.clone(), clock::monotonic());
         let sent = post_one(&shared, &mut connection, &url, &envelope);
-        let sent = tokio::time::timeout(POST_TIMEOUT, sent).await;
-        let sent = sent.unwrap_or_else(|_| Err("no answer".to_owned().into()));
+        let sent = tokio::time::timeout(POST_TIMEOUT, sent)
+            .await
+            .unwrap_or_else(|_| Err("no answer".to_owned().into()));
         let reason = sent.as_ref().err().map(|error| error.reason);
         if let Err(error) = sent {
             let why = error.to_string();

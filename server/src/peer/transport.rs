@@ -79,8 +79,8 @@ impl Transport {
         runtime: Handle,
         stream_runtime: Handle,
     ) -> Transport {
-        let dialer = Dialer::new(settings.tls.clone(), settings.dial_timeout);
-        let dialer = dialer.with_local_address(settings.local_address);
+        let dialer =
+            Dialer::new(settings.tls.clone(), settings.dial_timeout).with_local_address(settings.local_address);
         let shared = Arc::new(TransportState {
             settings,
             handler,
@@ -246,8 +246,10 @@ impl TransportState {
 
     fn update_clock_correction(&self) {
         let peers = self.peers();
-        let members = peers.values().filter(|peer| !peer.is_remote);
-        let offsets = members.map(|peer| peer.clock_offset.load(Ordering::Relaxed));
+        let offsets = peers
+            .values()
+            .filter(|peer| !peer.is_remote)
+            .map(|peer| peer.clock_offset.load(Ordering::Relaxed));
         let before = self.clock_correction.load(Ordering::Relaxed);
         let correction = next_correction(before, offsets.collect());
         self.clock_correction.store(correction, Ordering::Relaxed);
@@ -317,10 +319,11 @@ impl Peer {
         });
         let others_lost = match self.messages.sender() {
             Some(stream) => stream.send(envelopes),
-            None => {
-                let posted = envelopes.into_iter().map(|it| self.posts.try_send(it).is_ok());
-                posted.filter(|is_queued| !is_queued).count()
-            }
+            None => envelopes
+                .into_iter()
+                .map(|it| self.posts.try_send(it).is_ok())
+                .filter(|is_queued| !is_queued)
+                .count(),
         };
         appends_lost + others_lost
     }

@@ -225,8 +225,8 @@ mod tests {
     /// One letter per revision; a dot for an unknown author.
     fn initials(authors: &Authors, revisions: i64) -> String {
         let user = |revision| authors.author_at(revision).unwrap().value;
-        let users = (1..=revisions).map(user);
-        users
+        (1..=revisions)
+            .map(user)
             .map(|user| user.map_or_else(|| ".".to_owned(), |user| user[..1].to_owned()))
             .collect()
     }

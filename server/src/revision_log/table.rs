@@ -21,8 +21,7 @@ pub(super) trait Record: Sized {
     fn from_numbers(numbers: &[u64]) -> Self;
 
     fn encode(&self) -> Vec<u8> {
-        let numbers = self.to_numbers().into_iter();
-        numbers.flat_map(u64::to_le_bytes).collect()
+        self.to_numbers().into_iter().flat_map(u64::to_le_bytes).collect()
     }
 
     fn decode(bytes: &[u8]) -> Self {

@@ -199,8 +199,9 @@ impl RevisionTimes {
     /// Imports another member's export to fill the gap left by a snapshot at `index` and `revision`. Returns false, and
     /// imports nothing, if the export ends before the snapshot.
     pub(crate) fn import(&self, export: &[u8], index: u64, revision: i64) -> io::Result<bool> {
-        let records = export.chunks_exact(<Option<TimeRecord>>::BYTES);
-        let records = records.filter_map(<Option<TimeRecord>>::decode);
+        let records = export
+            .chunks_exact(<Option<TimeRecord>>::BYTES)
+            .filter_map(<Option<TimeRecord>>::decode);
         // Skip timestamps from the exporter's local clock: they only say when that member applied the entries.
         let mut records: Vec<TimeRecord> = records.filter(|record| !record.is_local()).collect();
         let Some(last) = records.pop().filter(|last| last.last_index >= index) else {
@@ -320,8 +321,11 @@ impl RecordTable<Option<TimeRecord>> {
     fn migrate(&mut self, old: RecordTable<TimeRecordV2>, index: u64, revision: i64) -> io::Result<()> {
         let known = self.last()?.flatten().map_or(0, |last| last.last_index);
         let old_records = old.read(0..old.len())?;
-        let ends = old_records.iter().skip(1).map(|next| (next.index, next.revision));
-        let ends = ends.chain([(index, revision)]);
+        let ends = old_records
+            .iter()
+            .skip(1)
+            .map(|next| (next.index, next.revision))
+            .chain([(index, revision)]);
         for (old_record, (last_index, last_revision)) in old_records.iter().zip(ends) {
             let record = TimeRecord {
                 time: ClockReading {

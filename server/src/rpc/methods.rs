@@ -15,14 +15,15 @@ static DESCRIPTOR_POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("the descriptors were built with this code"));
 
 static METHODS: LazyLock<HashMap<String, RpcMethod, RandomState>> = LazyLock::new(|| {
-    let methods = DESCRIPTOR_POOL
+    DESCRIPTOR_POOL
         .services()
-        .flat_map(|service| service.methods().collect::<Vec<_>>());
-    let calls = methods.enumerate().map(|(number, method)| {
-        let call = RpcMethod::from_descriptor(method, number);
-        (call.path.clone(), call)
-    });
-    calls.collect()
+        .flat_map(|service| service.methods().collect::<Vec<_>>())
+        .enumerate()
+        .map(|(number, method)| {
+            let call = RpcMethod::from_descriptor(method, number);
+            (call.path.clone(), call)
+        })
+        .collect()
 });
 
 /// One method of a service.

@@ -198,8 +198,7 @@ pub(super) async fn listen_and_publish(
             );
         }
     }
-    let urls = config.listen_client_urls.iter();
-    let addresses: Vec<&str> = urls.map(|url| url.as_str()).collect();
+    let addresses: Vec<&str> = config.listen_client_urls.iter().map(|url| url.as_str()).collect();
     notify.ready(&format!("serving clients on {}", addresses.join(", ")));
     tracing::info!("ready to serve client requests");
     Ok(())
@@ -246,8 +245,11 @@ fn warn_on_peer_url_mismatch(config: &Config, member: &LocalMember) {
     let Some(own) = state.members.get(id).filter(|_| config.peer_urls_are_set) else {
         return;
     };
-    let configured = config.initial_advertise_peer_urls.iter();
-    let configured: BTreeSet<&str> = configured.map(|url| url.as_str()).collect();
+    let configured: BTreeSet<&str> = config
+        .initial_advertise_peer_urls
+        .iter()
+        .map(|url| url.as_str())
+        .collect();
     if configured == own.peer_urls.iter().map(String::as_str).collect() {
         return;
     }

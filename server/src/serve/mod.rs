@@ -181,8 +181,9 @@ async fn serve(config: Config, runtimes: &ClientRuntimes, signals: &Signals) -> 
     let member = node.member().clone();
     let result = {
         let serving = async {
-            let budget = ConnectionBudget::from_rlimit().map_err(io::Error::other);
-            let budget = budget.map_err(ServeError::system("serve"))?;
+            let budget = ConnectionBudget::from_rlimit()
+                .map_err(io::Error::other)
+                .map_err(ServeError::system("serve"))?;
             listen_to_peers(&config, &member, &notify, &budget, &mut peer_listeners).await?;
             listen_and_publish(&config, &member, &notify, &budget, runtimes, &mut client_listeners).await?;
             Box::pin(run_background_tasks(&config, &member, &notify)).await

@@ -9,19 +9,24 @@ use crate::startup::start_error::StartError;
 
 /// The configured TLS for clients, if any.
 pub(super) fn client_tls(config: &Config) -> Result<Option<Arc<Tls>>, ServeError> {
-    let urls = config.listen_client_urls.iter();
-    let urls = urls.chain(&config.advertise_client_urls);
-    let hosts = urls.map(|url| url.host().to_owned()).collect();
+    let hosts = config
+        .listen_client_urls
+        .iter()
+        .chain(&config.advertise_client_urls)
+        .map(|url| url.host().to_owned())
+        .collect();
     Ok(load_tls(config, config.tls.as_ref(), "client", hosts)?.map(Arc::new))
 }
 
 /// The configured TLS for other members, if any.
 pub(super) fn peer_tls(config: &Config) -> Result<Option<Arc<Tls>>, ServeError> {
-    let urls = config.listen_peer_urls.iter();
-    let urls = urls.chain(&config.initial_advertise_peer_urls);
-    let hosts = urls.map(|url| url.host().to_owned()).collect();
-    let tls = load_tls(config, config.peer_tls.as_ref(), "peer", hosts)?;
-    let tls = tls.map(Tls::for_peers);
+    let hosts = config
+        .listen_peer_urls
+        .iter()
+        .chain(&config.initial_advertise_peer_urls)
+        .map(|url| url.host().to_owned())
+        .collect();
+    let tls = load_tls(config, config.peer_tls.as_ref(), "peer", hosts)?.map(Tls::for_peers);
     let tls = tls.map(|tls| {
         if config.peer_skip_client_san_verification {
             tls
@@ -53,7 +58,6 @@ fn load_tls(
             }
         }
     };
-    let tls = Tls::new(settings);
-    let tls = tls.map_err(|error| StartError::Setting(format!("cannot serve TLS: {error}")))?;
+    let tls = Tls::new(settings).map_err(|error| StartError::Setting(format!("cannot serve TLS: {error}")))?;
     Ok(Some(tls))
 }

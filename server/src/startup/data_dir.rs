@@ -127,8 +127,10 @@ fn refuse_truncated_database(paths: &DataDirPaths, disk: &dyn Disk) -> Result<()
     let mut evidence = wal::Log::exists(disk, &default_log)?.then_some(default_log);
     for directory in [&paths.data.join("member"), &paths.snap] {
         let names = disk.list(directory).map_err(StorageError::io("list", directory))?;
-        let others = names.iter().filter(|name| !FIRST_START_FILES.contains(&name.as_str()));
-        let mut others = others.map(|name| directory.join(name));
+        let mut others = names
+            .iter()
+            .filter(|name| !FIRST_START_FILES.contains(&name.as_str()))
+            .map(|name| directory.join(name));
         evidence = evidence.or_else(|| others.find(|path| *path != paths.wal));
     }
     let Some(evidence) = evidence else {
@@ -188,8 +190,10 @@ fn reopen(config: &Config, paths: &DataDirPaths, disk: &Arc<dyn Disk>) -> Result
     };
     let applied = wal::Index(machine.applied().index);
     log_removed(&clean_snapshot_dir(&**disk, &paths.snap, applied)?);
-    let mut normal = initial.entries.iter();
-    let has_v2_requests = normal.any(|entry| entry.kind == EntryKind::Normal && Command::is_v2_request(&entry.data));
+    let has_v2_requests = initial
+        .entries
+        .iter()
+        .any(|entry| entry.kind == EntryKind::Normal && Command::is_v2_request(&entry.data));
     Ok(OpenedDataDir {
         identity,
         store,
@@ -210,13 +214,13 @@ fn log_notice(notice: &StartupNotice<'_>) {
             tracing::warn!(path = %path.display(), why, "skipping an unreadable raft snapshot");
         }
         StartupNotice::AdoptedSnapshotDb(index) => {
-            tracing::info!(index = index.0, "switched to the database received from a leader")
+            tracing::info!(index = index.0, "switched to the database received from a leader");
         }
         StartupNotice::DiscardedCheckpoint(why) => {
             tracing::info!(%why, "discarded the index checkpoint; reading the whole database");
         }
         StartupNotice::CorrectedMembers => {
-            tracing::info!("the members in the database differ from those in the log; corrected the database")
+            tracing::info!("the members in the database differ from those in the log; corrected the database");
         }
     }
 }

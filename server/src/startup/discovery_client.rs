@@ -70,8 +70,10 @@ impl DiscoveryClient<'_> {
                 password: user.password.clone(),
             });
             let mut service = AuthClient::new(connection.channel.clone());
-            let response = service.authenticate(request).await;
-            let response = response.map_err(|status| status_message(&status))?;
+            let response = service
+                .authenticate(request)
+                .await
+                .map_err(|status| status_message(&status))?;
             connection.token = response.into_inner().token.parse().ok();
         }
         Ok(connection)

@@ -46,8 +46,7 @@ impl NetworkQuerier {
         if !head.status.is_success() {
             return Err(failed(format!("the member returned {}", head.status)));
         }
-        let cluster = head.headers.get(CLUSTER_ID);
-        let cluster = cluster.and_then(|value| value.to_str().ok());
+        let cluster = head.headers.get(CLUSTER_ID).and_then(|value| value.to_str().ok());
         Ok(PeerReply {
             cluster: cluster.map(str::to_owned),
             body,

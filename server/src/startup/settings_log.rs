@@ -88,9 +88,10 @@ fn kept_file_count(files: KeepFiles) -> u64 {
 }
 
 fn initial_cluster(config: &Config) -> String {
-    let members = config.initial_cluster.iter().flat_map(|member| {
-        let urls = member.peer_urls.iter();
-        urls.map(|url| format!("{}={url}", member.name))
-    });
-    members.collect::<Vec<_>>().join(",")
+    config
+        .initial_cluster
+        .iter()
+        .flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)))
+        .collect::<Vec<_>>()
+        .join(",")
 }

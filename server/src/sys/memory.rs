@@ -5,19 +5,21 @@ use std::fs;
 /// The memory available to this process: that of the machine, or the lowest limit of its cgroups.
 pub(crate) fn available_bytes() -> u64 {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = groups.lines().filter_map(|line| {
-        let mut parts = line.splitn(3, ':').skip(1);
-        match (parts.next()?, parts.next()?) {
-            ("", path) => Some(("/sys/fs/cgroup", path, "memory.max")),
-            ("memory", path) => Some(("/sys/fs/cgroup/memory", path, "memory.limit_in_bytes")),
-            _ => None,
-        }
-    });
-    let limits = limits.flat_map(|(root, path, file)| {
-        let paths = std::path::Path::new(path).ancestors();
-        paths.map(move |path| format!("{root}{}/{file}", path.display()))
-    });
-    let limits = limits.filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());
+    let limits = groups
+        .lines()
+        .filter_map(|line| {
+            let mut parts = line.splitn(3, ':').skip(1);
+            match (parts.next()?, parts.next()?) {
+                ("", path) => Some(("/sys/fs/cgroup", path, "memory.max")),
+                ("memory", path) => Some(("/sys/fs/cgroup/memory", path, "memory.limit_in_bytes")),
+                _ => None,
+            }
+        })
+        .flat_map(|(root, path, file)| {
+            let paths = std::path::Path::new(path).ancestors();
+            paths.map(move |path| format!("{root}{}/{file}", path.display()))
+        })
+        .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());
     limits.chain(machine_bytes()).min().unwrap_or(u64::MAX)
 }
 

@@ -8,16 +8,17 @@ use nix::ifaddrs::getifaddrs;
 /// The address, if there is a default route. IPv4 is preferred, as in etcd.
 pub(crate) fn own_address() -> Option<IpAddr> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let ipv4 = default_ipv4_interface(&read("/proc/net/route")).and_then(|name| address(&name, true));
-    ipv4.or_else(|| {
-        let name = default_ipv6_interface(&read("/proc/net/ipv6_route"))?;
-        address(&name, false)
-    })
+    default_ipv4_interface(&read("/proc/net/route"))
+        .and_then(|name| address(&name, true))
+        .or_else(|| {
+            let name = default_ipv6_interface(&read("/proc/net/ipv6_route"))?;
+            address(&name, false)
+        })
 }
 
 fn address(interface: &str, is_ipv4: bool) -> Option<IpAddr> {
-    let addresses = getifaddrs().ok()?;
-    let mut addresses = addresses
+    let mut addresses = getifaddrs()
+        .ok()?
         .filter(|found| found.interface_name == interface)
         .filter_map(|found| found.address);
     if is_ipv4 {

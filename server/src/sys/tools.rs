@@ -71,8 +71,10 @@ pub fn advice_for(word: &str) -> Option<String> {
         }
         "set" => return Some("there is no command \"set\"; use `holdfast put`".to_owned()),
         _ => {
-            let mut names = Tool::ALL.into_iter().map(Tool::name);
-            let name = names.find(|name| is_typo(word.as_bytes(), name.as_bytes()))?;
+            let name = Tool::ALL
+                .into_iter()
+                .map(Tool::name)
+                .find(|name| is_typo(word.as_bytes(), name.as_bytes()))?;
             return Some(format!("\"{word}\": no such command; did you mean {name}?"));
         }
     };

@@ -46,9 +46,11 @@ impl LocalMember {
             return Ok(own);
         }
         let state = self.state();
-        let members = state.members.iter();
-        let others = members.filter(|it| it.id != self.identity.member);
-        let requests = others.map(|other| self.get(&other.peer_urls, REVISION_ROUTE, second));
+        let requests = state
+            .members
+            .iter()
+            .filter(|it| it.id != self.identity.member)
+            .map(|other| self.get(&other.peer_urls, REVISION_ROUTE, second));
         let responses = join_all(requests).await;
         let mut bounds = Vec::from_iter(own.is_lower_bound.then_some(own.revision));
         for response in &responses {

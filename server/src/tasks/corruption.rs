@@ -45,8 +45,10 @@ struct PeerHashHeader {
 /// # Errors
 /// If the hashes differ. The error names the member whose hash differs.
 pub(crate) async fn check_at_start(member: &LocalMember) -> Result<(), String> {
-    let own = member.hash_kv(Revision(0)).await;
-    let own = own.map_err(|status| status.message().to_owned())?;
+    let own = member
+        .hash_kv(Revision(0))
+        .await
+        .map_err(|status| status.message().to_owned())?;
     for (id, response) in fetch_peer_hashes(member, own.current).await {
         let is_comparable = response.compact_revision == own.compact_revision;
         if is_comparable && response.hash != own.hash {
@@ -149,8 +151,7 @@ fn suspects(
 async fn compare_compactions(member: &LocalMember, compared: &mut Revision) {
     let view = member.state().view.clone();
     let hashes = view.compaction_hashes();
-    let unchecked = hashes.iter().rev();
-    let unchecked = unchecked.take_while(|own| own.revision > *compared);
+    let unchecked = hashes.iter().rev().take_while(|own| own.revision > *compared);
     let mut checked = 0;
     for own in unchecked.collect::<Vec<_>>() {
         checked += 1;
@@ -194,8 +195,11 @@ fn minority(hashes: &[(MemberId, u32)], members: usize) -> Vec<MemberId> {
     let Some((majority, _)) = groups.iter().find(|(_, count)| **count > members / 2) else {
         return vec![MemberId(0)];
     };
-    let others = hashes.iter().filter(|(_, hash)| hash != majority);
-    others.map(|(id, _)| *id).collect()
+    hashes
+        .iter()
+        .filter(|(_, hash)| hash != majority)
+        .map(|(id, _)| *id)
+        .collect()
 }
 
 /// The hashes of all other members that respond, at `revision`.
@@ -281,8 +285,10 @@ mod tests {
         };
         let check = |after, response, expected: &[u64]| {
             let responses = [(MemberId(2), response)];
-            let found = suspects(MemberId(1), (hash(7, 50), after), newest, &responses);
-            let found: Vec<u64> = found.into_iter().map(|id| id.0).collect();
+            let found: Vec<u64> = suspects(MemberId(1), (hash(7, 50), after), newest, &responses)
+                .into_iter()
+                .map(|id| id.0)
+                .collect();
             assert_eq!(found, expected);
         };
         check(hash(7, 50), response(105, 7, 50), &[]);
@@ -297,8 +303,7 @@ mod tests {
     #[test]
     fn members_differing_from_majority_are_suspects() {
         fn of_members(hashes: &[u32], members: usize) -> Vec<u64> {
-            let numbered = hashes.iter().zip(1..);
-            let hashes: Vec<_> = numbered.map(|(hash, id)| (MemberId(id), *hash)).collect();
+            let hashes: Vec<_> = hashes.iter().zip(1..).map(|(hash, id)| (MemberId(id), *hash)).collect();
             let found = minority(&hashes, members);
             found.into_iter().map(|id| id.0).collect::<Vec<_>>()
         }

@@ -16,8 +16,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Publishes the member's attributes and, if needed, the cluster version. Returns once both are published, which
 /// requires a leader.
 pub(crate) async fn publish(config: &Config, member: &LocalMember) -> Result<(), Status> {
-    let urls = config.advertise_client_urls.iter();
-    let urls: Vec<String> = urls.map(ToString::to_string).collect();
+    let urls: Vec<String> = config.advertise_client_urls.iter().map(ToString::to_string).collect();
     let id = member.identity().member;
     loop {
         let members = member.state().members.clone();

@@ -92,9 +92,11 @@ mod tests {
         let kept = pushed - usize::try_from(queue.lock().dropped).expect("a small number");
         assert!((pushed / 2..pushed * 3 / 4).contains(&kept), "{kept}");
 
-        let numbers = BufReader::new(reader).lines().take(kept);
-        let numbers = numbers.map(|it| it.expect("a line").trim().parse().expect("a number"));
-        let numbers: Vec<usize> = numbers.collect();
+        let numbers: Vec<usize> = BufReader::new(reader)
+            .lines()
+            .take(kept)
+            .map(|it| it.expect("a line").trim().parse().expect("a number"))
+            .collect();
         assert!(numbers.is_sorted() && numbers[pushed / 2 - 1] == pushed / 2 - 1);
     }
 }

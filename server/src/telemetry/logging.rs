@@ -97,11 +97,12 @@ fn open(output: &LogOutput) -> Result<(LogWriter, bool), LogError> {
         LogOutput::Stdout => Ok((Box::new(io::stdout()), false)),
         LogOutput::File(path) => {
             let directory = path.parent().map_or(Ok(()), std::fs::create_dir_all);
-            let file = directory.and_then(|()| File::options().create(true).append(true).open(path));
-            let file = file.map_err(|source| LogError::Output {
-                path: path.clone(),
-                source,
-            })?;
+            let file = directory
+                .and_then(|()| File::options().create(true).append(true).open(path))
+                .map_err(|source| LogError::Output {
+                    path: path.clone(),
+                    source,
+                })?;
             Ok((Box::new(file), false))
         }
     }
@@ -220,8 +221,10 @@ fn write_text(line: &mut String, event: &Event<'_>, suppressed: u64, now: Option
 
 /// Shortens a source path to its last directory and file name, as in etcd's `caller` field.
 fn short_path(file: &str) -> &str {
-    let mut separators = file.rmatch_indices('/').map(|(at, _)| at);
-    separators.nth(1).map_or(file, |at| &file[at + 1..])
+    file.rmatch_indices('/')
+        .map(|(at, _)| at)
+        .nth(1)
+        .map_or(file, |at| &file[at + 1..])
 }
 
 /// One value of an event.

@@ -66,13 +66,17 @@ pub(crate) fn log_range(
 /// Logs a slow read-only transaction, like [`log_range`].
 pub(crate) fn log_txn(took: Duration, expected: Duration, request: &TxnRequest, response: Option<&TxnResponse>) {
     let response = response.map(|response| {
-        let counts = response.responses.iter().map(|one| match &one.response {
-            Some(Response::ResponseRange(range)) => {
-                format!("range_response_count:{}", range.kvs.len())
-            }
-            _ => "range_response:nil".to_owned(),
-        });
-        let counts = counts.collect::<Vec<_>>().join(" ");
+        let counts = response
+            .responses
+            .iter()
+            .map(|one| match &one.response {
+                Some(Response::ResponseRange(range)) => {
+                    format!("range_response_count:{}", range.kvs.len())
+                }
+                _ => "range_response:nil".to_owned(),
+            })
+            .collect::<Vec<_>>()
+            .join(" ");
         format!("responses:<{counts}> size:{}", response.encoded_len())
     });
     let request = format_message("etcdserverpb.TxnRequest", request);

@@ -112,8 +112,10 @@ impl UsageByDir {
             let end = (0..depth).fold(0, |end, _| segment_end(dir, end));
             rows.entry(&dir[..end]).or_default().add(*usage);
         }
-        let rows = rows.into_iter().map(|(prefix, usage)| (prefix.to_vec(), usage));
-        let mut rows: Vec<_> = rows.collect();
+        let mut rows: Vec<_> = rows
+            .into_iter()
+            .map(|(prefix, usage)| (prefix.to_vec(), usage))
+            .collect();
         rows.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.all_bytes()));
         rows
     }
@@ -166,8 +168,11 @@ mod tests {
         assert_eq!(total(&rows).keys, keys.len() as u64);
         let sizes: Vec<u64> = rows.iter().map(|(_, usage)| usage.bytes).collect();
         assert!(sizes.is_sorted_by(|left, right| left >= right), "{sizes:?}");
-        let names = rows.into_iter().map(|(name, _)| String::from_utf8(name));
-        let mut names: Vec<String> = names.collect::<Result<_, _>>().expect("text");
+        let mut names: Vec<String> = rows
+            .into_iter()
+            .map(|(name, _)| String::from_utf8(name))
+            .collect::<Result<_, _>>()
+            .expect("text");
         names.sort();
         names
     }
@@ -197,8 +202,9 @@ mod tests {
             };
             dirs.add(key.as_bytes(), usage);
         }
-        let rows = dirs.rows_at_depth(2).into_iter();
-        let rows: Vec<_> = rows
+        let rows: Vec<_> = dirs
+            .rows_at_depth(2)
+            .into_iter()
             .map(|(name, usage)| (String::from_utf8(name).expect("text"), usage.bytes))
             .collect();
         let expected = [("/a/b/", 13), ("x/y/", 3), ("/a/", 2), ("", 1)];

@@ -225,8 +225,12 @@ impl ApplyThread {
             self.space_return.next_due(now)
         };
         let checkpoint_due = self.checkpoints.next_due(self.apply_loop.machine_mut().store());
-        let others = vacuum_due.into_iter().chain(checkpoint_due);
-        let shortest = others.map(|due| due.saturating_duration_since(now)).chain(wait).min();
+        let shortest = vacuum_due
+            .into_iter()
+            .chain(checkpoint_due)
+            .map(|due| due.saturating_duration_since(now))
+            .chain(wait)
+            .min();
         shortest.unwrap_or(IDLE_TIMEOUT)
     }
 
@@ -310,9 +314,10 @@ impl ApplyThread {
     }
 
     fn count_puts(&self, changes: &[RevisionEvents]) {
-        let events = changes.iter().flat_map(|changed| &changed.events);
-        let puts = events.filter(|event| event.kind == EventKind::Put);
-        let bytes: usize = puts
+        let bytes: usize = changes
+            .iter()
+            .flat_map(|changed| &changed.events)
+            .filter(|event| event.kind == EventKind::Put)
             .map(|event| event.pair.key().len() + event.pair.value().len())
             .sum();
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);

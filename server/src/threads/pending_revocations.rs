@@ -63,8 +63,11 @@ impl PendingRevocations {
         if !pending.last.is_some_and(is_recorded) {
             return read_index;
         }
-        let mut newest_first = pending.entries.iter().rev();
-        let found = newest_first.find(|(_, lease)| lease.is_none_or(|lease| lease == id));
+        let found = pending
+            .entries
+            .iter()
+            .rev()
+            .find(|(_, lease)| lease.is_none_or(|lease| lease == id));
         found.map_or(Index(0), |(index, _)| *index)
     }
 

@@ -478,7 +478,7 @@ impl RaftDriver {
         }
         match (before.is_refusing, health.is_refusing) {
             (false, true) => {
-                tracing::warn!("refusing writes and linearizable reads until this member's disk has caught up")
+                tracing::warn!("refusing writes and linearizable reads until this member's disk has caught up");
             }
             (true, false) => tracing::info!("accepting requests again"),
             _ => {}

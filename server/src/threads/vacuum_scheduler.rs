@@ -125,13 +125,12 @@ impl VacuumScheduler {
             _ if self.is_in_flight => None,
             Some((_, due)) => Some(*due),
             None if !self.defrag_waiters.is_empty() => Some(now),
-            None => {
-                let backoff = self.backoff.map(|(until, _)| until);
-                backoff
-                    .into_iter()
-                    .chain(self.pack_not_before.filter(|from| *from > now))
-                    .min()
-            }
+            None => self
+                .backoff
+                .map(|(until, _)| until)
+                .into_iter()
+                .chain(self.pack_not_before.filter(|from| *from > now))
+                .min(),
         }
     }
 

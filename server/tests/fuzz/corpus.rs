@@ -144,8 +144,8 @@ pub(crate) fn log(dir: &Path) -> Vec<(String, Vec<u8>)> {
 
 /// The files with this extension, ordered by name.
 fn files(dir: &Path, extension: &str) -> Vec<(String, Vec<u8>)> {
-    let files = fs::read_dir(dir).expect("readable");
-    let mut files: Vec<_> = files
+    let mut files: Vec<_> = fs::read_dir(dir)
+        .expect("readable")
         .map(|file| file.expect("readable").path())
         .filter(|path| path.extension() == Some(extension.as_ref()))
         .map(|path| {

@@ -78,7 +78,9 @@ fn mutate_once(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], rng: &mut Rng) {
 /// Repeats the `length` bytes at `at`, by inserting further copies directly after them.
 fn repeat(bytes: &mut Vec<u8>, at: usize, length: usize, times: usize) {
     let capacity = INPUT_BYTES_MAX.saturating_sub(bytes.len());
-    let part = bytes[at..at + length].repeat(times);
-    let part = part.into_iter().take(capacity.max(length));
+    let part = bytes[at..at + length]
+        .repeat(times)
+        .into_iter()
+        .take(capacity.max(length));
     bytes.splice(at..at, part);
 }

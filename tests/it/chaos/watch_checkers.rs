@@ -142,8 +142,7 @@ impl WatchChecker {
             return None;
         }
         let compacted = self.compacted.load(Ordering::Relaxed);
-        let received = response.events.iter().map(|event| seen(event, compacted));
-        let received: Vec<WatchEvent> = received.collect();
+        let received: Vec<WatchEvent> = response.events.iter().map(|event| seen(event, compacted)).collect();
         let until = match (received.first(), received.last()) {
             (Some(WatchEvent { change: first, .. }), Some(WatchEvent { change: last, .. })) => {
                 let until = self.part().until;

@@ -98,8 +98,7 @@ impl WorkloadClient {
             (Action::Read { keys, at: 0 }, Some(CallResult::Pairs { revision, pairs })) => {
                 self.newest = self.newest.max(*revision);
                 self.seen.retain(|key, _| !keys.contains(key));
-                let seen = pairs.iter().cloned();
-                let seen = seen.map(|it| (it.key, (it.value, it.revision)));
+                let seen = pairs.iter().cloned().map(|it| (it.key, (it.value, it.revision)));
                 self.seen.extend(seen);
             }
             (
@@ -327,8 +326,10 @@ async fn execute_write(
             (put.into_inner().header, true, 0)
         }
         (None, [Step::Delete(keys)]) => {
-            let deleted = kv.delete_range(with_token(delete_request(keys), token)).await?;
-            let deleted = deleted.into_inner();
+            let deleted = kv
+                .delete_range(with_token(delete_request(keys), token))
+                .await?
+                .into_inner();
             (deleted.header, true, deleted.deleted)
         }
         _ => {

@@ -58,9 +58,10 @@ async fn check_reports_file_and_location_of_corruption() {
     client.put_with_lease("leased/needle", "v", 77).await.expect("a put");
     let revision = client.all_keys().await.header.expect("a header").revision;
     let has_snapshot = || {
-        let names = fs::read_dir(member.dir().data().join("member/snap")).expect("a directory");
-        let mut names = names.map(|entry| entry.expect("a name").path());
-        names.any(|path| path.extension().is_some_and(|extension| extension == "snap"))
+        fs::read_dir(member.dir().data().join("member/snap"))
+            .expect("a directory")
+            .map(|entry| entry.expect("a name").path())
+            .any(|path| path.extension().is_some_and(|extension| extension == "snap"))
     };
     while !has_snapshot() {
         client.put("one", "more").await.expect("a put");
@@ -112,9 +113,11 @@ async fn check_reports_file_and_location_of_corruption() {
     // Records: one with a wrong revision, one with a missing lease.
     let key = b"leased/needle";
     let after_key = |bytes: &[u8], back: &[u8]| -> Vec<usize> {
-        let offsets = bytes.windows(key.len()).enumerate();
-        let offsets = offsets.filter(|(_, window)| window == key);
-        let offsets = offsets.map(|(at, _)| at + key.len());
+        let offsets = bytes
+            .windows(key.len())
+            .enumerate()
+            .filter(|(_, window)| window == key)
+            .map(|(at, _)| at + key.len());
         let tail = |at: &usize| bytes[*at..*at + 30].windows(back.len()).position(|w| w == back);
         offsets
             .filter_map(|at| Some(at + tail(&at)? + back.len() - 1))
@@ -143,8 +146,10 @@ async fn check_reports_file_and_location_of_corruption() {
     // The log: the value of a put, and the head of a record.
     let segment = dir.segments().pop().expect("a segment");
     let log = fs::read(&segment).expect("a log");
-    let value = log.windows(key.len()).position(|window| window == key);
-    let value = value.expect("the log contains the put");
+    let value = log
+        .windows(key.len())
+        .position(|window| window == key)
+        .expect("the log contains the put");
     for at in [value, 9, 24, 60] {
         let error = with_flip(&segment, at, 0x10, check).failure(3);
         assert!(error.contains(path_str(&segment)), "{error}");
@@ -165,8 +170,8 @@ async fn check_reports_file_and_location_of_corruption() {
     // Raft snapshots.
     let snapshot = contents
         .keys()
-        .find(|path| path.extension().is_some_and(|e| e == "snap"));
-    let snapshot = snapshot.expect("there is a raft snapshot");
+        .find(|path| path.extension().is_some_and(|e| e == "snap"))
+        .expect("there is a raft snapshot");
     for at in [1, 40, size(snapshot) as usize - 1] {
         let error = with_flip(snapshot, at, 2, check).failure(3);
         assert!(error.contains(path_str(snapshot)), "{error}");
@@ -205,8 +210,7 @@ fn with_flip(path: &Path, at: usize, bits: u8, test: impl Fn() -> CommandOutput)
 
 /// Flips bits in a file, runs a test, and restores the file.
 fn with_flips(path: &Path, offsets: &[usize], bits: u8, test: impl Fn() -> CommandOutput) -> CommandOutput {
-    let file = fs::File::options().read(true).write(true).open(path);
-    let file = file.expect("a file");
+    let file = fs::File::options().read(true).write(true).open(path).expect("a file");
     let flip = || {
         for at in offsets {
             let mut byte = [0];

@@ -44,9 +44,10 @@ async fn defrag_shrinks_database_and_keeps_content() {
     assert!(new < 2_000_000 && old > 4_000_000, "{output}");
     assert_eq!(hash(), old_hash);
     run(["check", "--data-dir", path_str(&data)]).success();
-    let names = fs::read_dir(data.join("member/snap")).expect("a directory");
-    let names = names.map(|entry| entry.expect("an entry").file_name());
-    let beside = names.filter(|name| !name.to_string_lossy().ends_with(".snap"));
+    let beside = fs::read_dir(data.join("member/snap"))
+        .expect("a directory")
+        .map(|entry| entry.expect("an entry").file_name())
+        .filter(|name| !name.to_string_lossy().ends_with(".snap"));
     assert_eq!(beside.count(), 1, "nothing is left beside the database");
     for product in available([ETCD_3_5, Product::subject()]) {
         let served = FIXTURE.start_on(product, dir.copy(), &[]).await;

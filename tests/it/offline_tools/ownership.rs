@@ -16,9 +16,12 @@ use super::{FIXTURE, mode, path_str, save, try_restore};
 
 /// A directory and everything below it.
 fn tree(path: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(path).into_iter().flatten();
-    let below = entries.flat_map(|entry| tree(&entry.expect("an entry").path()));
-    below.chain([path.to_owned()]).collect()
+    fs::read_dir(path)
+        .into_iter()
+        .flatten()
+        .flat_map(|entry| tree(&entry.expect("an entry").path()))
+        .chain([path.to_owned()])
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

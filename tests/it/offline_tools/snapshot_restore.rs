@@ -145,15 +145,19 @@ async fn restore_output_matches_etcdutl() {
         // All other metadata is the same; etcd's tool leaves the voting members of the old cluster in the database.
         let meta = |dir| {
             let lines = inspect(dir, &["bucket", "meta"]);
-            let lines = lines.lines().filter(|line| !line.starts_with("confState"));
-            lines.map(str::to_owned).collect::<Vec<_>>()
+            lines
+                .lines()
+                .filter(|line| !line.starts_with("confState"))
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
         };
         assert_eq!(meta(&ours), meta(&theirs), "{flags:?}");
         let names = |dir: &MemberDir| -> Vec<_> {
             let data = dir.data();
             let paths = dir.contents().into_keys();
-            let relative = paths.map(|path| path.strip_prefix(&data).expect("inside").to_owned());
-            relative.collect()
+            paths
+                .map(|path| path.strip_prefix(&data).expect("inside").to_owned())
+                .collect()
         };
         assert_eq!(names(&ours), names(&theirs), "{flags:?}");
         let sizes = |dir: &MemberDir| {
@@ -457,19 +461,20 @@ async fn restore_accepts_host_names_and_relative_paths() {
 /// Saves a backup during writes; returns it with its revision and the keys at that revision.
 async fn save_under_writes(member: &Member) -> (String, i64, Vec<KeyValue>) {
     let stop = Arc::new(AtomicBool::new(false));
-    let writers = (0..3).map(|writer| {
-        let (client, stop) = (member.client(), stop.clone());
-        tokio::spawn(async move {
-            let mut puts = 0;
-            while !stop.load(Ordering::Relaxed) {
-                let key = format!("steady/{writer}/{puts:06}");
-                client.put(key, vec![b'v'; 3_000]).await.expect("a put");
-                puts += 1;
-            }
-            puts
+    let writers: Vec<_> = (0..3)
+        .map(|writer| {
+            let (client, stop) = (member.client(), stop.clone());
+            tokio::spawn(async move {
+                let mut puts = 0;
+                while !stop.load(Ordering::Relaxed) {
+                    let key = format!("steady/{writer}/{puts:06}");
+                    client.put(key, vec![b'v'; 3_000]).await.expect("a put");
+                    puts += 1;
+                }
+                puts
+            })
         })
-    });
-    let writers: Vec<_> = writers.collect();
+        .collect();
     tokio::time::sleep(Duration::from_millis(300)).await;
     let backup = save(member).await;
     stop.store(true, Ordering::Relaxed);

@@ -80,8 +80,7 @@ impl Prerequisite for Need<'_> {
             Need::Clients => is_installed("clients") || skip("Python and Node clients", "make clients"),
             Need::GrpcClients => is_installed("grpc-clients") || skip("gRPC clients", "make grpc-clients"),
             Need::Root => {
-                let mut probe = Command::new("unshare");
-                let probe = probe.args(["--mount", "--net", "true"]).output();
+                let probe = Command::new("unshare").args(["--mount", "--net", "true"]).output();
                 probe.is_ok_and(|probe| probe.status.success())
                     || skip("root", "run as root; in a container, with --privileged")
             }
@@ -154,8 +153,10 @@ fn report(missing: &str, remedy: &str) {
 
 /// The directory with the programs of an etcd release: below `ETCD_TOOLS_DIR`, or else `target/etcd`.
 pub fn etcd_dir(release: &str) -> PathBuf {
-    let all = env::var_os("ETCD_TOOLS_DIR").map(PathBuf::from);
-    all.unwrap_or_else(|| target_dir().join("etcd")).join(release)
+    env::var_os("ETCD_TOOLS_DIR")
+        .map(PathBuf::from)
+        .unwrap_or_else(|| target_dir().join("etcd"))
+        .join(release)
 }
 
 /// Where `tests/tools` installs, whatever `CARGO_TARGET_DIR` says.

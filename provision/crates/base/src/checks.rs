@@ -139,12 +139,16 @@ fn validate_all<C>(
     raw: Vec<toml::Spanned<RawCheck>>,
     of_kind: impl Fn(Check) -> Result<C, String>,
 ) -> Result<Vec<C>, String> {
-    let checked = raw.into_iter().map(|check| {
-        let line = text[..check.span().start].matches('\n').count() + 1;
-        let check = check.into_inner().validate().and_then(&of_kind);
-        check.map_err(|message| format!("line {line}: {message}"))
-    });
-    checked.collect()
+    raw.into_iter()
+        .map(|check| {
+            let line = text[..check.span().start].matches('\n').count() + 1;
+            check
+                .into_inner()
+                .validate()
+                .and_then(&of_kind)
+                .map_err(|message| format!("line {line}: {message}"))
+        })
+        .collect()
 }
 
 impl Check {
@@ -259,8 +263,9 @@ fn expect_empty(expected: Option<bool>, is_empty: bool, found: &str) -> Result<(
 
 fn check_names(names: &[String], empty: Option<bool>, without_prefix: Option<&str>) -> Result<(), String> {
     expect_empty(empty, names.is_empty(), &names.join(", "))?;
-    let unwanted = without_prefix.and_then(|prefix| names.iter().find(|name| name.starts_with(prefix)));
-    unwanted.map_or(Ok(()), |name| Err(format!("holds {name}")))
+    without_prefix
+        .and_then(|prefix| names.iter().find(|name| name.starts_with(prefix)))
+        .map_or(Ok(()), |name| Err(format!("holds {name}")))
 }
 
 #[derive(Deserialize)]

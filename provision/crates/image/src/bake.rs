@@ -62,13 +62,15 @@ struct Inputs {
 
 /// The newest glibc version that one of the binaries requires. A missing binary is reported later.
 pub(super) fn needed_libc(programs: &[&Path]) -> Option<(u32, u32)> {
-    let needed = programs.iter().filter_map(|program| {
-        let mut start = Vec::new();
-        let file = fs::File::open(program).ok()?;
-        file.take(SYMBOL_SCAN_BYTES).read_to_end(&mut start).ok()?;
-        libc_version(&start)
-    });
-    needed.max()
+    programs
+        .iter()
+        .filter_map(|program| {
+            let mut start = Vec::new();
+            let file = fs::File::open(program).ok()?;
+            file.take(SYMBOL_SCAN_BYTES).read_to_end(&mut start).ok()?;
+            libc_version(&start)
+        })
+        .max()
 }
 
 /// Builds the image and its metadata files, unless they are up to date.

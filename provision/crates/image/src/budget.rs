@@ -45,8 +45,8 @@ pub(super) struct BootTime {
 /// Parses `90s` or `1m30s`.
 fn duration(text: &str) -> Result<Duration, String> {
     let span = text.parse::<SignedDuration>().map_err(|error| error.to_string());
-    let span = span.and_then(|span| Duration::try_from(span).map_err(|error| error.to_string()));
-    span.map_err(|error| format!("{text:?} is not a duration such as \"90s\": {error}"))
+    span.and_then(|span| Duration::try_from(span).map_err(|error| error.to_string()))
+        .map_err(|error| format!("{text:?} is not a duration such as \"90s\": {error}"))
 }
 
 impl Budget {

@@ -60,8 +60,9 @@ pub(super) fn export(into: &Path, below: &Path) -> Result<usize, ImageError> {
 /// All built-in files, with their paths relative to the repository root.
 fn files() -> impl Iterator<Item = (PathBuf, &'static [u8])> {
     let of = |name: &'static str, dir: &'static Dir<'static>| {
-        let files = files_below(dir).into_iter();
-        files.map(move |(path, content)| (Path::new(name).join(path), content))
+        files_below(dir)
+            .into_iter()
+            .map(move |(path, content)| (Path::new(name).join(path), content))
     };
     let all = of("images", &IMAGES).chain(of("packer", &PACKER));
     // The checkout in which this binary was built may have had the generated file.
@@ -69,11 +70,13 @@ fn files() -> impl Iterator<Item = (PathBuf, &'static [u8])> {
 }
 
 fn files_below(dir: &'static Dir<'static>) -> Vec<(&'static Path, &'static [u8])> {
-    let each = dir.entries().iter().flat_map(|entry| match entry {
-        DirEntry::Dir(inner) => files_below(inner),
-        DirEntry::File(file) => vec![(file.path(), file.contents())],
-    });
-    each.collect()
+    dir.entries()
+        .iter()
+        .flat_map(|entry| match entry {
+            DirEntry::Dir(inner) => files_below(inner),
+            DirEntry::File(file) => vec![(file.path(), file.contents())],
+        })
+        .collect()
 }
 
 fn write(path: &Path, content: &[u8]) -> Result<(), ImageError> {

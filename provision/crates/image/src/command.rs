@@ -113,9 +113,11 @@ fn find_server(provisioner: &Path) -> PathBuf {
 fn first_file(candidates: &[&Path], name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let in_path = std::env::split_paths(&path).map(|dir| dir.join(name));
-    let candidates = candidates.iter().map(|candidate| (*candidate).to_owned());
-    let mut candidates = candidates.chain(in_path);
-    candidates.find(|candidate| candidate.is_file())
+    candidates
+        .iter()
+        .map(|candidate| (*candidate).to_owned())
+        .chain(in_path)
+        .find(|candidate| candidate.is_file())
 }
 
 fn export(arguments: &ExportArguments, output: &Output) -> Result<(), ImageError> {

@@ -101,11 +101,13 @@ impl SystemContent {
 
     /// The total size of all files.
     pub(super) fn bytes(&self) -> u64 {
-        let bytes = self.entries.values().map(|entry| match entry.kind {
-            EntryKind::File { bytes, .. } => bytes,
-            _ => 0,
-        });
-        bytes.sum()
+        self.entries
+            .values()
+            .map(|entry| match entry.kind {
+                EntryKind::File { bytes, .. } => bytes,
+                _ => 0,
+            })
+            .sum()
     }
 }
 

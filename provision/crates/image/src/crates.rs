@@ -114,11 +114,13 @@ fn built_in(program: &str) -> LinkedCrates {
     for line in CRATE_LIST.lines().filter(|line| !line.starts_with('#')) {
         let fields: Vec<&str> = line.split('|').map(str::trim).collect();
         if let [key, licence, dependencies] = fields[..] {
-            let dependencies = dependencies.split(' ').filter_map(|id| id.split_once('@'));
-            let dependencies = dependencies.map(|(name, version)| CrateId {
-                name: name.to_owned(),
-                version: version.to_owned(),
-            });
+            let dependencies = dependencies
+                .split(' ')
+                .filter_map(|id| id.split_once('@'))
+                .map(|(name, version)| CrateId {
+                    name: name.to_owned(),
+                    version: version.to_owned(),
+                });
             entries.insert(key, (licence, dependencies.collect::<BTreeSet<_>>()));
         }
     }
@@ -243,8 +245,10 @@ impl Package {
     }
 
     fn is_macro(&self) -> bool {
-        let mut kinds = self.targets.iter().flat_map(|target| &target.kind);
-        kinds.any(|kind| kind == "proc-macro")
+        self.targets
+            .iter()
+            .flat_map(|target| &target.kind)
+            .any(|kind| kind == "proc-macro")
     }
 }
 
@@ -262,15 +266,17 @@ impl<'a> DependencyGraph<'a> {
             .iter()
             .map(|package| (package.id.as_str(), package))
             .collect();
-        let is_linked = |dependency: &&Dependency| {
-            let mut kinds = dependency.dep_kinds.iter();
-            kinds.any(|dependency| dependency.kind.is_none())
-        };
+        let is_linked =
+            |dependency: &&Dependency| dependency.dep_kinds.iter().any(|dependency| dependency.kind.is_none());
         let mut dependencies = BTreeMap::new();
         for node in &metadata.resolve.nodes {
-            let linked = node.deps.iter().filter(is_linked);
-            let linked = linked.filter_map(|dependency| packages.get(dependency.pkg.as_str()));
-            let linked = linked.filter(|package| !package.is_macro()).copied();
+            let linked = node
+                .deps
+                .iter()
+                .filter(is_linked)
+                .filter_map(|dependency| packages.get(dependency.pkg.as_str()))
+                .filter(|package| !package.is_macro())
+                .copied();
             dependencies.insert(node.id.as_str(), linked.collect());
         }
         let checksums = lock.package.iter().filter_map(|locked| {
@@ -327,8 +333,8 @@ impl<'a> DependencyGraph<'a> {
     }
 
     fn registry_dependencies_of(&self, id: &str) -> impl Iterator<Item = CrateId> {
-        let dependencies = self.dependencies_of(id).iter();
-        dependencies
+        self.dependencies_of(id)
+            .iter()
             .filter(|package| package.source.is_some())
             .map(|package| package.crate_id())
     }
@@ -405,8 +411,7 @@ mod tests {
                 continue;
             }
             assert_eq!((found.is_complete, &*found.version), (false, version));
-            let listed = found.crates.keys().map(|id| (&*id.name, &*id.version));
-            let listed: Vec<_> = listed.collect();
+            let listed: Vec<_> = found.crates.keys().map(|id| (&*id.name, &*id.version)).collect();
             assert_eq!(listed.len(), 1);
             assert_eq!(source == other, listed == [("md-5", "0.0.1-rc.1+spec-1.1")]);
         }

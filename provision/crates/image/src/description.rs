@@ -109,8 +109,7 @@ impl ImageDescription {
         let raw: RawDescription = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         check_name("name", &raw.name).map_err(invalid)?;
         let newer = raw.newer_system.as_ref();
-        let newer = newer.map(|newer| BaseSystem::read(&dir.join(newer)));
-        let newer = newer.transpose()?;
+        let newer = newer.map(|newer| BaseSystem::read(&dir.join(newer))).transpose()?;
         let (system, newer, inherited, like) = match (raw.system, raw.like) {
             (Some(system), None) => (BaseSystem::read(&dir.join(system))?, newer, None, None),
             (None, Some(like)) => {
@@ -192,8 +191,7 @@ impl BaseSystem {
         let invalid = |message| ImageError::invalid(&path, message);
         let raw: RawSystem = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
         let like = raw.like.as_ref();
-        let like = like.map(|like| Self::read_parent(&dir.join(like)));
-        let like = like.transpose()?;
+        let like = like.map(|like| Self::read_parent(&dir.join(like))).transpose()?;
         let system = Self::from_raw(dir, raw, like).map_err(invalid)?;
         for early in &system.early_files {
             let path = system.file(early);
@@ -260,8 +258,11 @@ impl BaseSystem {
 
     /// The overlay directories, in the order in which they are copied over the base system.
     fn overlay_dirs(&self) -> Vec<PathBuf> {
-        let dirs = self.like.iter().chain([&self.dir]);
-        dirs.map(|dir| dir.join("files")).collect()
+        self.like
+            .iter()
+            .chain([&self.dir])
+            .map(|dir| dir.join("files"))
+            .collect()
     }
 
     /// The source of the overlay file for a path on the target.
@@ -346,9 +347,9 @@ pub(super) fn parse_size(text: &str) -> Result<u64, String> {
 
 /// Parses a version such as "2.36".
 fn parse_libc(text: &str) -> Result<LibcVersion, String> {
-    let numbers = text.split_once('.');
-    let numbers = numbers.and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
-    numbers.ok_or_else(|| format!("libc {text:?} is not a version such as 2.36"))
+    text.split_once('.')
+        .and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)))
+        .ok_or_else(|| format!("libc {text:?} is not a version such as 2.36"))
 }
 
 /// Validates a name. Names end up in command lines and paths, so only letters, digits and `+-.` are allowed, as in

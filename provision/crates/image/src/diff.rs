@@ -66,10 +66,7 @@ impl SystemDiff {
 
     /// Human-readable output, one line per change.
     pub(super) fn lines(&self) -> Vec<String> {
-        let version = |version: &Option<String>| {
-            let version = version.as_deref();
-            version.map_or_else(|| "none".to_owned(), str::to_owned)
-        };
+        let version = |version: &Option<String>| version.as_deref().map_or_else(|| "none".to_owned(), str::to_owned);
         let mut lines = Vec::new();
         for PackageChange { name, versions } in &self.packages {
             let [before, after] = versions;
@@ -127,12 +124,14 @@ fn package_changes(one: &[Package], other: &[Package]) -> Vec<PackageChange> {
             versions.entry(key).or_default()[index] = Some(package.version.clone());
         }
     }
-    let changed = versions.into_iter().filter(|(_, [one, other])| one != other);
-    let named = changed.map(|((name, _), versions)| PackageChange {
-        name: name.to_owned(),
-        versions,
-    });
-    named.collect()
+    versions
+        .into_iter()
+        .filter(|(_, [one, other])| one != other)
+        .map(|((name, _), versions)| PackageChange {
+            name: name.to_owned(),
+            versions,
+        })
+        .collect()
 }
 
 #[cfg(test)]

@@ -186,8 +186,10 @@ fn write_provenance(artifacts: &ImageArtifacts, workspace: Option<&Path>, work: 
         }
     }
     let release = content.read_text("/usr/lib/os-release")?;
-    let suite = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
-    let suite = suite.ok_or_else(|| ImageError::invalid(&image, "its os-release has no VERSION_CODENAME"))?;
+    let suite = release
+        .lines()
+        .find_map(|line| line.strip_prefix("VERSION_CODENAME="))
+        .ok_or_else(|| ImageError::invalid(&image, "its os-release has no VERSION_CODENAME"))?;
     let manifest = Manifest {
         schema: 2,
         name: artifacts.name().to_owned(),

@@ -196,8 +196,11 @@ fn write_seeds(provisioner: &Path, dir: &Path) -> Result<(), ImageError> {
         );
     }
     let step = Step::start("seeds", format!("Writing the seeds of {}", file.display()));
-    let seeds = Subprocess::new(provisioner).arg("seeds").arg(&file);
-    let seeds = seeds.args(["--replace", "--out"]).arg(dir.join(SEEDS_DIR));
+    let seeds = Subprocess::new(provisioner)
+        .arg("seeds")
+        .arg(&file)
+        .args(["--replace", "--out"])
+        .arg(dir.join(SEEDS_DIR));
     seeds.run_step(step).map(drop)
 }
 
@@ -238,8 +241,8 @@ fn wait_until_serving(
                 None
             }
         }
-    });
-    let result = result.unwrap_or_else(|| Err(format!("it did not serve within {} s", limit.as_secs())));
+    })
+    .unwrap_or_else(|| Err(format!("it did not serve within {} s", limit.as_secs())));
     step.finish(&result);
     result.map_err(|why| {
         machine.error(format!(

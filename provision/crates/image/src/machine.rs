@@ -311,8 +311,10 @@ impl Machine {
     pub(super) fn cpu_time(&self) -> Duration {
         let path = format!("/proc/{}/stat", self.child.id());
         let ticks = cpu_ticks(&fs::read_to_string(path).unwrap_or_default());
-        let ticks_per_second = sysconf(SysconfVar::CLK_TCK).ok().flatten();
-        let ticks_per_second = ticks_per_second.and_then(|ticks| u32::try_from(ticks).ok());
+        let ticks_per_second = sysconf(SysconfVar::CLK_TCK)
+            .ok()
+            .flatten()
+            .and_then(|ticks| u32::try_from(ticks).ok());
         Duration::from_secs(ticks) / ticks_per_second.unwrap_or(CLOCK_TICKS_DEFAULT)
     }
 
@@ -357,8 +359,11 @@ fn last_lines(text: &str, count: usize) -> String {
     let plain = strip_control_sequences(text);
     let lines: Vec<&str> = plain.lines().filter(|line| !line.trim().is_empty()).collect();
     let first = lines.len().saturating_sub(count);
-    let indented = lines[first..].iter().map(|line| format!("  {}", line.trim_end()));
-    indented.collect::<Vec<_>>().join("\n")
+    lines[first..]
+        .iter()
+        .map(|line| format!("  {}", line.trim_end()))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// Drops control characters and sequences like `ESC [ 1 ; 1 H`, which boot loaders print.
@@ -412,8 +417,11 @@ mod tests {
     }
 
     fn value_of(arguments: &[String], name: &str) -> Vec<String> {
-        let pairs = arguments.windows(2).filter(|pair| pair[0] == name);
-        pairs.map(|pair| pair[1].clone()).collect()
+        arguments
+            .windows(2)
+            .filter(|pair| pair[0] == name)
+            .map(|pair| pair[1].clone())
+            .collect()
     }
 
     #[test]

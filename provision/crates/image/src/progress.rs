@@ -49,8 +49,12 @@ impl Step {
         self.last_heartbeat = clock::now();
         let latest = latest();
         // Packer's lines begin with a marker and the name of the Packer source. Strip the marker.
-        let latest = latest.trim().trim_start_matches("==> ");
-        let latest: String = latest.chars().take(SHOWN_CHARACTERS_MAX).collect();
+        let latest: String = latest
+            .trim()
+            .trim_start_matches("==> ")
+            .chars()
+            .take(SHOWN_CHARACTERS_MAX)
+            .collect();
         self.line("...", &latest, Some(self.started.elapsed()));
     }
 

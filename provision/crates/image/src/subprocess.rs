@@ -121,8 +121,7 @@ impl Subprocess {
 
     /// Like `run`, but also reports the command as a progress step.
     pub(super) fn run_step(self, mut step: Step) -> Result<CommandOutput, ImageError> {
-        let outcome = self.run_unchecked(Some(&mut step));
-        let outcome = outcome.and_then(CommandOutput::success);
+        let outcome = self.run_unchecked(Some(&mut step)).and_then(CommandOutput::success);
         step.finish(&outcome);
         outcome
     }
@@ -200,8 +199,11 @@ impl Subprocess {
     }
 
     fn command_line(&self) -> String {
-        let words = std::iter::once(&self.program).chain(&self.arguments);
-        words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+        std::iter::once(&self.program)
+            .chain(&self.arguments)
+            .map(|word| word.to_string_lossy())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 

@@ -172,8 +172,7 @@ impl CertificateCheck<'_> {
     }
 
     fn problems(&self, spec: &Spec, row: &CertificateStatus) -> Vec<(Verdict, String)> {
-        let ours = row.problems.iter();
-        let ours = ours.filter(|problem| self.kinds.contains(&problem.kind));
+        let ours = row.problems.iter().filter(|problem| self.kinds.contains(&problem.kind));
         ours.map(|problem| {
             let is_fixable = is_auto_renewed(spec, row) && problem.kind.is_fixed_by_renewal();
             let verdict = if is_fixable { Verdict::Warn } else { Verdict::Fail };

@@ -73,8 +73,7 @@ fn evaluate_check(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding 
 /// Replaces a bad verdict with `Skip` if the operator has overridden the check and the override has not expired.
 fn apply_skip(finding: &mut Finding, spec: &Spec, now: u64) {
     let bad = matches!(finding.verdict, Verdict::Warn | Verdict::Fail | Verdict::Unknown);
-    let skips = spec.skipped_checks.iter();
-    let mut skips = skips.filter(|skip| bad && skip.id == finding.id);
+    let mut skips = spec.skipped_checks.iter().filter(|skip| bad && skip.id == finding.id);
     let is_in_effect = |until: Option<&Day>| until.is_none_or(|until| !until.is_over(now));
     // The last entry wins: the command line overrides the configuration.
     let Some(skip) = skips.next_back() else {

@@ -36,8 +36,7 @@ fn no_peers(id: CheckId, threshold: &str) -> Finding {
 }
 
 fn reachable(measured: &Measurements) -> impl Iterator<Item = &PeerLink> {
-    let peers = measured.peers.iter();
-    peers.filter(|peer| peer.handshakes.is_reachable())
+    measured.peers.iter().filter(|peer| peer.handshakes.is_reachable())
 }
 
 pub(super) fn firewall(measured: &Measurements) -> Finding {
@@ -315,8 +314,11 @@ pub(super) fn names(spec: &Spec, measured: &Measurements) -> Finding {
         };
         return Finding::new(id, Verdict::Ok, value, THRESHOLD);
     };
-    let value = problems.into_iter().map(|(_, text)| text);
-    let value = value.collect::<Vec<_>>().join("; ");
+    let value = problems
+        .into_iter()
+        .map(|(_, text)| text)
+        .collect::<Vec<_>>()
+        .join("; ");
     Finding::new(id, verdict, value, THRESHOLD).advice(advice)
 }
 
@@ -395,12 +397,14 @@ fn authority(url: &HttpUrl) -> (String, u16) {
 
 /// Host and port of the peer URLs that this member advertises.
 fn own_authorities(spec: &Spec, measured: &Measurements) -> Vec<(String, u16)> {
-    let urls = spec.listen.advertise_peer.iter();
-    urls.filter_map(|url| match url {
-        AdvertisedUrl::Fixed(url) => Some(authority(url)),
-        AdvertisedUrl::HostName { port, .. } => Some((measured.host_name.clone()?.to_ascii_lowercase(), *port)),
-    })
-    .collect()
+    spec.listen
+        .advertise_peer
+        .iter()
+        .filter_map(|url| match url {
+            AdvertisedUrl::Fixed(url) => Some(authority(url)),
+            AdvertisedUrl::HostName { port, .. } => Some((measured.host_name.clone()?.to_ascii_lowercase(), *port)),
+        })
+        .collect()
 }
 
 /// Whether one of the SRV targets has this host and port. The records contain fully qualified names, while a host may

@@ -17,8 +17,10 @@ const MEMORY_MARGIN: ByteSize = ByteSize::from_mib(64);
 pub(crate) fn fitting_quota(measured: &Measurements, limit: ByteSize) -> ByteSize {
     let space = measured.space.as_ref().ok();
     let reserved = MEMORY_SPARE.plus(MEMORY_MARGIN).bytes();
-    let by_memory = measured.machine.memory;
-    let by_memory = by_memory.map(|memory| memory.bytes().saturating_sub(reserved));
+    let by_memory = measured
+        .machine
+        .memory
+        .map(|memory| memory.bytes().saturating_sub(reserved));
     // Leave a quarter for the log, the journal and backups, so that the check still passes once they have grown.
     let usable = space.map(|space| space.available.bytes() / 4 * 3);
     let by_disk = usable.map(|usable| usable.saturating_sub(DISK_SPARE.bytes()) / DATABASE_COPIES);
@@ -53,8 +55,8 @@ mod tests {
         let config = format!("[storage]\nquota = \"{quota}\"\n");
         let spec = crate::spec::parse(&config, None).expect("configuration");
         let ids = [CheckId::DiskFree, CheckId::MemoryTotal, CheckId::Quota];
-        let findings = evaluate(&spec, &measured).into_iter();
-        let verdicts: Vec<_> = findings
+        let verdicts: Vec<_> = evaluate(&spec, &measured)
+            .into_iter()
             .map(|finding| (finding.id, finding.verdict))
             .filter(|(id, verdict)| ids.contains(id) && *verdict != Verdict::Ok)
             .collect();

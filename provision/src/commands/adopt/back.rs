@@ -93,8 +93,13 @@ fn steps(rollback: &AdoptionRecord, lower: Option<&str>) -> Vec<PlannedStep> {
     ];
     let record = (rollback.keeper == Supervisor::StaticPod)
         .then(|| "restore the local etcd in kubeadm's configuration, if this is the last host".to_owned());
-    let all = before.into_iter().chain(lower).chain(after).chain(record);
-    all.map(|step| (PHASE, step)).collect()
+    before
+        .into_iter()
+        .chain(lower)
+        .chain(after)
+        .chain(record)
+        .map(|step| (PHASE, step))
+        .collect()
 }
 
 /// The level that etcd needs in order to take the data back; `None` if the cluster's level is already low enough.
@@ -102,8 +107,9 @@ fn level_to_lower(rollback: &AdoptionRecord, endpoint: &MemberAddress) -> Result
     let Some((major, minor)) = rollback.version.as_deref().and_then(major_minor) else {
         return Ok(None);
     };
-    let level = server_tool().level(endpoint, None, LEVEL_TIMEOUT);
-    let level = level.map_err(|error| CommandError::Usage(tool_message(error)))?;
+    let level = server_tool()
+        .level(endpoint, None, LEVEL_TIMEOUT)
+        .map_err(|error| CommandError::Usage(tool_message(error)))?;
     let is_higher = major_minor(&level) > Some((major, minor));
     if is_higher && (major, minor) < OLDEST_DOWNGRADE_TARGET {
         return Err(CommandError::Usage(format!(
@@ -216,8 +222,10 @@ impl ReturnToEtcd<'_> {
         let running = RunningEtcd::all()?.pop().map(|etcd| etcd.pid);
         self.rollback.keeper.stop_and_disable(running)?;
         let mut prepared = prepare(self.global, WhenMissing::Refuse)?;
-        let ids = prepared.host.service_ids()?;
-        let ids = ids.ok_or(HostError::NoServiceAccount(paths::SERVICE_ACCOUNT))?;
+        let ids = prepared
+            .host
+            .service_ids()?
+            .ok_or(HostError::NoServiceAccount(paths::SERVICE_ACCOUNT))?;
         for dir in &self.rollback.folders {
             dir.chown((ids.user, ids.group))?;
         }

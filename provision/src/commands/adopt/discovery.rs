@@ -45,8 +45,9 @@ pub(super) fn discover() -> Result<DiscoveredEtcd, CommandError> {
                 )));
             }
         };
-    let effective = server_tool().settings(&etcd.process, SETTINGS_TIMEOUT);
-    let effective = effective.map_err(|error| refused(tool_message(error)))?;
+    let effective = server_tool()
+        .settings(&etcd.process, SETTINGS_TIMEOUT)
+        .map_err(|error| refused(tool_message(error)))?;
     let ignored = effective.ignored.clone();
     let settings = Settings::new(effective, &etcd.process.folder);
     let endpoint = MemberAddress {

@@ -65,8 +65,11 @@ pub(crate) fn restore() -> ConfigUpdate {
 }
 
 fn run(arguments: &[&str]) -> Result<String, ChildError> {
-    let child = ChildCommand::new("kubectl").limit(KUBECTL_TIMEOUT);
-    let child = child.args(["--kubeconfig", ADMIN_KUBECONFIG, "--namespace=kube-system"]);
+    let child = ChildCommand::new("kubectl").limit(KUBECTL_TIMEOUT).args([
+        "--kubeconfig",
+        ADMIN_KUBECONFIG,
+        "--namespace=kube-system",
+    ]);
     Ok(child.args(arguments).run_checked()?.stdout)
 }
 
@@ -81,8 +84,8 @@ fn get(name: &str) -> Result<String, String> {
     let found = clock::wait_for(RECONNECT_TIMEOUT, || match run(&arguments) {
         Err(ChildError::Failed { .. }) if std::path::Path::new(ADMIN_KUBECONFIG).exists() => None,
         result => Some(result.map_err(|error| error.to_string())),
-    });
-    let found = found.unwrap_or_else(|| kubectl(&arguments))?;
+    })
+    .unwrap_or_else(|| kubectl(&arguments))?;
     if found.is_empty() && name == CONFIG_MAP {
         return Err(format!("the ConfigMap {CONFIG_MAP} has no ClusterConfiguration"));
     }
@@ -149,8 +152,11 @@ fn saved_section(saved: &str, current: &str) -> Result<String, String> {
     }
     // The API versions differ in only one way in this section: the map of arguments became a list.
     if let Some(arguments) = old.pointer_mut("/etcd/local/extraArgs") {
-        let pairs = arguments.as_object().into_iter().flatten();
-        let list = pairs.map(|(name, value)| json!({ "name": name, "value": value }));
+        let list = arguments
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(name, value)| json!({ "name": name, "value": value }));
         *arguments = list.collect();
     }
     // JSON is valid YAML, so the section can be written as JSON.

@@ -73,8 +73,7 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     let lock = turn::wait_for_turn(spec, endpoint, arguments.wait.as_duration(), PHASE, output)?;
     backup::before_change(global, endpoint, paths::SERVER_BINARY.as_ref(), output)?;
     let _host = lock_host(global)?;
-    let dirs = [Some(&spec.data_dir), spec.wal_dir.as_ref()];
-    let dirs = dirs
+    let dirs = [Some(&spec.data_dir), spec.wal_dir.as_ref()]
         .into_iter()
         .flatten()
         .map(|dir| SavedOwnership::capture(dir.as_path()));
@@ -137,8 +136,7 @@ fn finish(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandErro
         ..
     }) = AdoptionRecord::unfinished()?
     {
-        let members = client.members()?.into_iter();
-        let endpoints = members.flat_map(|member| member.client_urls);
+        let endpoints = client.members()?.into_iter().flat_map(|member| member.client_urls);
         // kubeadm accepts only https endpoints.
         let endpoints: Vec<String> = endpoints.filter(|url| url.starts_with("https://")).collect();
         update_kubeadm(&endpoints, output);
@@ -296,8 +294,10 @@ impl Takeover<'_> {
         self.rollback.write()?;
         self.discovered.etcd.stop_and_disable()?;
         let prepared = self.apply(Goal::Configured)?;
-        let ids = prepared.host.service_ids()?;
-        let ids = ids.ok_or(HostError::NoServiceAccount(paths::SERVICE_ACCOUNT))?;
+        let ids = prepared
+            .host
+            .service_ids()?
+            .ok_or(HostError::NoServiceAccount(paths::SERVICE_ACCOUNT))?;
         for dir in &self.rollback.folders {
             dir.chown((ids.user, ids.group))?;
         }

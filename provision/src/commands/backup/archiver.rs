@@ -176,10 +176,11 @@ impl Archiver<'_> {
                 checked = Some(clock::now());
                 let storage = archive::open(&spec.backup, self.arguments.backup_dir.dir(spec), &id)?;
                 let newest = match head.take().filter(|(of, _)| *of == id) {
-                    Some((_, head)) => {
-                        let later = storage.list_after(head)?.into_iter().chain([head]);
-                        later.max_by_key(|segment| (segment.end(), segment.last))
-                    }
+                    Some((_, head)) => storage
+                        .list_after(head)?
+                        .into_iter()
+                        .chain([head])
+                        .max_by_key(|segment| (segment.end(), segment.last)),
                     None => SegmentChain::all(&storage.list()?).last().map(SegmentChain::head),
                 };
                 head = newest.map(|newest| (id, newest));

@@ -107,8 +107,10 @@ fn test_newest_backup(
             drill.origin = remote.display_url();
             // If this host's cluster is known, never use another cluster's backup.
             let member = maintenance::connect(&MemberAddress::local(spec));
-            let running = member.and_then(|mut member| member.position()).ok();
-            let running = running.map(|it| it.storage_key());
+            let running = member
+                .and_then(|mut member| member.position())
+                .ok()
+                .map(|it| it.storage_key());
             let mut backups = remote.list(running.as_deref().or(newest.map(BackupMeta::storage_key).as_deref()))?;
             // Just after a restore, the present incarnation has no backup yet, so fall back to the incarnation of the
             // newest local backup.

@@ -37,8 +37,11 @@ pub(crate) struct HistoryArguments {
 
 pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) -> Result<Exit, CommandError> {
     let since = parse_time("--since", &arguments.since)?;
-    let until = arguments.until.as_ref().map(|time| parse_time("--until", time));
-    let until = until.transpose()?;
+    let until = arguments
+        .until
+        .as_ref()
+        .map(|time| parse_time("--until", time))
+        .transpose()?;
     // Take the maintenance lock, because the drill uses the same scratch directory.
     let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
     let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
@@ -67,8 +70,9 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
         until,
         in_json: output.is_json(),
     };
-    let history = tool.history(&fetched.sources, &query, deadline.remaining());
-    let history = history.map_err(MaintenanceError::Tool)?;
+    let history = tool
+        .history(&fetched.sources, &query, deadline.remaining())
+        .map_err(MaintenanceError::Tool)?;
     match serde_json::from_str(&history) {
         Ok(history) if output.is_json() => output.result(history),
         _ => output.raw(&history),
@@ -77,6 +81,9 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
 }
 
 fn restore_plan(lineage: &Lineage, (since, until): (u64, u64)) -> Option<RestorePlan<'_>> {
-    let mut newest_first = lineage.incarnations.iter().rev();
-    newest_first.find_map(|it| it.plan_between(since, until.min(it.replaced_at.unwrap_or(until))))
+    lineage
+        .incarnations
+        .iter()
+        .rev()
+        .find_map(|it| it.plan_between(since, until.min(it.replaced_at.unwrap_or(until))))
 }

@@ -274,8 +274,11 @@ fn select_snapshot(
         remote_of(spec)?;
     }
     if arguments.remote || arguments.at.is_some() || arguments.cluster.is_some() {
-        let target = arguments.at.as_ref().map(|at| RestoreTarget::parse("--at", at));
-        let target = target.transpose()?;
+        let target = arguments
+            .at
+            .as_ref()
+            .map(|at| RestoreTarget::parse("--at", at))
+            .transpose()?;
         let directories = (dir, member.data_dir());
         let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
         let selection = BackupSelection {

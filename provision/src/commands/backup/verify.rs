@@ -49,15 +49,19 @@ pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> 
             let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed)?;
             remote.verify(backup, &scratch.path().join("snapshot.db"), &tool, deadline)
         };
-        let results = chosen.into_iter().map(|one| (one.name.clone(), verify_one(one)));
-        results.collect::<Vec<_>>()
+        chosen
+            .into_iter()
+            .map(|one| (one.name.clone(), verify_one(one)))
+            .collect::<Vec<_>>()
     } else {
         let available: Vec<BackupInfo> = maintenance::list(dir)?;
         let location = dir.display().to_string();
         let chosen = select_backups(arguments, &available, |it| &it.name, &location)?;
         let verify_one = |name: &str| maintenance::verify(dir, name, &tool, deadline);
-        let results = chosen.into_iter().map(|one| (one.name.clone(), verify_one(&one.name)));
-        results.collect()
+        chosen
+            .into_iter()
+            .map(|one| (one.name.clone(), verify_one(&one.name)))
+            .collect()
     };
     report_verification(results, output)
 }

@@ -215,8 +215,7 @@ impl<'a> HostJoinEnvironment<'a> {
                 "a member of a cluster needs {key}, which is not configured on this host; see cluster.mode"
             ))
         };
-        let name = spec.fixed_name().ok_or_else(|| needs("node.name"))?;
-        let name = name.to_owned();
+        let name = spec.fixed_name().ok_or_else(|| needs("node.name"))?.to_owned();
         let peer = own_peer(spec).ok_or_else(|| needs("listen.advertise_peer"))?;
         Ok(HostJoinEnvironment {
             global,

@@ -22,8 +22,12 @@ pub(crate) fn run(
     for member in &list.members {
         show(member, &health[&member.id], output);
     }
-    let voters = list.members.iter().filter(|member| !member.is_learner);
-    let voters: Vec<&MemberHealth> = voters.map(|member| &health[&member.id]).collect();
+    let voters: Vec<&MemberHealth> = list
+        .members
+        .iter()
+        .filter(|member| !member.is_learner)
+        .map(|member| &health[&member.id])
+        .collect();
     let healthy = voters.iter().filter(|it| ***it == MemberHealth::Healthy).count();
     let serving = voters.iter().filter(|it| it.is_serving()).count();
     let needed = quorum(voters.len());

@@ -56,8 +56,8 @@ pub(crate) fn run(
     let endpoint = members
         .iter()
         .filter(stays)
-        .find_map(|member| member.client_address(spec));
-    let endpoint = endpoint.ok_or_else(|| ClusterError::NoQuorum("no other member serves clients".to_owned()))?;
+        .find_map(|member| member.client_address(spec))
+        .ok_or_else(|| ClusterError::NoQuorum("no other member serves clients".to_owned()))?;
     let mut steps = preparations(&arguments.membership);
     if leader(&rolling::inspect_cluster(spec, &endpoint)?, leaving.id).is_some() {
         steps.push((PHASE, format!("hand leadership over from {name}")));

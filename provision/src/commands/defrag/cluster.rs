@@ -137,8 +137,9 @@ impl<'a> ClusterDefrag<'a> {
 
     fn decisions(&self, view: &ClusterView) -> Vec<(u64, DefragDecision)> {
         let only = self.selected_member(view);
-        let members = view.members.iter().map(|it| it.listed.id);
-        members
+        view.members
+            .iter()
+            .map(|it| it.listed.id)
             .filter(|id| only.is_none_or(|only| only == *id))
             .map(|id| (id, self.decide(view, id)))
             .collect()
@@ -301,8 +302,10 @@ impl<'a> ClusterDefrag<'a> {
 
     pub(crate) fn all_have_headroom(&self, view: &ClusterView, size: impl Fn(&MemberStatus) -> ByteSize) -> bool {
         let has_headroom = |status: &MemberStatus| has_headroom(size(status), self.quota(status));
-        let mut statuses = view.members.iter().map(|member| &member.status);
-        statuses.all(|status| status.as_ref().is_ok_and(has_headroom))
+        view.members
+            .iter()
+            .map(|member| &member.status)
+            .all(|status| status.as_ref().is_ok_and(has_headroom))
     }
 
     /// The member's storage quota. The quota that the member reports is preferred, because it may differ from this

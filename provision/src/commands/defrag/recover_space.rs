@@ -100,8 +100,12 @@ fn compactions(compaction: &Compaction, revision: i64) -> Vec<i64> {
 }
 
 fn revision(view: &ClusterView) -> i64 {
-    let statuses = view.members.iter().flat_map(|member| &member.status);
-    statuses.map(|status| status.revision).max().unwrap_or(0)
+    view.members
+        .iter()
+        .flat_map(|member| &member.status)
+        .map(|status| status.revision)
+        .max()
+        .unwrap_or(0)
 }
 
 fn compact(job: &ClusterDefrag<'_>, to: i64) -> Result<(), CommandError> {

@@ -34,8 +34,9 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         tls_dir: None,
     };
     // `deploy` can replace an invalid configuration.
-    let present = configuration(&own, WhenMissing::Refuse).ok();
-    let present = present.map(|configuration| configuration.spec);
+    let present = configuration(&own, WhenMissing::Refuse)
+        .ok()
+        .map(|configuration| configuration.spec);
     let wanted = configuration(global, WhenMissing::Defaults)?.spec;
     let spec = present.as_ref().unwrap_or(&wanted);
     let running = ServerBinary::running()?;
@@ -95,8 +96,12 @@ fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
 /// The files of the configuration, in the order in which they are merged.
 fn config_files() -> Result<Vec<ConfigFile>, CommandError> {
     let in_dir = |dir| {
-        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-        let mut files: Vec<String> = entries.map(|it| it.path().display().to_string()).collect();
+        let mut files: Vec<String> = std::fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|it| it.path().display().to_string())
+            .collect();
         files.retain(|path| path.ends_with(".toml"));
         files.sort();
         files

@@ -252,8 +252,12 @@ impl Executor<'_> {
                 continue;
             }
             // Some commands check the host again.
-            let failed = outcome.events.iter().filter(|it| it["status"] == "fail");
-            let failed: Vec<String> = failed.filter_map(finding_text).collect();
+            let failed: Vec<String> = outcome
+                .events
+                .iter()
+                .filter(|it| it["status"] == "fail")
+                .filter_map(finding_text)
+                .collect();
             return remote.require(outcome).map(drop).map_err(|mut error| {
                 let name = &remote.entry.name;
                 error
@@ -304,8 +308,13 @@ impl Executor<'_> {
         progress: Progress<'_>,
     ) -> Result<(), DeployError> {
         let (remote, signer) = (&self.fleet.hosts[index], &self.fleet.hosts[signer]);
-        let names = self.hosts[index].state.pki.names.iter();
-        let allowed: Vec<String> = names.map(|name| format!("--allow={name}")).collect();
+        let allowed: Vec<String> = self.hosts[index]
+            .state
+            .pki
+            .names
+            .iter()
+            .map(|name| format!("--allow={name}"))
+            .collect();
         let mut create = vec!["token", "create", "--ttl", TOKEN_TTL];
         create.extend(allowed.iter().map(String::as_str));
         let token = signer

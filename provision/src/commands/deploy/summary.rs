@@ -64,8 +64,12 @@ pub(super) fn finish(
     let Executor {
         hosts, secrets, output, ..
     } = *executor;
-    let cluster_id = hosts[0].state.member.as_ref().map(|it| &*it.cluster_id);
-    let cluster_id = cluster_id.unwrap_or_default();
+    let cluster_id = hosts[0]
+        .state
+        .member
+        .as_ref()
+        .map(|it| &*it.cluster_id)
+        .unwrap_or_default();
     if let Some(old) = secrets.cluster_id()?.filter(|old| old != cluster_id) {
         let text = format!("the cluster's id was {old} and is {cluster_id} now: it was restored or created again");
         output.log(StepStatus::Warning, "cluster", &text, json!({}));
@@ -143,8 +147,10 @@ fn show_members(hosts: &[Observed<'_>], output: &Output) -> Vec<serde_json::Valu
     output.line("");
     for row in &rows {
         let width = |column: usize| rows.iter().map(|row| row[column].len()).max();
-        let cells = row.iter().enumerate();
-        let cells = cells.map(|(column, cell)| format!("{cell:<0$}  ", width(column).unwrap_or(0)));
+        let cells = row
+            .iter()
+            .enumerate()
+            .map(|(column, cell)| format!("{cell:<0$}  ", width(column).unwrap_or(0)));
         output.line(cells.collect::<String>().trim_end());
     }
     output.line("");

@@ -53,8 +53,11 @@ fn observe_host<'a>(host: &mut Remote<'a>, progress: Progress<'_>) -> Result<Obs
         .filter(|event| event["phase"] == "drift")
         .partition(|event| event["can_be_overwritten"] == true);
     let texts = |events: Vec<&Value>, key: &str| {
-        let texts = events.into_iter().filter_map(|event| event[key].as_str());
-        texts.map(str::to_owned).collect()
+        events
+            .into_iter()
+            .filter_map(|event| event[key].as_str())
+            .map(str::to_owned)
+            .collect()
     };
     let restarts = |event: &Value| event["unit"] == SERVER_UNIT && event["action"] == "restart";
     Ok(Observed {

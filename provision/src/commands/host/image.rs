@@ -67,8 +67,11 @@ fn check(path: &Path, output: &Output) -> Result<Exit, CommandError> {
         output.line(&format!("{word:<4}  {:<58}  {}", verdict.name, verdict.found));
     }
     output.result(json!(verdicts));
-    let failed = verdicts.iter().filter(|verdict| !verdict.passed);
-    let failed: Vec<&str> = failed.map(|verdict| &verdict.name[..]).collect();
+    let failed: Vec<&str> = verdicts
+        .iter()
+        .filter(|verdict| !verdict.passed)
+        .map(|verdict| &verdict.name[..])
+        .collect();
     if failed.is_empty() {
         return Ok(Exit::Done);
     }

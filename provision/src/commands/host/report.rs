@@ -88,8 +88,9 @@ pub(crate) fn run(
         }
     })?;
     if let Some(mut file) = file {
-        let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-        written.map_err(file_error("write", out.display()))?;
+        file.write_all(text.as_bytes())
+            .and_then(|()| file.sync_all())
+            .map_err(file_error("write", out.display()))?;
         output.line(&format!("{} is ready to be read and sent", out.display()));
         output.result(json!({ "report": out, "bytes": text.len() }));
     } else if output.is_json() {
@@ -236,8 +237,9 @@ impl SectionSource {
                     Some(code) => Some(format!("exit code {code}")),
                     None => Some("ended by a signal".to_owned()),
                 };
-                let streams = [result.stdout.trim_end(), result.stderr.trim_end()];
-                let streams = streams.into_iter().filter(|text| !text.is_empty());
+                let streams = [result.stdout.trim_end(), result.stderr.trim_end()]
+                    .into_iter()
+                    .filter(|text| !text.is_empty());
                 (streams.collect::<Vec<_>>().join("\n"), failure)
             }
             Err(error) => (error.to_string(), Some("not available".to_owned())),

@@ -307,8 +307,11 @@ fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) -> bool {
         return true;
     }
     let leader = leader_name(&members);
-    let unreachable = members.iter().filter(|member| member.response.is_err());
-    let unreachable: Vec<&str> = unreachable.map(|member| &*member.name).collect();
+    let unreachable: Vec<&str> = members
+        .iter()
+        .filter(|member| member.response.is_err())
+        .map(|member| &*member.name)
+        .collect();
     let unreachable_note = if unreachable.is_empty() {
         String::new()
     } else {

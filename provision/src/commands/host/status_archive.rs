@@ -44,8 +44,13 @@ pub(crate) fn rows(spec: &Spec) -> Vec<StatusRow> {
         Ok(_) => next(LISTING_TIMEOUT),
         Err(_) => Err("nothing is archived or restorable without the bucket".to_owned()),
     });
-    let bucket = spec.backup.remote.as_ref().map(|_| ("bucket", bucket));
-    bucket.into_iter().chain(archive.map(|it| ("archive", it))).collect()
+    spec.backup
+        .remote
+        .as_ref()
+        .map(|_| ("bucket", bucket))
+        .into_iter()
+        .chain(archive.map(|it| ("archive", it)))
+        .collect()
 }
 
 fn repository(spec: &Spec) -> Result<BackupRepository<'_>, MaintenanceError> {

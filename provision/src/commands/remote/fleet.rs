@@ -177,8 +177,10 @@ impl Remote<'_> {
     /// Logs in, and verifies that `provision` can run as root.
     pub(crate) fn probe(&mut self, packages: &[Package]) -> Result<(), DeployError> {
         self.ssh.use_sudo = false;
-        let reply = self.ssh.run((PROBE, &[]), Input::None, SHORT_LIMIT, &mut |_, _| {});
-        let reply = reply.map_err(|why| self.error(Exit::Failed, &why))?;
+        let reply = self
+            .ssh
+            .run((PROBE, &[]), Input::None, SHORT_LIMIT, &mut |_, _| {})
+            .map_err(|why| self.error(Exit::Failed, &why))?;
         let facts: BTreeMap<&str, &str> = reply.stdout.lines().filter_map(|it| it.split_once('=')).collect();
         let fact = |name: &str| facts.get(name).copied().unwrap_or_default();
         let architecture = fact("architecture");
@@ -304,8 +306,12 @@ impl Remote<'_> {
         input: Input<'_>,
         progress: Progress<'_>,
     ) -> Result<Outcome, DeployError> {
-        let config = self.config.iter().flat_map(|path| ["--config", path]);
-        let arguments: Vec<&str> = config.chain(arguments.iter().copied()).collect();
+        let arguments: Vec<&str> = self
+            .config
+            .iter()
+            .flat_map(|path| ["--config", path])
+            .chain(arguments.iter().copied())
+            .collect();
         self.provision_as_configured(&arguments, input, progress)
     }
 
@@ -367,8 +373,8 @@ impl Remote<'_> {
 }
 
 pub(crate) fn exit_for(code: i32) -> Exit {
-    let mut known = Exit::ALL.into_iter();
-    known
+    Exit::ALL
+        .into_iter()
         .find(|exit| i32::from(exit.code()) == code)
         .unwrap_or(Exit::Failed)
 }

@@ -51,8 +51,7 @@ pub(crate) fn text(
         let members = fleet.on_all("inspect", output, |host, progress| {
             host.stage_package(progress)?;
             let state = host.inspect(progress)?;
-            let present = PresentConfig::of(&state);
-            let present = present.map_err(|why| host.error(Exit::BadConfiguration, &why))?;
+            let present = PresentConfig::of(&state).map_err(|why| host.error(Exit::BadConfiguration, &why))?;
             let is_member = state.has_data || state.etcd_config.is_some();
             Ok(state.name.filter(|_| is_member).map(|name| (name, present)))
         })?;
@@ -73,13 +72,18 @@ fn packages(given: &[PathBuf]) -> Result<Vec<PathBuf>, CommandError> {
     let in_dir = |dir| {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
         let is_package = |name: &str| name.starts_with(&prefix) && name.ends_with(".deb");
-        let found = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_package));
-        let mut found: Vec<PathBuf> = found.map(|entry| entry.path()).collect();
+        let mut found: Vec<PathBuf> = entries
+            .filter(|entry| entry.file_name().to_str().is_some_and(is_package))
+            .map(|entry| entry.path())
+            .collect();
         found.sort();
         found
     };
-    let mut candidates = [given.to_vec()].into_iter().chain(PACKAGE_DIRS.map(in_dir));
-    let paths = candidates.find(|paths| !paths.is_empty()).unwrap_or_default();
+    let paths = [given.to_vec()]
+        .into_iter()
+        .chain(PACKAGE_DIRS.map(in_dir))
+        .find(|paths| !paths.is_empty())
+        .unwrap_or_default();
     let resolve = |path: &PathBuf| path.canonicalize().map_err(file_error("find", path.display()));
     Ok(paths.iter().map(resolve).collect::<Result<_, _>>()?)
 }

@@ -34,8 +34,11 @@ pub(crate) fn other_members(spec: &Spec) -> OtherMembers {
         _ => None,
     };
     // A lookup error is ignored, because a separate check reports errors in the DNS records.
-    let by_dns = srv_domain.as_deref().map(|domain| listed_by_dns(spec, domain));
-    let by_dns = by_dns.and_then(Result::ok).unwrap_or_default();
+    let by_dns = srv_domain
+        .as_deref()
+        .map(|domain| listed_by_dns(spec, domain))
+        .and_then(Result::ok)
+        .unwrap_or_default();
     OtherMembers {
         peers: spec
             .cluster

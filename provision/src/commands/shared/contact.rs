@@ -51,8 +51,11 @@ impl ClusterContact {
 
     /// The members that now count towards the quorum.
     pub(crate) fn serving(&self) -> BTreeSet<u64> {
-        let serving = self.health.iter().filter(|(_, it)| it.is_serving());
-        serving.map(|(id, _)| *id).collect()
+        self.health
+            .iter()
+            .filter(|(_, it)| it.is_serving())
+            .map(|(id, _)| *id)
+            .collect()
     }
 }
 
@@ -83,8 +86,11 @@ pub(crate) fn contact(
     peer: Option<&HttpUrl>,
 ) -> Result<ClusterContact, ClusterError> {
     let own_peer = own_peer(spec).unwrap_or_default();
-    let requested = peer.filter(|peer| peer.to_string() != own_peer);
-    let mut peers: Vec<HttpUrl> = requested.cloned().into_iter().collect();
+    let mut peers: Vec<HttpUrl> = peer
+        .filter(|peer| peer.to_string() != own_peer)
+        .cloned()
+        .into_iter()
+        .collect();
     peers.extend(other_peer_urls(spec, record));
     if peers.is_empty() {
         return Err(ClusterError::Usage(
@@ -122,8 +128,7 @@ pub(crate) fn contact(
 /// Peer URLs of the other members that this host knows of.
 pub(crate) fn other_peer_urls(spec: &Spec, record: Option<&ClusterRecord>) -> Vec<HttpUrl> {
     let own_peer = own_peer(spec).unwrap_or_default();
-    let listed = spec.cluster.listed().iter();
-    let mut peers: Vec<HttpUrl> = listed.map(|member| member.peer.clone()).collect();
+    let mut peers: Vec<HttpUrl> = spec.cluster.listed().iter().map(|member| member.peer.clone()).collect();
     if let Cluster::Srv { domain, .. } = &spec.cluster {
         // A failed DNS lookup is not an error, because the other sources of peer URLs may be enough.
         let by_dns = listed_by_dns(spec, domain.as_str()).unwrap_or_default();

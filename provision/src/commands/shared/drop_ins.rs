@@ -52,9 +52,13 @@ struct Variable {
 pub(crate) fn show_ineffective(prepared: &PreparedTarget, output: &Output) {
     let warn = |text: &str, facts| output.log(StepStatus::Warning, "drop-in", text, facts);
     let settings = server_drop_ins(&prepared.facts.target);
-    let files = prepared.desired.files.iter();
-    let files = files.filter(|file| [CLUSTER_FILE, ENVIRONMENT_FILE].contains(&file.path.as_str()));
-    let ours: BTreeMap<_, _> = files.flat_map(|file| assignments(&file.content)).collect();
+    let ours: BTreeMap<_, _> = prepared
+        .desired
+        .files
+        .iter()
+        .filter(|file| [CLUSTER_FILE, ENVIRONMENT_FILE].contains(&file.path.as_str()))
+        .flat_map(|file| assignments(&file.content))
+        .collect();
     let theirs = variables(prepared, &settings);
     for Variable {
         name,
@@ -82,8 +86,12 @@ pub(crate) fn show_ineffective(prepared: &PreparedTarget, output: &Output) {
         );
     }
 
-    let command = settings.iter().filter(|it| it.key == "ExecStart");
-    let arguments: Vec<String> = command.skip(1).map(|it| it.value.clone()).collect();
+    let arguments: Vec<String> = settings
+        .iter()
+        .filter(|it| it.key == "ExecStart")
+        .skip(1)
+        .map(|it| it.value.clone())
+        .collect();
     if !prepared.facts.is_live() || theirs.is_empty() && arguments.is_empty() {
         return;
     }
@@ -137,13 +145,14 @@ fn variables(prepared: &PreparedTarget, settings: &[DropInSetting]) -> Vec<Varia
 
 /// The server's variables in the text of an environment file.
 fn assignments(text: &str) -> impl Iterator<Item = (String, String)> {
-    let lines = text.lines().map(str::trim);
-    let lines = lines.filter(|line| line.starts_with("ETCD_"));
-    lines.filter_map(|line| {
-        let (name, value) = line.split_once('=')?;
-        let value = value.trim().trim_matches(['"', '\'']);
-        Some((name.trim().to_owned(), value.to_owned()))
-    })
+    text.lines()
+        .map(str::trim)
+        .filter(|line| line.starts_with("ETCD_"))
+        .filter_map(|line| {
+            let (name, value) = line.split_once('=')?;
+            let value = value.trim().trim_matches(['"', '\'']);
+            Some((name.trim().to_owned(), value.to_owned()))
+        })
 }
 
 fn setting_for(variable: &str, prepared: &PreparedTarget) -> Option<&'static str> {

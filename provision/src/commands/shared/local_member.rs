@@ -75,8 +75,10 @@ impl<'a> LocalMember<'a> {
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
-        let given = self.arguments.data_dir.as_deref();
-        given.unwrap_or(self.spec.data_dir.as_path())
+        self.arguments
+            .data_dir
+            .as_deref()
+            .unwrap_or(self.spec.data_dir.as_path())
     }
 
     pub(crate) fn wal_dir(&self) -> Option<&Path> {
@@ -101,8 +103,13 @@ impl<'a> LocalMember<'a> {
     /// # Errors
     /// When the member's data cannot be read.
     pub(crate) fn known_peers(&self, tool: &ServerTool) -> Result<Vec<String>, CommandError> {
-        let listed = self.spec.cluster.listed().iter();
-        let mut peers: Vec<String> = listed.map(|member| member.peer.to_string()).collect();
+        let mut peers: Vec<String> = self
+            .spec
+            .cluster
+            .listed()
+            .iter()
+            .map(|member| member.peer.to_string())
+            .collect();
         if let Some(host) = &self.host {
             let record = recorded_state(host)?.cluster;
             let recorded = record.into_iter().flat_map(|it| it.members);

@@ -21,8 +21,11 @@ const CHANGED_LINES_MAX: usize = 40;
 
 /// Whether this host's server is running. Also true if the server is not meant to run.
 pub(crate) fn is_server_running_if_enabled(prepared: &PreparedTarget) -> bool {
-    let wanted = prepared.desired.units.iter();
-    let mut wanted = wanted.filter(|unit| unit.name == SERVER_UNIT && unit.enabled);
+    let mut wanted = prepared
+        .desired
+        .units
+        .iter()
+        .filter(|unit| unit.name == SERVER_UNIT && unit.enabled);
     !prepared.facts.is_live()
         || wanted.next().is_none()
         || prepared.host.unit(SERVER_UNIT).is_ok_and(|unit| unit.active)
@@ -165,8 +168,8 @@ pub(crate) fn execute_plan(prepared: &mut PreparedTarget, plan: &Plan, output: &
         .listed()
         .iter()
         .filter(|member| Some(member.name.as_str()) != spec.fixed_name())
-        .map(|member| peer_address(spec, member.peer.clone()));
-    let others = others.collect();
+        .map(|member| peer_address(spec, member.peer.clone()))
+        .collect();
     prepared.host.enable_progress(output, others);
     let mut report = |executed: &ExecutedStep<'_>| {
         output.step(&StepLine {

@@ -120,8 +120,11 @@ pub(crate) fn wait_for_others(
     };
     let cluster_id = bootstrap.cluster_id;
     let own = peer_address(spec, bootstrap.own.peer.clone());
-    let tls = own.tls.map(|files| files.server_config()).transpose();
-    let tls = tls.map_err(MemberError::from)?;
+    let tls = own
+        .tls
+        .map(|files| files.server_config())
+        .transpose()
+        .map_err(MemberError::from)?;
     let listener = ReadyListener::bind(&spec.listen.peer, &ready, tls.as_ref())?;
     let ready = poll_until_ready(spec, &bootstrap, start_time + limit, output)?;
     drop(listener);
@@ -167,8 +170,11 @@ fn bootstrap_spec(spec: &Spec) -> Option<BootstrapSpec<'_>> {
 }
 
 fn others<'a>(bootstrap: &BootstrapSpec<'a>) -> Vec<&'a ListedMember> {
-    let members = bootstrap.members.iter();
-    members.filter(|member| member.name != bootstrap.own.name).collect()
+    bootstrap
+        .members
+        .iter()
+        .filter(|member| member.name != bootstrap.own.name)
+        .collect()
 }
 
 /// Queries the other members once, before anything is changed, and refuses to continue if the cluster already exists.

@@ -115,10 +115,10 @@ impl SegmentChain {
         let contradicts = |claims: &[Segment], other: &[Segment]| {
             claims.iter().any(|claim| {
                 let later = other.partition_point(|it| it.first <= claim.last);
-                let mut requests = other[later..]
+                let is_early = other[later..]
                     .iter()
-                    .filter(|it| it.to > claim.to && it.first <= it.last);
-                let is_early = requests.next().is_some_and(|it| it.to + COMMIT_TIME_MAX < claim.until);
+                    .find(|it| it.to > claim.to && it.first <= it.last)
+                    .is_some_and(|it| it.to + COMMIT_TIME_MAX < claim.until);
                 let differs = other[..later].last().is_some_and(|it| {
                     let checksums = [it.entry_checksum, claim.entry_checksum];
                     it.last == claim.last && checksums[0] != checksums[1] && !checksums.contains(&0)

@@ -109,8 +109,9 @@ impl Segment {
     /// Returns this segment with its checksum, computed over `content` and the directory name `cluster`.
     pub(crate) fn with_checksum(self, cluster: &str, content: &[u8]) -> Segment {
         let unsealed = Segment { checksum: 0, ..self };
-        let hash = Sha256::new_with_prefix(format!("{cluster}/{unsealed}"));
-        let hash = hash.chain_update(content).finalize();
+        let hash = Sha256::new_with_prefix(format!("{cluster}/{unsealed}"))
+            .chain_update(content)
+            .finalize();
         Segment {
             checksum: u64::from_be_bytes(*hash.first_chunk().expect("32 bytes")) >> 16,
             ..self

@@ -205,12 +205,12 @@ impl Bucket<'_> {
 
     fn put(&self, segment: Segment, content: &[u8]) -> Result<(), MaintenanceError> {
         let content = if self.encrypts() {
-            let encrypted = encryption::encrypt(&self.remote.encrypt_to, Vec::new());
-            let encrypted = encrypted.and_then(|mut writer| {
-                writer.write_all(content)?;
-                writer.finish()
-            });
-            encrypted.map_err(|error| EncryptionError::EncryptFailed(error.to_string()))?
+            encryption::encrypt(&self.remote.encrypt_to, Vec::new())
+                .and_then(|mut writer| {
+                    writer.write_all(content)?;
+                    writer.finish()
+                })
+                .map_err(|error| EncryptionError::EncryptFailed(error.to_string()))?
         } else {
             content.to_vec()
         };

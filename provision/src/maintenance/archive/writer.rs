@@ -136,8 +136,10 @@ impl<'s> SegmentWriter<'s> {
         // Use the fastest compression level: in a busy cluster, a higher one would take CPU time from the leader's
         // host.
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        let compressed = encoder.write_all(&self.content).and_then(|()| encoder.finish());
-        let compressed = compressed.expect("memory can always be written");
+        let compressed = encoder
+            .write_all(&self.content)
+            .and_then(|()| encoder.finish())
+            .expect("memory can always be written");
         let segment = self.storage.put(self.open, &compressed)?;
         let mut stored = self.take_stored();
         stored.push(segment.checksum);

@@ -61,9 +61,11 @@ pub(crate) fn create(
     let dir = options.dir;
     let before = client.position()?;
     let status = client.status()?;
-    let local = list(dir)?;
-    let local = local.iter().filter_map(BackupInfo::verified_meta);
-    let mut predecessors: BTreeSet<String> = local.map(BackupMeta::storage_key).collect();
+    let mut predecessors: BTreeSet<String> = list(dir)?
+        .iter()
+        .filter_map(BackupInfo::verified_meta)
+        .map(BackupMeta::storage_key)
+        .collect();
     predecessors.extend(options.incarnations.iter().cloned());
     predecessors.remove(&before.storage_key());
     remove_leftovers(dir)?;

@@ -67,8 +67,9 @@ pub(crate) fn cluster_of_newest(dir: &Path) -> Result<Option<String>, Maintenanc
 fn info(dir: &Path, name: BackupName) -> BackupInfo {
     let path = dir.join(name.to_string());
     let size = std::fs::metadata(path.join(SNAPSHOT)).map_or(0, |metadata| metadata.len());
-    let meta = std::fs::read(path.join(META)).ok();
-    let meta = meta.and_then(|bytes| serde_json::from_slice::<BackupMeta>(&bytes).ok());
+    let meta = std::fs::read(path.join(META))
+        .ok()
+        .and_then(|bytes| serde_json::from_slice::<BackupMeta>(&bytes).ok());
     let verified = meta.as_ref().is_some_and(|meta| meta.size == size)
         && path.join(SUMS).is_file()
         && !path.join(DAMAGED).exists();

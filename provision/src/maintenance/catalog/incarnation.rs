@@ -74,10 +74,16 @@ impl Incarnation {
 
     /// The Unix time at which the incarnation started; `u64::MAX` if neither its ID nor a backup provides a time.
     pub(crate) fn start(&self) -> u64 {
-        let own = self.id.split_once('-');
-        let own = own.and_then(|(_, number)| u64::from_str_radix(number, 16).ok());
-        let backups = self.bases.iter().map(|base| base.meta.unix_seconds());
-        backups.chain(own.map(start_of)).min().unwrap_or(u64::MAX)
+        let own = self
+            .id
+            .split_once('-')
+            .and_then(|(_, number)| u64::from_str_radix(number, 16).ok());
+        self.bases
+            .iter()
+            .map(|base| base.meta.unix_seconds())
+            .chain(own.map(start_of))
+            .min()
+            .unwrap_or(u64::MAX)
     }
 
     pub(super) fn predecessors(&self) -> impl Iterator<Item = &String> {
@@ -87,9 +93,11 @@ impl Incarnation {
     /// Whether no backup or segment is dated more than [`OVERLAP_MAX`] after the Unix time `second`. Future-dated files
     /// are ignored.
     pub(crate) fn has_ended_by(&self, second: u64) -> bool {
-        let backups = self.bases.iter().map(|base| base.meta.unix_seconds());
-        let mut times = backups.chain(self.chains.iter().map(|chain| chain.head().end()));
-        times.all(|time| time <= second.saturating_add(OVERLAP_MAX) || time > self.horizon)
+        self.bases
+            .iter()
+            .map(|base| base.meta.unix_seconds())
+            .chain(self.chains.iter().map(|chain| chain.head().end()))
+            .all(|time| time <= second.saturating_add(OVERLAP_MAX) || time > self.horizon)
     }
 
     pub(super) fn newest_backup(&self) -> Option<&BaseBackup> {
@@ -102,8 +110,11 @@ impl Incarnation {
     /// replay.
     pub(crate) fn bases_of(&self, chain: &SegmentChain) -> Vec<(&BaseBackup, usize)> {
         let position = |meta: &BackupMeta| chain.after_backup(meta.log_index?, meta.usable_from());
-        let bases = self.bases.iter().filter(|base| !contradicts(base, chain));
-        bases.filter_map(|base| Some((base, position(&base.meta)?))).collect()
+        self.bases
+            .iter()
+            .filter(|base| !contradicts(base, chain))
+            .filter_map(|base| Some((base, position(&base.meta)?)))
+            .collect()
     }
 
     fn spans_of(&self, chain: &SegmentChain) -> Vec<RangeInclusive<u64>> {
@@ -114,13 +125,20 @@ impl Incarnation {
         let ends = [self.replaced_at, chain.diverged_at()].into_iter().flatten();
         let mut last = ends.fold(self.horizon, u64::min);
         if let Some(other) = self.bases.iter().find(|base| contradicts(base, chain)) {
-            let ends = chain.segments().iter().map(Segment::end);
-            let before = ends.filter(|end| *end < other.meta.unix_seconds()).max();
+            let before = chain
+                .segments()
+                .iter()
+                .map(Segment::end)
+                .filter(|end| *end < other.meta.unix_seconds())
+                .max();
             last = last.min(before.unwrap_or(0));
         }
-        let spans = chain.spans().into_iter();
-        let spans = spans.map(|span| first.max(*span.start())..=last.min(*span.end()));
-        spans.filter(|span| !span.is_empty()).collect()
+        chain
+            .spans()
+            .into_iter()
+            .map(|span| first.max(*span.start())..=last.min(*span.end()))
+            .filter(|span| !span.is_empty())
+            .collect()
     }
 
     /// The restorable ranges of Unix time, in ascending order.
@@ -223,16 +241,19 @@ impl Incarnation {
     fn first_needed(&self, chain: &SegmentChain, since: u64) -> Option<(&BaseBackup, usize)> {
         let bases = self.bases_of(chain);
         let before = bases.iter().rfind(|(base, _)| base.meta.usable_from() <= since);
-        let needed = before
+        before
             .or(bases.iter().min_by_key(|(base, _)| base.meta.usable_from()))
-            .copied();
-        needed.filter(|_| chain.head().end() >= since)
+            .copied()
+            .filter(|_| chain.head().end() >= since)
     }
 
     /// The names of the backups that retention must keep, so that every point in time from `since` on stays restorable.
     pub(crate) fn needed_backups(&self, since: u64) -> BTreeSet<String> {
-        let bases = self.chains.iter().filter_map(|it| self.first_needed(it, since));
-        bases.map(|(base, _)| base.meta.name.clone()).collect()
+        self.chains
+            .iter()
+            .filter_map(|it| self.first_needed(it, since))
+            .map(|(base, _)| base.meta.name.clone())
+            .collect()
     }
 
     /// The segments in `all` that are not needed to restore any point in time from `since` on, oldest first.

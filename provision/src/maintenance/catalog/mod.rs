@@ -65,32 +65,47 @@ impl<'a> BackupRepository<'a> {
     }
 
     fn local_ids(&self) -> impl Iterator<Item = String> {
-        let backups = self.local.iter().filter_map(BackupInfo::verified_meta);
-        backups.map(super::BackupMeta::storage_key)
+        self.local
+            .iter()
+            .filter_map(BackupInfo::verified_meta)
+            .map(super::BackupMeta::storage_key)
     }
 
     /// The storage prefixes of the incarnations that have backups in this repository.
     pub(crate) fn ids(&self) -> Result<BTreeSet<String>, MaintenanceError> {
-        let remote = self.remote.as_ref().map(RemoteBackups::clusters);
-        let remote = remote.transpose()?.unwrap_or_default();
+        let remote = self
+            .remote
+            .as_ref()
+            .map(RemoteBackups::clusters)
+            .transpose()?
+            .unwrap_or_default();
         Ok(self.local_ids().chain(remote).collect())
     }
 
     /// The verified backups and the log of one incarnation.
     pub(crate) fn incarnation(&self, id: &str) -> Result<Incarnation, MaintenanceError> {
-        let remote = self.remote.as_ref().map(|remote| remote.list(Some(id)));
-        let remote = remote.transpose()?.unwrap_or_default().into_iter();
+        let remote = self
+            .remote
+            .as_ref()
+            .map(|remote| remote.list(Some(id)))
+            .transpose()?
+            .unwrap_or_default()
+            .into_iter();
         let remote = remote.filter(|backup| backup.verified).filter_map(|backup| {
             Some(BaseBackup {
                 meta: backup.meta.clone()?,
                 remote: Some(backup),
             })
         });
-        let local = self.local.iter().filter_map(BackupInfo::verified_meta);
-        let local = local.filter(|meta| meta.storage_key() == id).map(|meta| BaseBackup {
-            meta: meta.clone(),
-            remote: None,
-        });
+        let local = self
+            .local
+            .iter()
+            .filter_map(BackupInfo::verified_meta)
+            .filter(|meta| meta.storage_key() == id)
+            .map(|meta| BaseBackup {
+                meta: meta.clone(),
+                remote: None,
+            });
         let chains = SegmentChain::all(&self.storage(id)?.list()?);
         Ok(Incarnation::new(
             id,
@@ -106,8 +121,11 @@ impl<'a> BackupRepository<'a> {
             (Some(id), _) => Some(id.clone()),
             (None, Some(incarnation)) => {
                 let suffix = format!("-{incarnation:016x}");
-                let known = self.ids()?.into_iter().chain(host.recorded.iter().cloned());
-                known.into_iter().find(|id| id.ends_with(&suffix))
+                self.ids()?
+                    .into_iter()
+                    .chain(host.recorded.iter().cloned())
+                    .into_iter()
+                    .find(|id| id.ends_with(&suffix))
             }
             (None, None) => None,
         };
@@ -137,8 +155,12 @@ impl<'a> BackupRepository<'a> {
 
     /// The newest incarnation of each other cluster that has backups in this repository.
     pub(crate) fn others(&self, own: &Lineage) -> Result<Vec<Incarnation>, MaintenanceError> {
-        let ids = self.ids()?.into_iter().filter(|id| own.get(id).is_none());
-        let all: Vec<Incarnation> = ids.map(|id| self.incarnation(&id)).collect::<Result<_, _>>()?;
+        let all: Vec<Incarnation> = self
+            .ids()?
+            .into_iter()
+            .filter(|id| own.get(id).is_none())
+            .map(|id| self.incarnation(&id))
+            .collect::<Result<_, _>>()?;
         Ok(not_replaced(all))
     }
 }
@@ -185,8 +207,10 @@ impl Lineage {
 
     /// Whether any backup contains data, as opposed to an empty store.
     pub(crate) fn has_data(&self) -> bool {
-        let mut bases = self.incarnations.iter().flat_map(|it| &it.bases);
-        bases.any(|base| base.meta.revision > 1)
+        self.incarnations
+            .iter()
+            .flat_map(|it| &it.bases)
+            .any(|base| base.meta.revision > 1)
     }
 
     /// The restorable ranges of Unix time, in ascending order.

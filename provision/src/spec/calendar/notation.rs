@@ -155,8 +155,9 @@ fn date(text: &str) -> Option<&str> {
 }
 
 fn separator(text: &str) -> Option<(bool, &str)> {
-    let from_end = text.strip_prefix('~').map(|rest| (true, rest));
-    from_end.or_else(|| Some((false, text.strip_prefix('-')?)))
+    text.strip_prefix('~')
+        .map(|rest| (true, rest))
+        .or_else(|| Some((false, text.strip_prefix('-')?)))
 }
 
 /// Expands two-digit years: `26` becomes 2026, and `89` becomes 1989.

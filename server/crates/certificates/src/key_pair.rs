@@ -69,8 +69,7 @@ pub fn certified_key(
     let first = chain.first().ok_or_else(|| certificate(&"the chain is empty"))?;
     let leaf = LeafCertificate::parse(first).map_err(|error| certificate(&error))?;
     let parsed = EndEntityCert::try_from(leaf.certificate()).map_err(|error| certificate(&error))?;
-    let signing = provider().key_provider.load_private_key(key);
-    let signing = signing.map_err(|error| {
+    let signing = provider().key_provider.load_private_key(key).map_err(|error| {
         let kinds = "RSA keys of 2048 bits or more, P-256, P-384, P-521 and Ed25519 are supported";
         KeyPairError::Key(format!("{error}; {kinds}"))
     })?;

@@ -69,8 +69,7 @@ impl TrustStore {
     /// If `certificate` is not a valid certificate.
     pub fn add(&mut self, certificate: &CertificateDer<'_>) -> Result<(), String> {
         let info = AnchorInfo::parse(certificate)?;
-        let anchor = anchor_from_trusted_cert(certificate);
-        let anchor = anchor.map_err(|error| format!("not a CA certificate: {error}"))?;
+        let anchor = anchor_from_trusted_cert(certificate).map_err(|error| format!("not a CA certificate: {error}"))?;
         self.anchors.push(anchor.to_owned());
         self.infos.push(info);
         Ok(())

@@ -54,8 +54,7 @@ impl CertVerifier {
     /// Creates a verifier that trusts these certificates.
     #[must_use]
     pub fn new(trust_store: TrustStore) -> CertVerifier {
-        let anchors = trust_store.anchors.iter();
-        let subjects = anchors.filter(|_| trust_store.send_root_hints);
+        let subjects = trust_store.anchors.iter().filter(|_| trust_store.send_root_hints);
         CertVerifier {
             root_hints: subjects
                 .map(|anchor| DistinguishedName::in_sequence(anchor.subject.as_ref()))
@@ -118,8 +117,10 @@ impl CertVerifier {
             options.build()
         });
         let check_anchor = |path: &VerifiedPath<'_>| {
-            let info = self.trust_store.anchor_info(path.anchor());
-            let info = info.ok_or(webpki::Error::UnknownIssuer)?;
+            let info = self
+                .trust_store
+                .anchor_info(path.anchor())
+                .ok_or(webpki::Error::UnknownIssuer)?;
             info.check_signer(path.intermediate_certificates().count())?;
             info.check(usage, time)
         };
@@ -251,8 +252,9 @@ impl CertUsage {
 
 impl ExtendedKeyUsageValidator for CertUsage {
     fn validate(&self, purposes: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
-        let purposes = purposes.map(|purpose| Ok(purpose?.to_decoded_oid()));
-        let present = purposes.collect::<Result<Vec<_>, webpki::Error>>()?;
+        let present = purposes
+            .map(|purpose| Ok(purpose?.to_decoded_oid()))
+            .collect::<Result<Vec<_>, webpki::Error>>()?;
         let wanted: Vec<usize> = self.as_webpki().oid_values().collect();
         // Without extended key usages, a certificate is valid for every usage.
         let fits = present.is_empty() || present.iter().any(|it| *it == wanted || *it == ANY_EKU);

@@ -605,8 +605,7 @@ impl Envelope {
 
     /// The size of the message's entries in bytes.
     pub fn entry_bytes(&self) -> usize {
-        let entries = self.message().entries.iter();
-        entries.map(|entry| entry.data.len()).sum()
+        self.message().entries.iter().map(|entry| entry.data.len()).sum()
     }
 
     /// The sender's term; 0 in proposals and read requests.

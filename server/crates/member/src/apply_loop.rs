@@ -381,8 +381,11 @@ impl<W> ApplyLoop<W> {
     /// disk is busy.
     #[must_use]
     pub fn next_due(&self, is_disk_busy: bool) -> Option<Duration> {
-        let commit_due = self.commit_due.filter(|_| !is_disk_busy);
-        commit_due.into_iter().chain(self.compaction_due).min()
+        self.commit_due
+            .filter(|_| !is_disk_busy)
+            .into_iter()
+            .chain(self.compaction_due)
+            .min()
     }
 
     /// The next commit, if one is due and the disk is idle.

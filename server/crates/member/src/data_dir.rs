@@ -300,8 +300,7 @@ pub fn reopen(
     recover_applied_term(paths, &mut machine, &snapshot, &recovered.entries)?;
     let tree = loaded.snapshot.as_ref().map_or(&[][..], |it| &it.data);
     let applied = machine.applied().index;
-    let applied_entries = recovered.entries.iter();
-    let applied_entries = applied_entries.take_while(|entry| entry.index.0 <= applied);
+    let applied_entries = recovered.entries.iter().take_while(|entry| entry.index.0 <= applied);
     if rebuild_members(&mut machine, &snapshot.conf_state, tree, applied_entries) {
         notify(&StartupNotice::CorrectedMembers);
     }

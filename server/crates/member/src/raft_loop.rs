@@ -331,8 +331,12 @@ impl<R, T> RaftLoop<R, T> {
     /// The voter whose durable log is longest.
     fn best_follower(&self, status: &Status) -> Option<NodeId> {
         let is_candidate = |it: &Progress| it.id != status.id && status.voters.contains(&it.id);
-        let candidates = self.node.progress().into_iter().filter(is_candidate);
-        candidates.max_by_key(|it| (it.matched, it.id)).map(|it| it.id)
+        self.node
+            .progress()
+            .into_iter()
+            .filter(is_candidate)
+            .max_by_key(|it| (it.matched, it.id))
+            .map(|it| it.id)
     }
 
     /// Drops the waiting readers for which `keep` is false.

@@ -87,8 +87,11 @@ pub fn to_snapshot_mark(snapshot: Option<&RaftSnapshot>) -> SnapshotMark {
 #[must_use]
 pub fn to_conf_state(members: &Members) -> ConfState {
     let ids = |learner| {
-        let members = members.iter().filter(|member| member.learner == learner);
-        members.map(|member| NodeId(member.id.0)).collect()
+        members
+            .iter()
+            .filter(|member| member.learner == learner)
+            .map(|member| NodeId(member.id.0))
+            .collect()
     };
     ConfState {
         voters: ids(false),

@@ -465,10 +465,11 @@ impl Node {
 
     fn summary(&self) -> Summary {
         match self {
-            Node::Inner(inner) => {
-                let children = inner.children.iter().map(|child| child.summary);
-                children.fold(Summary::default(), Summary::combine)
-            }
+            Node::Inner(inner) => inner
+                .children
+                .iter()
+                .map(|child| child.summary)
+                .fold(Summary::default(), Summary::combine),
             Node::Leaf(leaf) => leaf
                 .histories
                 .iter()

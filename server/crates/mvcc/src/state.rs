@@ -250,8 +250,11 @@ impl StoreState {
         read: impl Fn(LocatedKey<'_>, RecordRef<'s>) -> Result<T, MvccError>,
     ) -> Result<Vec<T>, MvccError> {
         // The file stores records in revision order, so read them in that order.
-        let numbered = positions.iter().enumerate();
-        let mut order: Vec<(Revision, usize)> = numbered.map(|(at, located)| (located.position.revision, at)).collect();
+        let mut order: Vec<(Revision, usize)> = positions
+            .iter()
+            .enumerate()
+            .map(|(at, located)| (located.position.revision, at))
+            .collect();
         order.sort_unstable_by_key(|(revision, _)| *revision);
         let is_stored =
             |(revision, _): &(Revision, usize)| self.records.is_some() && *revision <= self.committed_revision;
@@ -271,8 +274,7 @@ impl StoreState {
         }
         for (_, at) in others {
             let position = positions.get(*at).position;
-            let found = self.recent.get(position);
-            let found = found.ok_or(MvccError::MissingRecord { position })?;
+            let found = self.recent.get(position).ok_or(MvccError::MissingRecord { position })?;
             all[*at] = Some(read(positions.get(*at), RecordRef::Recent(&found.record))?);
         }
         let all = all.into_iter();

@@ -30,8 +30,8 @@ impl View {
         for entry in self.state.records_from(ChangePosition::first(Revision(0)))? {
             let (at, record) = entry?;
             let position = at.position;
-            let fields = RecordFields::decode(&record);
-            let fields = fields.map_err(|source| MvccError::InvalidRecord { position, source })?;
+            let fields =
+                RecordFields::decode(&record).map_err(|source| MvccError::InvalidRecord { position, source })?;
             // Skip the record without a key that a revision bump leaves.
             if fields.key.is_empty() || !fields.key.starts_with(prefix) {
                 continue;

@@ -10,9 +10,13 @@ use crate::write_txn::Event;
 impl View {
     /// The positions of the changes that [`View::versions`] returns for one key.
     pub fn version_positions(&self, key: &[u8]) -> Vec<ChangePosition> {
-        let changes = self.state.index.changes(key, self.revision()).into_iter();
-        let surviving = changes.filter(|change| self.survives_compaction(*change, key));
-        surviving.map(KeyChange::position).collect()
+        self.state
+            .index
+            .changes(key, self.revision())
+            .into_iter()
+            .filter(|change| self.survives_compaction(*change, key))
+            .map(KeyChange::position)
+            .collect()
     }
 
     /// Whether a change survives the last compaction, even if that compaction has not processed the change yet.
@@ -36,8 +40,10 @@ impl View {
         from: ChangePosition,
     ) -> Result<Box<dyn Iterator<Item = Result<Event, MvccError>> + 'a>, MvccError> {
         if let KeyRange::Single(key) = keys {
-            let positions = self.version_positions(key).into_iter();
-            let positions = positions.filter(move |position| *position >= from);
+            let positions = self
+                .version_positions(key)
+                .into_iter()
+                .filter(move |position| *position >= from);
             return Ok(Box::new(positions.map(|position| {
                 let mut records = self.state.records_from(position)?;
                 let found = records.next().transpose()?;

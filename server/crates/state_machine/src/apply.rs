@@ -596,8 +596,7 @@ impl StateMachine {
 }
 
 pub(crate) fn has_put(txn: &Txn) -> bool {
-    let mut operations = txn.success.iter().chain(&txn.failure);
-    operations.any(|operation| match operation {
+    txn.success.iter().chain(&txn.failure).any(|operation| match operation {
         Operation::Put(_) => true,
         Operation::Txn(txn) => has_put(txn),
         Operation::Range(_) | Operation::DeleteRange(_) => false,

@@ -213,8 +213,10 @@ impl LeaseClocks {
 
     /// Whether this member is the leader, and the lease exists and has expired.
     pub fn has_expired(&self, id: LeaseId, now: Duration) -> bool {
-        let found = self.leases.get(&id).zip(self.leadership.as_ref());
-        found.is_some_and(|(clock, leadership)| clock.expiry(leadership) <= now)
+        self.leases
+            .get(&id)
+            .zip(self.leadership.as_ref())
+            .is_some_and(|(clock, leadership)| clock.expiry(leadership) <= now)
     }
 
     /// Runs one step of a scan over all leases by ascending ID. Returns the leases that follow `after`, with their

@@ -258,15 +258,18 @@ impl Members {
     fn at_log_start(&self, log_start: &LogStart<'_>) -> Members {
         let from_snapshot = Members::from_v2_tree(log_start.tree);
         let member_entry = |id: &MemberId, learner| {
-            let known = from_snapshot.as_ref().and_then(|it| it.get(*id));
-            let known = known.or_else(|| self.get(*id)).cloned();
-            let member = known.unwrap_or_else(|| Member {
-                id: *id,
-                peer_urls: Vec::new(),
-                learner,
-                name: String::new(),
-                client_urls: Vec::new(),
-            });
+            let member = from_snapshot
+                .as_ref()
+                .and_then(|it| it.get(*id))
+                .or_else(|| self.get(*id))
+                .cloned()
+                .unwrap_or_else(|| Member {
+                    id: *id,
+                    peer_urls: Vec::new(),
+                    learner,
+                    name: String::new(),
+                    client_urls: Vec::new(),
+                });
             (*id, Member { learner, ..member })
         };
         let voters = log_start.voters.iter().map(|id| member_entry(id, false));
@@ -311,8 +314,10 @@ impl Members {
     }
 
     fn check_urls(&self, new: &Member) -> Result<(), RequestError> {
-        let others = self.iter().filter(|other| other.id != new.id);
-        let mut taken = others.flat_map(|other| &other.peer_urls);
+        let mut taken = self
+            .iter()
+            .filter(|other| other.id != new.id)
+            .flat_map(|other| &other.peer_urls);
         if taken.any(|url| new.peer_urls.contains(url)) {
             Err(RequestError::PeerUrlExists)
         } else {
@@ -510,8 +515,10 @@ pub fn go_json(value: &impl Serialize) -> String {
 
 fn parse_id(bucket: &str, key: &[u8]) -> Result<MemberId, StateMachineError> {
     let reason = "the key is not a hexadecimal member ID";
-    let id = std::str::from_utf8(key).ok().and_then(hex_id);
-    id.ok_or_else(|| StateMachineError::invalid_record(bucket, key, &reason))
+    std::str::from_utf8(key)
+        .ok()
+        .and_then(hex_id)
+        .ok_or_else(|| StateMachineError::invalid_record(bucket, key, &reason))
 }
 
 fn hex_id(text: &str) -> Option<MemberId> {

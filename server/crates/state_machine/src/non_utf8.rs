@@ -84,8 +84,9 @@ fn escaped_byte(character: char) -> Option<u8> {
 pub(crate) fn decode<M: Message + Default>(name: &str, data: &Bytes) -> Result<M, CommandError> {
     M::decode(data.clone()).or_else(|error| {
         let escaped = escaped_message(name, data);
-        let message = escaped.and_then(|escaped| M::decode(Bytes::from(escaped)).ok());
-        message.ok_or_else(|| CommandError::Malformed(error.to_string()))
+        escaped
+            .and_then(|escaped| M::decode(Bytes::from(escaped)).ok())
+            .ok_or_else(|| CommandError::Malformed(error.to_string()))
     })
 }
 

@@ -57,8 +57,10 @@ impl Bucket {
             // Run each step for the whole batch before the next, so that the cache misses on their pages overlap
             // (prefetching).
             candidates.extend(batch.iter().map(|key| path.locate(key.as_ref())));
-            let leaves = candidates.iter().flatten();
-            let touched = leaves.map(|candidate: &LeafCandidate<'_>| candidate.leaf.bytes[0]);
+            let touched = candidates
+                .iter()
+                .flatten()
+                .map(|candidate: &LeafCandidate<'_>| candidate.leaf.bytes[0]);
             black_box(touched.fold(0, u8::wrapping_add));
             let touched = candidates.iter_mut().flatten().map(LeafCandidate::prefetch);
             black_box(touched.fold(0, u8::wrapping_add));
@@ -76,12 +78,13 @@ impl Bucket {
 
     fn value(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, StorageError> {
         let state = &self.committed.state;
-        let found = self.find(key)?.and_then(Item::plain_value);
-        let value = found.map(|extent| {
-            let bytes = state.slice(extent)?;
-            Ok(ValueRef { state, bytes })
-        });
-        value.transpose()
+        self.find(key)?
+            .and_then(Item::plain_value)
+            .map(|extent| {
+                let bytes = state.slice(extent)?;
+                Ok(ValueRef { state, bytes })
+            })
+            .transpose()
     }
 }
 

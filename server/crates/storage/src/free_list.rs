@@ -55,10 +55,13 @@ impl FreeList {
     /// All free pages as runs of (first page, length), in ascending order. Runs may be adjacent.
     pub(crate) fn gaps(&self) -> Vec<(PageNumber, u64)> {
         let held = self.held_by_readers.values().flatten();
-        let waiting = self.pending.iter().chain(held);
-        let waiting = waiting.map(|pages| (pages.first, pages.count));
-        let free = self.runs.iter().map(|(first, count)| (*first, *count));
-        let mut gaps: Vec<_> = free.chain(waiting).collect();
+        let waiting = self.pending.iter().chain(held).map(|pages| (pages.first, pages.count));
+        let mut gaps: Vec<_> = self
+            .runs
+            .iter()
+            .map(|(first, count)| (*first, *count))
+            .chain(waiting)
+            .collect();
         gaps.sort_unstable();
         let numbered = |(first, count)| (PageNumber(first), count);
         gaps.into_iter().map(numbered).collect()

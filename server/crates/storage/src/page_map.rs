@@ -160,6 +160,9 @@ fn read_link(bytes: &[u8]) -> Link {
 /// The numbers that occur an odd number of times, ascending.
 fn cancel_pairs(mut flips: Vec<u64>) -> Vec<u64> {
     flips.sort_unstable();
-    let odd = flips.chunk_by(PartialEq::eq).filter(|it| it.len() % 2 == 1);
-    odd.map(|equal| equal[0]).collect()
+    flips
+        .chunk_by(PartialEq::eq)
+        .filter(|it| it.len() % 2 == 1)
+        .map(|equal| equal[0])
+        .collect()
 }

@@ -366,8 +366,7 @@ pub(crate) struct Item {
 
 impl Item {
     fn new(state: &FileState, at: Extent, node: &Node<'_>, index: usize) -> Result<Item, StorageError> {
-        let element = node.leaf(index);
-        let element = element.map_err(|reason| state.damaged_at(at, &reason))?;
+        let element = node.leaf(index).map_err(|reason| state.damaged_at(at, &reason))?;
         Ok(Item::from_element(state, element))
     }
 

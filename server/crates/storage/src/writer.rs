@@ -215,8 +215,9 @@ impl Store {
     ) -> Result<Store, StorageError> {
         let committed = read_newest(&*file, path)?;
         let trailer = Trailer::read(&committed.state).filter(|_| is_resumed);
-        let recorded = trailer.and_then(|it| it.reachable(&committed.state));
-        let reachable = recorded.map_or_else(|| find_reachable(&committed), Ok)?;
+        let reachable = trailer
+            .and_then(|it| it.reachable(&committed.state))
+            .map_or_else(|| find_reachable(&committed), Ok)?;
         let (committed, free) = with_free_pages(&committed, &reachable);
         let file_size = file_size(&*file, path)?;
         let readers = vec![reader_entry(&committed)];
@@ -509,8 +510,8 @@ fn read_newest(file: &dyn File, path: &Path) -> Result<Committed, StorageError> 
     let meta = find_meta(|offset| {
         let mut bytes = vec![0; META_SIZE];
         file.read_at(&mut bytes, offset).ok().map(|()| bytes)
-    });
-    let meta = meta.ok_or_else(|| {
+    })
+    .ok_or_else(|| {
         StorageError::damaged(
             path,
             "neither of its two meta pages is valid, so it is not a database file; \

@@ -248,8 +248,10 @@ fn parse_offset(word: &str) -> Option<Offset> {
 
 /// The 1-based index of the name in `names` that `word` spells out or abbreviates.
 fn number_of(word: &str, names: &str) -> Option<i8> {
-    let mut numbered = names.split(' ').zip(1..);
-    let found = numbered.find(|(name, _)| word.len() >= 3 && name.starts_with(word));
+    let found = names
+        .split(' ')
+        .zip(1..)
+        .find(|(name, _)| word.len() >= 3 && name.starts_with(word));
     found.map(|(_, number)| number)
 }
 

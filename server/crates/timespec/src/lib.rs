@@ -28,8 +28,11 @@ fn local_zone() -> Option<TimeZone> {
 }
 
 fn parse_in(text: &str, now: u64, local: impl Fn() -> Option<TimeZone>) -> Result<u64, String> {
-    let clock = i64::try_from(now).map(Timestamp::from_second);
-    let clock = clock.ok().and_then(Result::ok).unwrap_or(Timestamp::MAX);
+    let clock = i64::try_from(now)
+        .map(Timestamp::from_second)
+        .ok()
+        .and_then(Result::ok)
+        .unwrap_or(Timestamp::MAX);
     let time = resolve(text.trim(), clock, local)?;
     match u64::try_from(time.as_second()) {
         Ok(second) if second > now => Err(format!(
@@ -69,8 +72,9 @@ fn unix_time(text: &str) -> Option<Timestamp> {
         None if is_number(whole) && (9..=10).contains(&whole.len()) => whole,
         None => return None,
     };
-    let time = Timestamp::from_second(seconds.parse().ok()?).ok();
-    time.filter(|_| is_number(fraction))
+    Timestamp::from_second(seconds.parse().ok()?)
+        .ok()
+        .filter(|_| is_number(fraction))
 }
 
 /// Parses a relative time into the span before now; `None` if the input is not a relative time.

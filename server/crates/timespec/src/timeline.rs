@@ -165,12 +165,15 @@ impl Timeline {
     #[must_use]
     pub fn spans(&self, complete_until: u64) -> Vec<RangeInclusive<u64>> {
         let intervals = self.intervals(complete_until);
-        let bounds = intervals.iter().flat_map(|interval| [interval.after, interval.until]);
-        let mut bounds: Vec<u64> = bounds.collect();
+        let mut bounds: Vec<u64> = intervals
+            .iter()
+            .flat_map(|interval| [interval.after, interval.until])
+            .collect();
         bounds.sort_unstable();
         bounds.dedup();
-        let known = bounds.windows(2);
-        let known = known.filter(|pair| self.resolve(&intervals, pair[1]).is_ok());
+        let known = bounds
+            .windows(2)
+            .filter(|pair| self.resolve(&intervals, pair[1]).is_ok());
         merge(known.map(|pair| pair[0] + 1..=pair[1]))
     }
 

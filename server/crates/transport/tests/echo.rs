@@ -87,8 +87,10 @@ async fn round_trip(mut client: h2::client::SendRequest<Bytes>, number: usize, b
         let mut left = Bytes::from(body);
         while left.has_remaining() {
             sending.reserve_capacity(left.len());
-            let free = std::future::poll_fn(|context| sending.poll_capacity(context)).await;
-            let free = free.expect("open").expect("capacity");
+            let free = std::future::poll_fn(|context| sending.poll_capacity(context))
+                .await
+                .expect("open")
+                .expect("capacity");
             sending
                 .send_data(left.split_to(free.min(left.len())), false)
                 .expect("sent");
@@ -142,8 +144,7 @@ proptest! {
                 .await
                 .expect("a connection");
             let connecting = tokio::spawn(connection);
-            let numbered = bodies.iter().cloned().enumerate();
-            let tasks = numbered.map(|(number, body)| tokio::spawn(round_trip(client.clone(), number, body)));
+ let tasks = bodies.iter().cloned().enumerate().map(|(number, body)| tokio::spawn(round_trip(client.clone(), number, body)));
             let mut responses = Vec::new();
             for task in tasks.collect::<Vec<_>>() {
                 responses.push(task.await.expect("no panic"));

@@ -115,8 +115,7 @@ impl<'a> EventField<'a> {
 
     fn body_len(&self) -> usize {
         let kind = self.deleted_at().map_or(0, |_| 2);
-        let previous = self.previous.as_ref();
-        let previous = previous.map_or(0, |pair| field_len(pair.record().len()));
+        let previous = self.previous.as_ref().map_or(0, |pair| field_len(pair.record().len()));
         kind + field_len(self.kv_len()) + previous
     }
 
@@ -223,8 +222,9 @@ impl Encoder {
     pub(crate) fn finish(self, keep: impl Fn(Bytes) -> Bytes) -> impl Iterator<Item = (usize, EncodedEvents)> {
         let freeze = move |buffer: Vec<u8>| keep(buffer.into_boxed_slice().into());
         let blocks: Vec<Bytes> = self.blocks.into_iter().map(&freeze).collect();
-        let selections = self.selections.into_iter();
-        selections.map(move |(number, selection)| (number, selection.gather(&blocks, &freeze)))
+        self.selections
+            .into_iter()
+            .map(move |(number, selection)| (number, selection.gather(&blocks, &freeze)))
     }
 }
 

@@ -76,14 +76,18 @@ impl KeyIndex {
 
     /// Finds every ID whose range contains `key`.
     pub(crate) fn find(&self, key: &Bytes, mut found: impl FnMut(usize)) {
-        let singles = self.singles.get(key).into_iter();
-        let of_key = singles.chain(self.prefixes.common_prefix_values(key));
-        of_key.flatten().for_each(|number| found(*number));
+        self.singles
+            .get(key)
+            .into_iter()
+            .chain(self.prefixes.common_prefix_values(key))
+            .flatten()
+            .for_each(|number| found(*number));
         if !self.ranges.is_empty() {
             let point = Interval::new(RangeBound::before(key), RangeBound::after(key));
             let covering = self.ranges.filter_iter(&point);
-            let numbers = covering.flat_map(|(_, numbers)| numbers);
-            numbers.for_each(|number| found(*number));
+            covering
+                .flat_map(|(_, numbers)| numbers)
+                .for_each(|number| found(*number));
         }
     }
 }

@@ -122,8 +122,7 @@ impl Fixture {
         } else if self.stream.unsynced_count() > 0 {
             let view = self.store.view();
             let plan = self.stream.catch_up().plan(&view, usize::MAX);
-            let step = plan.and_then(|plan| plan.read(|bytes| bytes));
-            let step = step.expect("history");
+            let step = plan.and_then(|plan| plan.read(|bytes| bytes)).expect("history");
             self.stream.apply_catch_up(step, &mut self.client);
         } else {
             return false;
@@ -150,9 +149,11 @@ impl Fixture {
 
     /// The events in these responses that are for one watcher.
     fn received(&self, id: i64, responses: std::ops::Range<usize>) -> Vec<u8> {
-        let responses = self.client.responses[responses].iter();
-        let own = responses.filter(|(to, _)| *to == id);
-        own.flat_map(|(_, encoded)| encoded.chunks.concat()).collect()
+        self.client.responses[responses]
+            .iter()
+            .filter(|(to, _)| *to == id)
+            .flat_map(|(_, encoded)| encoded.chunks.concat())
+            .collect()
     }
 }
 
@@ -244,8 +245,12 @@ fn catch_up_step_exceeds_byte_limit_only_for_a_single_revision() {
     }
     fixture.add(0, interest(KeyRange::All, false), Revision(2));
     fixture.run_until_idle();
-    let responses = fixture.client.responses.iter();
-    let counts: Vec<usize> = responses.map(|(_, encoded)| encoded.events).collect();
+    let counts: Vec<usize> = fixture
+        .client
+        .responses
+        .iter()
+        .map(|(_, encoded)| encoded.events)
+        .collect();
     assert_eq!(counts, [2, 1, 3, 1, 2]);
 }
 

@@ -102,8 +102,11 @@ impl Watchers {
         if self.skip_if_no_streams(last) {
             return;
         }
-        let events = changes.iter().flat_map(|changed| &changed.events);
-        let bytes: usize = events.map(|event| event.pair.record().len() + EVENT_BYTES).sum();
+        let bytes: usize = changes
+            .iter()
+            .flat_map(|changed| &changed.events)
+            .map(|event| event.pair.record().len() + EVENT_BYTES)
+            .sum();
         let mut inbox = self.lock_inbox();
         let is_full = inbox.bytes > 0 && inbox.bytes + bytes > self.limits.pending_bytes;
         if inbox.lost.is_some() || is_full {
@@ -144,8 +147,11 @@ impl Watchers {
             return None;
         }
         let after = inbox.revision;
-        let last = inbox.batches.back().and_then(|batch| batch.changes.last());
-        let last = last.map_or(after, |changed| changed.revision);
+        let last = inbox
+            .batches
+            .back()
+            .and_then(|batch| batch.changes.last())
+            .map_or(after, |changed| changed.revision);
         inbox.revision = inbox.lost.map_or(last, |(_, to)| to);
         inbox.bytes = 0;
         Some(PendingDeliveries {
@@ -295,8 +301,7 @@ mod tests {
     fn changes() -> (View, [Vec<RevisionEvents>; 3]) {
         let disk = Arc::new(storage::disk::simulated::SimulatedDisk::new());
         let store = storage::Store::create(disk, Path::new("/db")).expect("a store");
-        let store = mvcc::Store::open(store.committed().clone());
-        let mut store = store.expect("open").store;
+        let mut store = mvcc::Store::open(store.committed().clone()).expect("open").store;
         let changes = [2, 3, 4].map(|revision| {
             let mut change = store.write_txn();
             change.put(b"k", b"v", None);

@@ -315,8 +315,7 @@ mod tests {
 
         let disk = Arc::new(storage::disk::simulated::SimulatedDisk::new());
         let store = storage::Store::create(disk, "/db".as_ref()).expect("a store");
-        let store = mvcc::Store::open(store.committed().clone());
-        let mut store = store.expect("open").store;
+        let mut store = mvcc::Store::open(store.committed().clone()).expect("open").store;
         let (mut pairs, mut events) = (BTreeMap::<u8, KeyValue>::new(), Vec::new());
         for &(name, put) in operations {
             let mut change = store.write_txn();
@@ -366,46 +365,45 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn response_encoding_matches_prost(
-            operations in vec((0..3u8, option::weighted(0.7, (value_bytes(), number()))), 0..20),
-            previous: bool,
-            [cluster_id, member_id, revision, raft_term, id] in array::uniform5(number()),
-            fragment_bytes_max in option::of(prop_oneof![0..500usize, 0..100_000usize]),
-        ) {
-            let (encoded, events) = history(&operations, previous);
-            prop_assume!(!events.is_empty());
-            let (revision, watch_id) = (revision.cast_signed(), id.cast_signed());
-            let ids = encode_ids(cluster_id, member_id);
-            let header = WatchHeader { ids: &ids, revision, term: raft_term };
-            let mut frames = FrameBuffer::default();
-            EventBatch { header, encoded: &encoded, fragment_bytes_max }.send(watch_id, &mut frames);
-            let sent = frames.chunks.concat().into_iter().chain(frames.buffer.to_vec());
-            let sent: Vec<u8> = sent.collect();
+           #[test]
+           fn response_encoding_matches_prost(
+               operations in vec((0..3u8, option::weighted(0.7, (value_bytes(), number()))), 0..20),
+               previous: bool,
+               [cluster_id, member_id, revision, raft_term, id] in array::uniform5(number()),
+               fragment_bytes_max in option::of(prop_oneof![0..500usize, 0..100_000usize]),
+           ) {
+               let (encoded, events) = history(&operations, previous);
+               prop_assume!(!events.is_empty());
+               let (revision, watch_id) = (revision.cast_signed(), id.cast_signed());
+               let ids = encode_ids(cluster_id, member_id);
+               let header = WatchHeader { ids: &ids, revision, term: raft_term };
+               let mut frames = FrameBuffer::default();
+               EventBatch { header, encoded: &encoded, fragment_bytes_max }.send(watch_id, &mut frames);
+    let sent: Vec<u8> = frames.chunks.concat().into_iter().chain(frames.buffer.to_vec()).collect();
 
-            // The expected fragments are built independently. Only the number of events in each fragment is taken from
-            // the actual output.
-            let (mut expected, mut rest) = (Vec::new(), &events[..]);
-            for fragment in read(&mut frames) {
-                let part = rest.split_off(..fragment.events.len()).expect("no more events");
-                let response = WatchResponse {
-                    header: Some(ResponseHeader { cluster_id, member_id, revision, raft_term }),
-                    watch_id,
-                    fragment: !rest.is_empty(),
-                    events: part.to_vec(),
-                    ..Default::default()
-                };
-                let length = response.encoded_len();
-                let fits = fragment_bytes_max.is_none_or(|max| length < max);
-                prop_assert!(part.len() == 1 || part.len() > 1 && fits);
-                expected.push(0);
-                expected.extend((length as u32).to_be_bytes());
-                expected.extend(response.encode_to_vec());
-            }
-            prop_assert!(rest.is_empty());
-            prop_assert_eq!(sent, expected);
-        }
-    }
+               // The expected fragments are built independently. Only the number of events in each fragment is taken from
+               // the actual output.
+               let (mut expected, mut rest) = (Vec::new(), &events[..]);
+               for fragment in read(&mut frames) {
+                   let part = rest.split_off(..fragment.events.len()).expect("no more events");
+                   let response = WatchResponse {
+                       header: Some(ResponseHeader { cluster_id, member_id, revision, raft_term }),
+                       watch_id,
+                       fragment: !rest.is_empty(),
+                       events: part.to_vec(),
+                       ..Default::default()
+                   };
+                   let length = response.encoded_len();
+                   let fits = fragment_bytes_max.is_none_or(|max| length < max);
+                   prop_assert!(part.len() == 1 || part.len() > 1 && fits);
+                   expected.push(0);
+                   expected.extend((length as u32).to_be_bytes());
+                   expected.extend(response.encode_to_vec());
+               }
+               prop_assert!(rest.is_empty());
+               prop_assert_eq!(sent, expected);
+           }
+       }
 
     /// [WA-21]
     #[test]

@@ -57,8 +57,9 @@ fn try_read(
     let (state, memory) = (member.state(), &member.response_memory);
     let mut bytes_max = memory.spare_bytes();
     loop {
-        let plan = missed.plan(&state.view, usize::try_from(bytes_max).unwrap_or(usize::MAX));
-        let plan = plan.map_err(|fault| member.handle_read_error(fault))?;
+        let plan = missed
+            .plan(&state.view, usize::try_from(bytes_max).unwrap_or(usize::MAX))
+            .map_err(|fault| member.handle_read_error(fault))?;
         let bytes = plan.bytes() as u64;
         let permit = if held.covers(bytes, memory) {
             held
@@ -72,8 +73,9 @@ fn try_read(
         } else {
             return Ok(Continue(bytes));
         };
-        let step = plan.read(|buffer| permit.attach_to(buffer));
-        let step = step.map_err(|fault| member.handle_read_error(fault))?;
+        let step = plan
+            .read(|buffer| permit.attach_to(buffer))
+            .map_err(|fault| member.handle_read_error(fault))?;
         return Ok(Break((step, permit)));
     }
 }

@@ -32,8 +32,7 @@ impl InProcessWatch {
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
-        let requests = tokio_stream::once(Ok(request));
-        let requests = requests.chain(tokio_stream::empty());
+        let requests = tokio_stream::once(Ok(request)).chain(tokio_stream::empty());
         let session = WatchSession::new(member, call);
         tokio::spawn(run(session, requests, FrameBuffer::default(), sender));
         InProcessWatch {

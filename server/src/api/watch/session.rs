@@ -233,14 +233,13 @@ impl WatchSession {
         } else {
             request.key.clone()
         };
-        let allowed = self
-            .member
+        self.member
             .caller(&self.head)
-            .and_then(|caller| caller.require_read(state, &key, &request.range_end));
-        allowed.map_err(|status| {
-            let (code, message) = (status.code(), status.message());
-            format!("rpc error: code = {code:?} desc = {message}")
-        })?;
+            .and_then(|caller| caller.require_read(state, &key, &request.range_end))
+            .map_err(|status| {
+                let (code, message) = (status.code(), status.message());
+                format!("rpc error: code = {code:?} desc = {message}")
+            })?;
         let keys = key_range(key, request.range_end.clone());
         if is_empty_range(&keys) {
             return Err("mvcc: watcher range is empty".to_owned());

@@ -79,11 +79,12 @@ pub(super) fn check_log(
     check_records(disk, paths, &mut summary)?;
     let marks = wal::valid_snapshots(disk, &paths.wal).map_err(advise_if_damaged)?;
     let newest = check_snapshots(disk, paths, &marks, &mut summary)?;
-    let start = newest.as_ref();
-    let start = start.map_or_else(SnapshotPoint::default, |snapshot| SnapshotPoint {
-        index: snapshot.index,
-        term: snapshot.term,
-    });
+    let start = newest
+        .as_ref()
+        .map_or_else(SnapshotPoint::default, |snapshot| SnapshotPoint {
+            index: snapshot.index,
+            term: snapshot.term,
+        });
     let recovered = wal::read(disk, &paths.wal, start).map_err(advise_if_damaged)?;
     summary.commit = recovered.hard_state.commit.0;
     let last = recovered.entries.last();
@@ -199,8 +200,7 @@ fn check_log_matches_database(
     // old cluster's members.
     let is_in_snapshot = snapshot.is_some_and(|snapshot| {
         let members = &snapshot.conf_state;
-        let mut ids = members.voters.iter().chain(&members.learners);
-        ids.any(|id| id.0 == own.0)
+        members.voters.iter().chain(&members.learners).any(|id| id.0 == own.0)
     });
     if !is_in_snapshot
         && let Some(members) = committed.bucket(state_machine::schema::MEMBERS)?

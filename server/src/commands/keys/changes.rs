@@ -29,8 +29,7 @@ pub(super) async fn find(
     keys: &KeySelector,
     from: i64,
 ) -> Result<Option<KeyHistory>, CommandError> {
-    let client = PastClient::new(connection.channel.clone());
-    let mut client = client.max_decoding_message_size(usize::MAX);
+    let mut client = PastClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
     let mut changes = Vec::new();
     let mut next = Some(PastPlace { revision: from, sub: 0 });
     let (mut compacted, mut newest) = (0, 0);
@@ -84,8 +83,7 @@ pub(super) async fn any_exist(connection: &Connection, keys: &KeySelector) -> bo
         range_end: keys.end.clone().into(),
         ..Default::default()
     };
-    let client = PastClient::new(connection.channel.clone());
-    let mut client = client.max_decoding_message_size(usize::MAX);
+    let mut client = PastClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
     let response = client.changes(connection.request(request)).await;
     response.is_ok_and(|response| !response.get_ref().changes.is_empty())
 }

@@ -199,12 +199,16 @@ fn format_text(usage: &UsageReport, database: &DatabaseSize) -> String {
     }
     row(usage.all, "total");
     if !usage.writers.is_empty() {
-        let writers = usage.writers.iter().take(WRITERS_MAX);
-        let writers = writers.map(|it| {
-            let user = display::key(it.user.as_bytes());
-            format!("{user} {}", it.writes_last_minute)
-        });
-        let writers = writers.collect::<Vec<_>>().join(", ");
+        let writers = usage
+            .writers
+            .iter()
+            .take(WRITERS_MAX)
+            .map(|it| {
+                let user = display::key(it.user.as_bytes());
+                format!("{user} {}", it.writes_last_minute)
+            })
+            .collect::<Vec<_>>()
+            .join(", ");
         let _ = writeln!(text, "written in the last minute by: {writers}");
     }
     let size = |bytes: i64| binary_size(u64::try_from(bytes).unwrap_or_default());
@@ -225,8 +229,10 @@ fn format_json(usage: &UsageReport, database: &DatabaseSize) -> String {
         }
         object
     };
-    let writers = usage.writers.iter();
-    let writers = writers.map(|it| json!({"user": it.user, "writes_last_minute": it.writes_last_minute}));
+    let writers = usage
+        .writers
+        .iter()
+        .map(|it| json!({"user": it.user, "writes_last_minute": it.writes_last_minute}));
     let prefixes = usage.rows.iter().map(|(prefix, sum)| {
         let mut row = object(*sum);
         row["prefix"] = String::from_utf8_lossy(prefix).into();

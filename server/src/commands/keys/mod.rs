@@ -86,8 +86,10 @@ pub(super) fn join_by_key(
     first: Vec<KeyValue>,
     second: Vec<KeyValue>,
 ) -> BTreeMap<Bytes, (Option<KeyValue>, Option<KeyValue>)> {
-    let first = first.into_iter();
-    let mut pairs: BTreeMap<_, _> = first.map(|pair| (pair.key.clone(), (Some(pair), None))).collect();
+    let mut pairs: BTreeMap<_, _> = first
+        .into_iter()
+        .map(|pair| (pair.key.clone(), (Some(pair), None)))
+        .collect();
     for pair in second {
         let entry = pairs.entry(pair.key.clone()).or_default();
         entry.1 = Some(pair);

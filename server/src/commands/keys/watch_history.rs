@@ -64,15 +64,18 @@ pub(super) async fn find(connection: &Connection, keys: &KeySelector) -> Result<
         kept.retain(|pair| pair.mod_revision < compacted);
         kept.sort_by_key(|pair| pair.mod_revision);
     }
-    let kept = kept.into_iter().map(|pair| Event {
-        r#type: EventType::Put.into(),
-        kv: Some(pair),
-        prev_kv: None,
-    });
-    let changes = kept.chain(events).map(|event| PastChange {
-        event: Some(event),
-        ..PastChange::default()
-    });
+    let changes = kept
+        .into_iter()
+        .map(|pair| Event {
+            r#type: EventType::Put.into(),
+            kv: Some(pair),
+            prev_kv: None,
+        })
+        .chain(events)
+        .map(|event| PastChange {
+            event: Some(event),
+            ..PastChange::default()
+        });
     Ok(KeyHistory {
         changes: changes.collect(),
         compacted,

@@ -68,8 +68,9 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<(), ToolExit> {
     };
     if write_out == Format::Json {
         print_line(&json_array(results.iter().map(|(endpoint, result)| {
-            let object = JsonObject::default().text("endpoint", endpoint);
-            let object = object.always("health", result.is_ok());
+            let object = JsonObject::default()
+                .text("endpoint", endpoint)
+                .always("health", result.is_ok());
             match result {
                 Ok(took) => object.text("took", &format!("{took:?}")),
                 Err(error) => object.text("error", &error.to_string()),
@@ -127,9 +128,10 @@ async fn check(client: &ClientArguments, endpoint: &str) -> Result<Duration, Com
     let took = clock::monotonic() - started;
     let mut maintenance = MaintenanceClient::new(connection.channel.clone());
     let list = maintenance.alarm(connection.request(AlarmRequest::default()));
-    let list = timeout_at(deadline, list).await;
-    let list = list.map_err(|_| CommandError::environment(client.timed_out(endpoint)))?;
-    let list = list.map_err(|status| connection.call_error("list the alarms", &status))?;
+    let list = timeout_at(deadline, list)
+        .await
+        .map_err(|_| CommandError::environment(client.timed_out(endpoint)))?
+        .map_err(|status| connection.call_error("list the alarms", &status))?;
     match list.get_ref().alarms.first() {
         None => Ok(took),
         Some(active) => Err(CommandError::environment(format!(

@@ -143,8 +143,10 @@ async fn query(client: &ClientArguments, endpoint: &str, requires_tls: bool) -> 
     let logged_in = client.log_in(&mut connection).await;
     logged_in.map_err(|status| connection.call_error("authenticate", &status))?;
     let mut maintenance = MaintenanceClient::new(connection.channel.clone());
-    let response = maintenance.status(connection.request(StatusRequest {})).await;
-    let response = response.map_err(|status| connection.call_error("report its status", &status))?;
+    let response = maintenance
+        .status(connection.request(StatusRequest {}))
+        .await
+        .map_err(|status| connection.call_error("report its status", &status))?;
     Ok(response.into_inner())
 }
 

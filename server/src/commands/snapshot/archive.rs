@@ -165,8 +165,7 @@ impl LogArchive {
     pub(super) fn end_at(&self, second: u64) -> Result<ReplayEnd, CommandError> {
         let why = match self.timeline.locate(second, self.complete_until) {
             Ok(period) => {
-                let mut readings = self.readings[period].iter();
-                let next = readings.find(|(time, _)| time.second >= second);
+                let next = self.readings[period].iter().find(|(time, _)| time.second >= second);
                 return Ok(ReplayEnd {
                     index: next.map_or(self.last_index(), |next| next.1),
                     next: next.map(|next| next.0.second),

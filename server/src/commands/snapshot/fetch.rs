@@ -23,8 +23,7 @@ pub(super) fn fetch(client: &ClientArguments, new: SnapshotWriter) -> Result<Str
 
 async fn receive(client: &ClientArguments, endpoint: &str, mut new: SnapshotWriter) -> Result<String, CommandError> {
     let connection = client.connect_responding(&[endpoint]).await?;
-    let maintenance = MaintenanceClient::new(connection.channel.clone());
-    let mut maintenance = maintenance.max_decoding_message_size(CHUNK_BYTES_MAX);
+    let mut maintenance = MaintenanceClient::new(connection.channel.clone()).max_decoding_message_size(CHUNK_BYTES_MAX);
     let refused = |status| connection.call_error("send a snapshot", &status);
     let timed_out = |_| {
         let seconds = IDLE_TIMEOUT.as_secs();

@@ -137,14 +137,15 @@ impl SnapshotWriter {
             Some(file) => (file, None),
             None => {
                 let part = with_suffix(target, ".part");
-                let file = open_part(&part).map_err(StorageError::io("create", &part))?;
-                let file = file.ok_or_else(|| {
-                    CommandError::environment(format!(
-                        "{} is being written by another process; wait for it to finish, or save to \
+                let file = open_part(&part)
+                    .map_err(StorageError::io("create", &part))?
+                    .ok_or_else(|| {
+                        CommandError::environment(format!(
+                            "{} is being written by another process; wait for it to finish, or save to \
                          another file",
-                        part.display()
-                    ))
-                })?;
+                            part.display()
+                        ))
+                    })?;
                 (file, Some(part))
             }
         };
@@ -235,8 +236,10 @@ pub(super) fn is_standard_output(path: &Path) -> bool {
 fn open_stream(path: &Path) -> Result<Option<fs::File>, CommandError> {
     if is_standard_output(path) {
         // Do not reopen standard output by name: if it is a file, writing would restart at offset 0.
-        let inherited = io::stdout().as_fd().try_clone_to_owned();
-        let inherited = inherited.map_err(StorageError::io("write", path))?;
+        let inherited = io::stdout()
+            .as_fd()
+            .try_clone_to_owned()
+            .map_err(StorageError::io("write", path))?;
         return Ok(Some(fs::File::from(inherited)));
     }
     let Ok(found) = fs::metadata(path) else {

@@ -74,8 +74,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
 /// The changes that one entry made to the selected keys.
 fn matching_changes(changes: AppliedChanges, second: Option<i64>, keys: &KeyRange) -> Vec<PastChange> {
     let user = changes.authors.into_iter().next().map(|it| it.user);
-    let events = changes.keys.iter().flat_map(|changed| &changed.events);
-    let events = events.filter(|event| keys.contains(event.pair.key()));
+    let events = changes
+        .keys
+        .iter()
+        .flat_map(|changed| &changed.events)
+        .filter(|event| keys.contains(event.pair.key()));
     let change = |event| PastChange {
         event: Some(wire::event(event)),
         second: second.unwrap_or_default(),

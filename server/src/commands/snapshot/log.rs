@@ -53,8 +53,9 @@ impl ReplaySources {
                 None => Ok(time_format::parse("backup-time", time)?.cast_unsigned()),
             };
         }
-        let modified = fs::metadata(&self.file).and_then(|metadata| metadata.modified());
-        let modified = modified.map_err(StorageError::io("examine", &self.file))?;
+        let modified = fs::metadata(&self.file)
+            .and_then(|metadata| metadata.modified())
+            .map_err(StorageError::io("examine", &self.file))?;
         let since_epoch = modified.duration_since(UNIX_EPOCH);
         Ok(since_epoch.unwrap_or_default().as_secs())
     }

@@ -41,8 +41,10 @@ impl SnapshotKeys {
     }
 
     pub(in crate::commands) fn read(&self, keys: KeyRange) -> Result<Vec<KeyValue>, CommandError> {
-        let range = self.view.range(&RangeQuery::new(keys));
-        let range = range.map_err(|error| CommandError::data(format!("{error}; {ADVICE}")))?;
+        let range = self
+            .view
+            .range(&RangeQuery::new(keys))
+            .map_err(|error| CommandError::data(format!("{error}; {ADVICE}")))?;
         Ok(range.pairs.iter().map(wire::key_value).collect())
     }
 }

@@ -220,8 +220,7 @@ fn check_snapshot(disk: &dyn Disk, plan: &RestorePlan, snapshot: &SnapshotFile) 
         return Ok(backup.revision);
     };
     let last = mvcc::last_record_revision(&backup.committed)?.0;
-    let bumped = i64::try_from(amount).ok();
-    let bumped = bumped.and_then(|amount| last.checked_add(amount));
+    let bumped = i64::try_from(amount).ok().and_then(|amount| last.checked_add(amount));
     match bumped.filter(|bumped| *bumped <= REVISION_MAX) {
         Some(bumped) => Ok(Revision(bumped)),
         None => Err(CommandError::usage(format!(

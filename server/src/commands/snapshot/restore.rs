@@ -94,13 +94,11 @@ fn plan(arguments: &Arguments) -> Result<RestorePlan, CommandError> {
         CommandError::usage(format!("--{name}={text}: {reason}"))
     };
     let text = &arguments.initial_cluster;
-    let listed = InitialMember::parse_list(text);
-    let listed = listed.map_err(|reason| flag("initial-cluster", text, &reason))?;
+    let listed = InitialMember::parse_list(text).map_err(|reason| flag("initial-cluster", text, &reason))?;
     let text = &arguments.initial_advertise_peer_urls;
     let advertised: Result<Vec<PeerUrl>, _> = text.split(',').map(PeerUrl::to_advertise).collect();
     let advertised = advertised.map_err(|reason| flag("initial-advertise-peer-urls", text, &reason))?;
-    let own = own_member(&arguments.name, &advertised, &listed, &resolve_host);
-    let own = own.map_err(CommandError::usage)?;
+    let own = own_member(&arguments.name, &advertised, &listed, &resolve_host).map_err(CommandError::usage)?;
 
     let members = first_members(&listed, &arguments.initial_cluster_token);
     let ids: Vec<MemberId> = members.iter().map(|member| member.id).collect();

@@ -66,8 +66,7 @@ impl Arguments {
     }
 
     pub(super) fn excludes(&self, key: &[u8]) -> bool {
-        let mut prefixes = self.exclude.iter();
-        prefixes.any(|prefix| key.starts_with(prefix.as_bytes()))
+        self.exclude.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     }
 
     /// The shell command that executes the plan with these revisions.

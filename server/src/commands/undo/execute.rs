@@ -28,8 +28,11 @@ const PROGRESS_KEYS_MIN: usize = 1_000;
 
 /// Executes the pending steps and records their states. The states are recorded even if the run fails halfway.
 pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<(), CommandError> {
-    let steps = plan.steps.iter_mut();
-    let mut steps: Vec<&mut Step> = steps.filter(|step| step.state == State::Pending).collect();
+    let mut steps: Vec<&mut Step> = plan
+        .steps
+        .iter_mut()
+        .filter(|step| step.state == State::Pending)
+        .collect();
     let total = steps.len();
     let (mut keys_max, mut bytes_max) = (BATCH_KEYS_MAX, BATCH_BYTES_MAX);
     // The size of the next batch: halved after a conflict, doubled after a success.
@@ -38,8 +41,9 @@ pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<()
     while finished < total {
         let count = batch_len(&steps[finished..], window.min(keys_max), bytes_max);
         let batch = &mut steps[finished..finished + count];
-        let outcome = commit(session, txn(batch)).await;
-        let outcome = outcome.map_err(|status| session.call_failure("write the keys", &status))?;
+        let outcome = commit(session, txn(batch))
+            .await
+            .map_err(|status| session.call_failure("write the keys", &status))?;
         let state = match (outcome, &*batch) {
             (Outcome::Applied, _) => State::Done,
             (Outcome::Conflict, [step]) => step.state_after_write(get(session, &step.key, 0).await?.as_ref()),
@@ -76,11 +80,15 @@ pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<()
 /// Returns how many steps from the start of `steps` fit into one batch. The result is at least one.
 fn batch_len(steps: &[&mut Step], keys_max: usize, bytes_max: usize) -> usize {
     let mut bytes = 0;
-    let fitting = steps.iter().take(keys_max).take_while(|step| {
-        bytes += step.bytes();
-        bytes <= bytes_max
-    });
-    fitting.count().max(1)
+    steps
+        .iter()
+        .take(keys_max)
+        .take_while(|step| {
+            bytes += step.bytes();
+            bytes <= bytes_max
+        })
+        .count()
+        .max(1)
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -96,14 +104,14 @@ enum Outcome {
 /// Returns the outcome if the status shows that the server rejected the request and did not apply it. Any other status
 /// is returned as an error.
 fn outcome_of(status: Status) -> Result<Outcome, Status> {
-    let outcomes = [
+    let mut outcomes = [
         ("requested lease not found", Outcome::LeaseNotFound),
         ("too many operations", Outcome::TooManyOperations),
         ("too large", Outcome::TooLarge),
         // The error message of Go's gRPC library.
         ("larger than max", Outcome::TooLarge),
-    ];
-    let mut outcomes = outcomes.into_iter();
+    ]
+    .into_iter();
     let found = outcomes.find(|(text, _)| status.message().contains(text));
     found.map(|(_, outcome)| outcome).ok_or(status)
 }

@@ -173,13 +173,14 @@ async fn count_under_prefix(session: &mut Session<'_>, arguments: &Arguments, ta
 }
 
 async fn is_lease_alive(session: &mut Session<'_>, id: i64) -> Result<bool, CommandError> {
-    let response = session.call(async |connection| {
-        let request = connection.request(LeaseTimeToLiveRequest { id, keys: false });
-        let mut client = LeaseClient::new(connection.channel.clone());
-        client.lease_time_to_live(request).await
-    });
-    let response = response.await;
-    let response = response.map_err(|status| session.call_failure("look up a lease", &status))?;
+    let response = session
+        .call(async |connection| {
+            let request = connection.request(LeaseTimeToLiveRequest { id, keys: false });
+            let mut client = LeaseClient::new(connection.channel.clone());
+            client.lease_time_to_live(request).await
+        })
+        .await
+        .map_err(|status| session.call_failure("look up a lease", &status))?;
     Ok(response.into_inner().ttl > 0)
 }
 
@@ -189,8 +190,10 @@ async fn recheck(session: &mut Session<'_>, arguments: &Arguments, plan: &mut Pl
     let read = session.read(&keys, 0).await;
     let (current, revision) = read.map_err(|status| session.call_failure("read the keys", &status))?;
     // A key that was created and deleted again is missing from the current keys, so consult the history too.
-    let written = changes::last_changes_in(&session.connection, &keys, plan.revision + 1..=revision);
-    let written: HashSet<_> = written.await?.into_keys().collect();
+    let written: HashSet<_> = changes::last_changes_in(&session.connection, &keys, plan.revision + 1..=revision)
+        .await?
+        .into_keys()
+        .collect();
     plan.recheck(current, &written, arguments);
     Ok(())
 }

@@ -118,8 +118,7 @@ impl Plan {
     /// The steps that were planned but could not be executed.
     pub(super) fn failed(&self) -> impl Iterator<Item = &Step> {
         let states = [State::Conflict, State::LeaseLost, State::TooLarge];
-        let steps = self.steps.iter();
-        steps.filter(move |step| states.contains(&step.state))
+        self.steps.iter().filter(move |step| states.contains(&step.state))
     }
 
     pub(super) fn count(&self, state: State) -> usize {
@@ -128,8 +127,7 @@ impl Plan {
 
     /// The leases to which the pending steps attach their keys.
     pub(super) fn leases(&self) -> BTreeSet<i64> {
-        let leases = self.pending().map(Step::lease);
-        leases.filter(|lease| *lease != 0).collect()
+        self.pending().map(Step::lease).filter(|lease| *lease != 0).collect()
     }
 
     pub(super) fn skip_lease(&mut self, lease: i64) {
@@ -141,11 +139,13 @@ impl Plan {
     /// Resolves the steps whose keys were written after the plan revision, according to the `current` keys or the
     /// history (`written`).
     pub(super) fn recheck(&mut self, current: Vec<KeyValue>, written: &HashSet<Bytes>, arguments: &Arguments) {
-        let current = current.into_iter().map(|pair| (pair.key.clone(), pair));
-        let current: HashMap<Bytes, KeyValue> = current.collect();
-        let newer = current.values().filter(|pair| pair.mod_revision > self.revision);
-        let later = newer.map(|pair| &pair.key).chain(written);
-        let later = later.filter(|key| !arguments.excludes(key));
+        let current: HashMap<Bytes, KeyValue> = current.into_iter().map(|pair| (pair.key.clone(), pair)).collect();
+        let later = current
+            .values()
+            .filter(|pair| pair.mod_revision > self.revision)
+            .map(|pair| &pair.key)
+            .chain(written)
+            .filter(|key| !arguments.excludes(key));
         self.written_later = later.cloned().collect();
         for step in &mut self.steps {
             let current = current.get(&step.key);

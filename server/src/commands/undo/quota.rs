@@ -89,18 +89,21 @@ fn stored_bytes(bytes: usize) -> usize {
 /// Returns the name of each member, together with its status if the member responds at one of the endpoints or at its
 /// own client URLs.
 async fn statuses(session: &mut Session<'_>) -> Result<Vec<(String, Option<StatusResponse>)>, CommandError> {
-    let list = session.call(async |connection| {
-        let request = connection.request(MemberListRequest::default());
-        let mut client = ClusterClient::new(connection.channel.clone());
-        client.member_list(request).await
-    });
-    let list = list.await;
-    let list = list.map_err(|status| session.call_failure("list the members", &status))?;
+    let list = session
+        .call(async |connection| {
+            let request = connection.request(MemberListRequest::default());
+            let mut client = ClusterClient::new(connection.channel.clone());
+            client.member_list(request).await
+        })
+        .await
+        .map_err(|status| session.call_failure("list the members", &status))?;
     let members = list.into_inner().members;
     let client = session.client;
     let mut found = query(client, client.endpoints().into_iter()).await;
-    let missing = members.iter().filter(|it| !found.contains_key(&it.id));
-    let urls = missing.flat_map(|member| member.client_urls.iter().map(String::as_str));
+    let urls = members
+        .iter()
+        .filter(|it| !found.contains_key(&it.id))
+        .flat_map(|member| member.client_urls.iter().map(String::as_str));
     // A password meant for a TLS connection is never sent in plaintext.
     let urls = urls.filter(|url| !session.connection.is_tls || url.starts_with("https://"));
     let advertised = query(client, urls).await;
@@ -119,6 +122,5 @@ async fn query(client: &ClientArguments, endpoints: impl Iterator<Item = &str>) 
         Some((status.header.as_ref()?.member_id, status))
     };
     let calls = endpoints.map(|endpoint| tokio::time::timeout(STATUS_TIMEOUT, status(endpoint)));
-    let responses = join_all(calls).await.into_iter();
-    responses.flatten().flatten().collect()
+    join_all(calls).await.into_iter().flatten().flatten().collect()
 }

@@ -120,8 +120,11 @@ impl<'a> Report<'a> {
             })
         });
         let count = |name| {
-            let steps = plan.steps.iter().filter(|step| action(step) == name);
-            steps.filter(|step| !is_skipped(step)).count()
+            plan.steps
+                .iter()
+                .filter(|step| action(step) == name)
+                .filter(|step| !is_skipped(step))
+                .count()
         };
         let later = plan.written_later.iter();
         let report = json!({

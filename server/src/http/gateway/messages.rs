@@ -15,8 +15,7 @@ const VALUES_MAX: usize = 200_000;
 
 /// The descriptor of an existing method.
 pub(super) fn method(service: &str, method: &str) -> MethodDescriptor {
-    let call = methods::find(&format!("/{service}/{method}"));
-    let call = call.expect("the caller knows the service");
+    let call = methods::find(&format!("/{service}/{method}")).expect("the caller knows the service");
     call.descriptor().clone()
 }
 
@@ -177,8 +176,7 @@ mod tests {
     /// [HT-2]
     #[test]
     fn json_parsing_is_as_lenient_as_etcd() {
-        let read = frame(r#"{"key":"Zm9v","value":"_-8","lease":"7","prev_kv":true,"x":[1]} {"#);
-        let read = read.expect("valid JSON");
+        let read = frame(r#"{"key":"Zm9v","value":"_-8","lease":"7","prev_kv":true,"x":[1]} {"#).expect("valid JSON");
         assert_eq!(read.key[..], *b"foo");
         assert_eq!(read.value[..], *b"\xff\xef");
         assert_eq!((read.lease, read.prev_kv), (7, true));

@@ -453,8 +453,7 @@ fn is_blank(json: &[u8]) -> bool {
 }
 
 fn request_body(frames: mpsc::Receiver<Result<Bytes, Status>>) -> BoxBody {
-    let frames = ReceiverStream::new(frames);
-    let frames = frames.map(|frame| frame.map(Frame::data).map_err(Into::into));
+    let frames = ReceiverStream::new(frames).map(|frame| frame.map(Frame::data).map_err(Into::into));
     BodyExt::boxed_unsync(StreamBody::new(frames))
 }
 

@@ -39,9 +39,13 @@ pub(super) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
         .and_then(|value| value.to_str().ok()?.strip_prefix("Bearer, "))
         .map(str::to_owned);
     let in_cookie = || {
-        let cookies = headers.get(COOKIE)?.to_str().ok()?;
-        let mut cookies = cookies.split(';').map(str::trim);
-        cookies.find_map(|cookie| cookie.strip_prefix("token=").map(str::to_owned))
+        headers
+            .get(COOKIE)?
+            .to_str()
+            .ok()?
+            .split(';')
+            .map(str::trim)
+            .find_map(|cookie| cookie.strip_prefix("token=").map(str::to_owned))
     };
     let token = in_protocol.or_else(in_cookie)?;
     HeaderValue::from_str(&format!("Bearer {token}")).ok()

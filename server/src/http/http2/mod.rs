@@ -735,10 +735,10 @@ where
             }
             ready!(timer.as_mut().poll(context));
             let now = Instant::now();
-            let late = self
+            let late: Vec<_> = self
                 .partial_calls
-                .extract_if(|_, partial| partial.since + PARTIAL_MESSAGE_TIMEOUT <= now);
-            let late: Vec<_> = late.collect();
+                .extract_if(|_, partial| partial.since + PARTIAL_MESSAGE_TIMEOUT <= now)
+                .collect();
             for (stream, partial) in late {
                 self.spawn_request(stream, partial.head, partial.body, false);
             }
@@ -817,8 +817,9 @@ fn drop_reset_requests(events: &mut Vec<Event>) -> usize {
 }
 
 fn fields(headers: &http::HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let pairs = headers.iter();
-    pairs.map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()))
+    headers
+        .iter()
+        .map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()))
 }
 
 /// Reschedules this task after the runtime has polled the other sockets. Waking the task directly would delay those

@@ -91,8 +91,11 @@ async fn forward<B>(
                     }
                 };
                 let size = bytes.len().min(QUEUED_BYTES_MAX) as u32;
-                let permit = capacity.clone().acquire_many_owned(size).await;
-                let permit = permit.expect("the semaphore is never closed");
+                let permit = capacity
+                    .clone()
+                    .acquire_many_owned(size)
+                    .await
+                    .expect("the semaphore is never closed");
                 let bytes = Bytes::from_owner(BytesWithPermit { bytes, permit });
                 end_stream = body.is_end_stream();
                 mailbox.send(Command::Data(stream, bytes, end_stream));

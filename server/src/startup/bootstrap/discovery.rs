@@ -67,8 +67,7 @@ pub(super) fn members(
         members_prefix: format!("/_etcd/registry/{token}/members"),
         own_key: format!("/_etcd/registry/{token}/members/{}", own.id),
     };
-    let urls = own.peer_urls.iter();
-    let mut pairs: Vec<String> = urls.map(|url| format!("{}={url}", own.name)).collect();
+    let mut pairs: Vec<String> = own.peer_urls.iter().map(|url| format!("{}={url}", own.name)).collect();
     pairs.sort();
 
     session.read_registrations()?;
@@ -110,16 +109,16 @@ struct Registrations {
 impl DiscoverySession<'_> {
     /// Reads the registrations. Fails if the size key is missing or invalid, or the cluster is full.
     fn read_registrations(&self) -> Result<Registrations, StartError> {
-        let size = self.retry("read the cluster's size", || self.service.get(&self.size_key));
-        let size = size.ok_or_else(|| {
-            StartError::Cluster(format!(
-                "discovery: size key not found: the discovery service has no {}; write the number \
+        let size = self
+            .retry("read the cluster's size", || self.service.get(&self.size_key))
+            .ok_or_else(|| {
+                StartError::Cluster(format!(
+                    "discovery: size key not found: the discovery service has no {}; write the number \
                  of members to it before they start",
-                self.size_key
-            ))
-        })?;
-        let number = size.trim().parse().ok().filter(|number| *number > 0);
-        let number: usize = number.ok_or_else(|| {
+                    self.size_key
+                ))
+            })?;
+        let number: usize = size.trim().parse().ok().filter(|number| *number > 0).ok_or_else(|| {
             let key = &self.size_key;
             StartError::Cluster(format!(
                 "discovery: size key is bad: {key} is {size:?}, not a number of members"

@@ -58,8 +58,7 @@ fn find_index(
     listed: &[InitialMember],
     querier: &dyn ClusterQuerier,
 ) -> Result<usize, Option<QueryError>> {
-    let urls = member.peer_urls.iter();
-    let urls: Result<Vec<_>, _> = urls.map(|url| PeerUrl::to_advertise(url)).collect();
+    let urls: Result<Vec<_>, _> = member.peer_urls.iter().map(|url| PeerUrl::to_advertise(url)).collect();
     let mut urls = urls.map_err(|_| None)?;
     urls.sort();
     if let Some(index) = listed.iter().position(|listed| listed.peer_urls == urls) {

@@ -117,8 +117,7 @@ fn create_cluster(
     // 1. Check that the list contains this member's own URLs, or URLs with the same addresses.
     let advertised = &config.initial_advertise_peer_urls;
     let addresses = |host: &str, port| querier.addresses(host, port);
-    let own = own_member(&config.name, advertised, listed, &addresses);
-    let own = own.map_err(StartError::Setting)?;
+    let own = own_member(&config.name, advertised, listed, &addresses).map_err(StartError::Setting)?;
 
     // 2. Derive the ids from the list.
     let members = first_members(listed, &config.initial_cluster_token);
@@ -250,8 +249,10 @@ pub(crate) fn bootstrap_entries(mut members: Vec<Member>) -> Vec<Entry> {
 
 /// The peer URLs of all members but the one at index `own`, in the order in which they are queried.
 fn others_urls(listed: &[InitialMember], own: usize) -> Vec<&str> {
-    let others = listed.iter().enumerate().filter(|(index, _)| *index != own);
-    let mut urls: Vec<&str> = others
+    let mut urls: Vec<&str> = listed
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| *index != own)
         .flat_map(|(_, member)| member.peer_urls.iter().map(|url| url.as_str()))
         .collect();
     urls.sort_unstable();

@@ -348,8 +348,7 @@ fn force_new_cluster_keeps_self_and_committed_entries() {
     // `--force-new-cluster`.
     let mut opened = opened;
     apply_to(&mut opened, 10);
-    let members = opened.machine.members();
-    let members: Vec<u64> = members.iter().map(|member| member.id.0).collect();
+    let members: Vec<u64> = opened.machine.members().iter().map(|member| member.id.0).collect();
     assert_eq!(members, [OWN]);
     let initial = opened.initial.clone();
     drop(opened);
@@ -599,9 +598,11 @@ fn stale_and_partial_received_databases_are_removed() {
         disk.open(&paths().snap.join(name), OpenMode::Create).unwrap();
     }
     let left = || -> Vec<String> {
-        let found = disk.list(&paths().snap).unwrap().into_iter();
-        let found = found.filter(|name| names.contains(&&name[..]));
-        found.collect()
+        disk.list(&paths().snap)
+            .unwrap()
+            .into_iter()
+            .filter(|name| names.contains(&&name[..]))
+            .collect()
     };
     // While the member runs, other snapshot databases may still be arriving, so fewer files are removed than at
     // startup.

@@ -226,8 +226,7 @@ mod tests {
         let mut registry = Registry::default();
         let metrics = GrpcMetrics::new(&mut registry, MetricsDetail::Extensive);
         let defragment = of_path(&metrics, "/etcdserverpb.Maintenance/Defragment");
-        let handling = defragment.handling.as_ref();
-        handling.expect("extensive").observe(0.3);
+        defragment.handling.as_ref().expect("extensive").observe(0.3);
         let text = exposition::text(&registry).expect("writes");
         let labels = "grpc_method=\"Defragment\",grpc_service=\"etcdserverpb.Maintenance\",\
                       grpc_type=\"unary\"";

@@ -51,8 +51,10 @@ impl<const FIRST: u64, const BUCKETS: usize> EncodeMetric for DurationHistogram<
         let mut bound = FIRST as f64 / 1e6;
         let mut buckets = Vec::with_capacity(BUCKETS + 1);
         let sum = |number: &dyn Fn(&BucketCounts<BUCKETS>) -> &AtomicU64| -> u64 {
-            let cells = self.0.shards().map(|cell| number(cell).load(Ordering::Relaxed));
-            cells.fold(0, u64::wrapping_add)
+            self.0
+                .shards()
+                .map(|cell| number(cell).load(Ordering::Relaxed))
+                .fold(0, u64::wrapping_add)
         };
         for bucket in 0..BUCKETS {
             buckets.push((bound, sum(&|cell| &cell.buckets[bucket])));
@@ -92,16 +94,19 @@ mod tests {
     fn buckets_match_prometheus_client_histogram() {
         let own = DurationHistogram::<100, 18>::default();
         let general = Histogram::new(exponential_buckets(0.0001, 2.0, 18));
-        let doubled = (0..20).map(|times| Duration::from_micros(100) * (1 << times));
-        let around = doubled.flat_map(|bound| [bound, bound + Duration::from_nanos(1)]);
+        let around = (0..20)
+            .map(|times| Duration::from_micros(100) * (1 << times))
+            .flat_map(|bound| [bound, bound + Duration::from_nanos(1)]);
         for duration in around.chain([Duration::ZERO, Duration::from_nanos(1)]) {
             own.observe(duration);
             general.observe(duration.as_secs_f64());
         }
         let (own, general) = (text(own), text(general));
         let without_sum = |text: &str| {
-            let lines = text.lines().filter(|line| !line.starts_with("a_sum"));
-            lines.map(str::to_owned).collect::<Vec<_>>()
+            text.lines()
+                .filter(|line| !line.starts_with("a_sum"))
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
         };
         assert_eq!(without_sum(&own), without_sum(&general));
         let sum = |text: &str| -> f64 {

@@ -61,8 +61,7 @@ impl RequestMetrics {
             "holdfast_request_stage_duration_seconds",
             "Time that requests through the log spend in each stage",
         );
-        let entry = methods::message("etcdserverpb.InternalRaftRequest");
-        let entry = entry.expect("the message is in the descriptors");
+        let entry = methods::message("etcdserverpb.InternalRaftRequest").expect("the message is in the descriptors");
         let mut kinds: Vec<KindMetrics> = entry
             .fields()
             .map(|field| KindMetrics::new(field.number(), to_pascal_case(field.name())))
@@ -119,11 +118,12 @@ impl RequestMetrics {
 
 /// Converts `delete_range` to `DeleteRange`.
 fn to_pascal_case(name: &str) -> String {
-    let words = name.split('_').map(|word| {
-        let (first, rest) = word.split_at(1);
-        first.to_uppercase() + rest
-    });
-    words.collect()
+    name.split('_')
+        .map(|word| {
+            let (first, rest) = word.split_at(1);
+            first.to_uppercase() + rest
+        })
+        .collect()
 }
 
 #[cfg(test)]

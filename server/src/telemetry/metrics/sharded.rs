@@ -69,8 +69,9 @@ impl Atomic<u64> for Sharded<AtomicU64> {
     }
 
     fn get(&self) -> u64 {
-        let cells = self.shards().map(|cell| cell.load(Ordering::Relaxed));
-        cells.fold(0, u64::wrapping_add)
+        self.shards()
+            .map(|cell| cell.load(Ordering::Relaxed))
+            .fold(0, u64::wrapping_add)
     }
 }
 

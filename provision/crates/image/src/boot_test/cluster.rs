@@ -113,8 +113,9 @@ impl BootTest<'_> {
                 .extract_boot_file("initrd.img", &work)?
                 .ok_or_else(|| failed("/boot", "has no initrd"))?;
             let data = work.join("data.raw");
-            let blank = fs::File::create(&data).and_then(|file| file.set_len(DATA_DISK_BYTES));
-            blank.map_err(file_error("make", &data))?;
+            fs::File::create(&data)
+                .and_then(|file| file.set_len(DATA_DISK_BYTES))
+                .map_err(file_error("make", &data))?;
             Subprocess::new("sfdisk")
                 .arg("--quiet")
                 .arg(&data)
@@ -197,11 +198,13 @@ impl BootTest<'_> {
                 command.extend(["--allow", name]);
             }
             let printed = guest.run(&command)?.text();
-            let token = printed.lines().find_map(|line| {
-                let event: serde_json::Value = serde_json::from_str(line).ok()?;
-                Some(event["result"]["token"].as_str()?.to_owned())
-            });
-            let token = token.ok_or_else(|| failed("provision token create", &printed))?;
+            let token = printed
+                .lines()
+                .find_map(|line| {
+                    let event: serde_json::Value = serde_json::from_str(line).ok()?;
+                    Some(event["result"]["token"].as_str()?.to_owned())
+                })
+                .ok_or_else(|| failed("provision token create", &printed))?;
             Ok((format!("{token}@{}:2382", PrivateNetwork::address(0)), String::new()))
         })
     }

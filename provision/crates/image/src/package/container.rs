@@ -134,8 +134,8 @@ fn fill_root(root: &Path, server: &Program<'_>, request: &PackageRequest) -> Res
     let own = request
         .host_files
         .iter()
-        .filter(|file| file.path.ends_with("/copyright"));
-    let own = own.map(|file| (file.path.trim_start_matches('/'), file.content.as_str()));
+        .filter(|file| file.path.ends_with("/copyright"))
+        .map(|file| (file.path.trim_start_matches('/'), file.content.as_str()));
     for (path, text) in own.chain(FILES) {
         write_file(root, path, text.as_bytes(), 0o644)?;
     }

@@ -233,9 +233,12 @@ mod tests {
         );
         let files = |package: &Path| -> Vec<String> {
             let contents = dpkg_deb(package, "--contents");
-            let paths = contents.lines().filter_map(|line| line.split(' ').next_back());
-            let files = paths.filter(|path| !path.ends_with('/'));
-            files.map(str::to_owned).collect()
+            contents
+                .lines()
+                .filter_map(|line| line.split(' ').next_back())
+                .filter(|path| !path.ends_with('/'))
+                .map(str::to_owned)
+                .collect()
         };
         let builder_files = files(&builder);
         for file in [

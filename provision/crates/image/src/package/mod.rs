@@ -121,9 +121,10 @@ fn publish(mut artifacts: Vec<Artifact>, out: &Path) -> Result<Vec<Artifact>, Im
 
 /// `SOURCE_DATE_EPOCH`, or now.
 fn build_time() -> u64 {
-    let given = std::env::var("SOURCE_DATE_EPOCH").ok();
-    let given = given.and_then(|text| text.parse().ok());
-    given.unwrap_or_else(clock::unix_seconds)
+    std::env::var("SOURCE_DATE_EPOCH")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or_else(clock::unix_seconds)
 }
 
 #[cfg(test)]

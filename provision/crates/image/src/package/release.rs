@@ -19,8 +19,7 @@ pub(super) fn write_sbom(image: &ContainerImage, work: &Path) -> Result<PathBuf,
     let binaries = ["holdfast", "provision"].map(|name| shipped.join(name));
     let [server, provisioner] = crates::of_binaries(&binaries, current_workspace().as_deref())?;
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
-    let mut lines = release.lines();
-    let suite = lines.find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+    let suite = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
     let subject = Subject {
         name: "holdfast",
         sha256: digest::of_file(&image.archive)?,
@@ -36,8 +35,9 @@ pub(super) fn write_sbom(image: &ContainerImage, work: &Path) -> Result<PathBuf,
 }
 
 pub(super) fn write_sums<'a>(files: impl Iterator<Item = &'a Path>, work: &Path) -> Result<PathBuf, ImageError> {
-    let lines = files.map(|file| Ok(sum_line(file, &digest::of_file(file)?)));
-    let text = lines.collect::<Result<String, ImageError>>()?;
+    let text = files
+        .map(|file| Ok(sum_line(file, &digest::of_file(file)?)))
+        .collect::<Result<String, ImageError>>()?;
     let path = work.join(SUMS);
     fs::write(&path, text).map_err(file_error("write", &path))?;
     Ok(path)

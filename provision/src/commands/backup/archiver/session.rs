@@ -189,8 +189,9 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let interval = spec.backup.archive.interval.as_duration();
         let mut source = maintenance::connect(address).map_err(MaintenanceError::from)?;
         let mut checked_head = writer.head();
-        let log = source.log(checked_head.last, checked_head.entry_checksum);
-        let mut log = log.map_err(MaintenanceError::from)?;
+        let mut log = source
+            .log(checked_head.last, checked_head.entry_checksum)
+            .map_err(MaintenanceError::from)?;
         let (mut stored, mut changed) = (clock::now(), clock::now());
         let mut checked: Option<Instant> = None;
         let mut last_run: Option<(LogPosition, Instant)> = None;
@@ -259,8 +260,9 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     fn record(&mut self, writer: &SegmentWriter<'_>) {
         let position = self.member.position().ok();
         let head = writer.head();
-        let ahead = position.filter(|position| position.applied_index > head.last);
-        let behind = ahead.map_or(0, |position| position.now.saturating_sub(head.end()));
+        let behind = position
+            .filter(|position| position.applied_index > head.last)
+            .map_or(0, |position| position.now.saturating_sub(head.end()));
         let problem = if head.clock.is_none() {
             Some("the newest entries have no timestamps, because the leader runs etcd or an earlier release".to_owned())
         } else if self.contested >= CONTESTED_CHECKS {

@@ -51,12 +51,17 @@ impl UserData {
         ssh_keys.dedup();
         let files = items(&document["write_files"]).filter_map(|file| {
             let is_plain = file["encoding"].as_str().is_none_or(|it| it == "text/plain");
-            let content = file["content"].as_str().map(str::to_owned);
-            let content = content.filter(|_| is_plain && file["append"] != true);
+            let content = file["content"]
+                .as_str()
+                .map(str::to_owned)
+                .filter(|_| is_plain && file["append"] != true);
             Some((file["path"].as_str()?.to_owned(), content))
         });
-        let entries = document.as_object().into_iter().flatten();
-        let keys = entries.filter(|(_, value)| **value != false);
+        let keys = document
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(_, value)| **value != false);
         Ok(Some(UserData {
             files: files.collect(),
             host_name: host.filter(|host| !host.is_empty()).map(str::to_owned),
@@ -70,8 +75,12 @@ impl UserData {
     pub(crate) fn unused_keys(&self, has_cloud_init: bool) -> Vec<&str> {
         let further = if has_cloud_init { CLOUD_INIT_KEYS } else { "" };
         let known = || OWN_KEYS.split(' ').chain(further.split(' '));
-        let keys = self.keys.iter().map(String::as_str);
-        let mut unused: Vec<&str> = keys.filter(|key| known().all(|it| it != *key)).collect();
+        let mut unused: Vec<&str> = self
+            .keys
+            .iter()
+            .map(String::as_str)
+            .filter(|key| known().all(|it| it != *key))
+            .collect();
         unused.sort_unstable();
         unused
     }
@@ -88,8 +97,11 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
 
 /// The strings in a value that is either a single string or a list of strings.
 fn strings(value: &Value) -> Vec<String> {
-    let values = std::iter::once(value).chain(items(value));
-    values.filter_map(Value::as_str).map(str::to_owned).collect()
+    std::iter::once(value)
+        .chain(items(value))
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect()
 }
 
 fn is_single_line(text: &str) -> bool {

@@ -52,8 +52,11 @@ pub(super) fn problems() -> Vec<String> {
     let status = std::fs::read(STATUS).unwrap_or_default();
     let status: Value = serde_json::from_slice(&status).unwrap_or_default();
     for stage in ["init-local", "init"] {
-        let errors = status["v1"][stage]["errors"].as_array();
-        let errors = errors.into_iter().flatten().filter_map(Value::as_str);
+        let errors = status["v1"][stage]["errors"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str);
         problems.extend(errors.map(shorten));
     }
     problems.dedup();
@@ -70,11 +73,15 @@ pub(super) fn problems() -> Vec<String> {
 /// The warnings of the latest boot.
 fn warnings(log: &str) -> Vec<String> {
     let latest = log.rsplit("running 'init-local'").next();
-    let lines = latest.unwrap_or_default().lines();
-    let messages = lines.filter_map(|line| Some(line.split_once("[WARNING]: ")?.1));
+    let messages = latest
+        .unwrap_or_default()
+        .lines()
+        .filter_map(|line| Some(line.split_once("[WARNING]: ")?.1));
     // cloud-init does not know our format, and applies deprecated keys.
-    let messages = messages.filter(|it| !it.contains("#provision") && !it.starts_with("DEPRECATED"));
-    messages.map(shorten).collect()
+    messages
+        .filter(|it| !it.contains("#provision") && !it.starts_with("DEPRECATED"))
+        .map(shorten)
+        .collect()
 }
 
 fn shorten(message: &str) -> String {
@@ -85,8 +92,10 @@ fn shorten(message: &str) -> String {
 
 /// The ids of the configured interfaces that systemd-networkd has not found. netplan does not report them.
 fn unused_networks() -> Vec<String> {
-    let files = std::fs::read_dir(RENDERED_NETWORKS).into_iter().flatten();
-    let names = files.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let names = std::fs::read_dir(RENDERED_NETWORKS)
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let id = |name: String| {
         let id = name.strip_prefix("10-netplan-")?.strip_suffix(".network")?;
         Some(id.to_owned())

@@ -190,8 +190,10 @@ impl Enroller<'_> {
     }
 
     fn others(&self) -> Vec<&ListedMember> {
-        let listed = self.spec.cluster.listed().iter();
-        listed
+        self.spec
+            .cluster
+            .listed()
+            .iter()
             .filter(|member| Some(member.name.as_str()) != self.spec.fixed_name())
             .collect()
     }

@@ -41,10 +41,14 @@ pub(super) fn choose(spec: &Spec, output: &Output) -> Result<bool, HostError> {
 
 /// A path for `device` that does not depend on the order in which disks are found.
 fn stable_path(device: &Path) -> PathBuf {
-    let links = std::fs::read_dir("/dev/disk/by-id").into_iter().flatten();
-    let links = links.filter_map(|entry| Some(entry.ok()?.path()));
-    let links = links.filter(|link| link.canonicalize().is_ok_and(|found| found == device));
+    let links = std::fs::read_dir("/dev/disk/by-id")
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| Some(entry.ok()?.path()))
+        .filter(|link| link.canonicalize().is_ok_and(|found| found == device));
     // The configuration does not allow udev's escapes.
-    let links = links.filter(|link| !link.to_string_lossy().contains('\\'));
-    links.min().unwrap_or_else(|| device.to_owned())
+    links
+        .filter(|link| !link.to_string_lossy().contains('\\'))
+        .min()
+        .unwrap_or_else(|| device.to_owned())
 }

@@ -25,10 +25,12 @@ pub(super) fn apply(network: &Value) -> Result<(), HostError> {
 fn render(network: &Value) -> String {
     let interface = &network["ethernets"]["cluster"];
     let lines = |key: &str, value: &Value| -> String {
-        let values = std::iter::once(value).chain(value.as_array().into_iter().flatten());
-        let values = values.filter_map(Value::as_str);
-        let values = values.filter(|text| !text.contains(char::is_whitespace));
-        values.map(|text| format!("{key}={text}\n")).collect()
+        std::iter::once(value)
+            .chain(value.as_array().into_iter().flatten())
+            .filter_map(Value::as_str)
+            .filter(|text| !text.contains(char::is_whitespace))
+            .map(|text| format!("{key}={text}\n"))
+            .collect()
     };
     [
         "# From the seed of this host.\n[Match]\n".to_owned(),

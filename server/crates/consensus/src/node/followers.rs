@@ -158,10 +158,10 @@ impl Followers {
     /// Whether the followers that respond could elect a leader. This member would not vote for their shorter logs.
     pub(super) fn form_quorum(&self, raft: &Raft<Log>) -> bool {
         let voters = raft.prs().conf().voters().ids();
-        let active = self
-            .with_progress(raft)
-            .filter(|(id, follower, _)| voters.contains(*id) && follower.is_active(raft.election_timeout()));
-        active.count() >= raft::majority(voters.len())
+        self.with_progress(raft)
+            .filter(|(id, follower, _)| voters.contains(*id) && follower.is_active(raft.election_timeout()))
+            .count()
+            >= raft::majority(voters.len())
     }
 
     /// The highest index that a quorum has reached. The leader counts with its whole log.

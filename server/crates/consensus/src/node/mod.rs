@@ -555,12 +555,15 @@ impl Node {
         if self.leader_term().is_none() {
             return Vec::new();
         }
-        let prs = self.raw.raft.prs().iter();
-        prs.map(|(&id, progress)| Progress {
-            id: NodeId(id),
-            matched: Index(progress.matched),
-        })
-        .collect()
+        self.raw
+            .raft
+            .prs()
+            .iter()
+            .map(|(&id, progress)| Progress {
+                id: NodeId(id),
+                matched: Index(progress.matched),
+            })
+            .collect()
     }
 
     /// Whether this member is the leader and has a commit index that its followers do not know and that the raft crate

@@ -162,8 +162,11 @@ impl Cluster {
             }
             self.run_until_quiet();
         }
-        let leader = self.members.iter().position(is_leader);
-        let leader = leader.unwrap_or_else(|| panic!("seed {seed}: there is no leader"));
+        let leader = self
+            .members
+            .iter()
+            .position(is_leader)
+            .unwrap_or_else(|| panic!("seed {seed}: there is no leader"));
         self.members[leader].node.propose(text("last")).unwrap();
         self.run_until_quiet();
         self.members[leader].node.tick();
@@ -210,8 +213,10 @@ impl Cluster {
         let which = self.rng.usize(..self.in_transit.len().min(4));
         let envelope = self.in_transit.remove(which);
         let to = envelope.to();
-        let receiver = IDS.iter().position(|id| NodeId(*id) == to);
-        let receiver = receiver.expect("the recipient is a member");
+        let receiver = IDS
+            .iter()
+            .position(|id| NodeId(*id) == to)
+            .expect("the recipient is a member");
         // Errors are ignored, because a restarted member does not know the other members until it has applied its log.
         let _ = self.members[receiver].node.step(envelope);
     }

@@ -20,8 +20,11 @@ fn deliver(members: &mut [Member], passes: impl Fn(&Envelope) -> bool) -> Vec<En
     let mut delivered = Vec::new();
     loop {
         members.iter_mut().for_each(Member::run_until_idle);
-        let sent = members.iter_mut().flat_map(|it| std::mem::take(&mut it.outbox));
-        let sent: Vec<Envelope> = sent.filter(&passes).collect();
+        let sent: Vec<Envelope> = members
+            .iter_mut()
+            .flat_map(|it| std::mem::take(&mut it.outbox))
+            .filter(&passes)
+            .collect();
         if sent.is_empty() {
             return delivered;
         }

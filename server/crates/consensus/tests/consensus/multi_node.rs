@@ -66,8 +66,11 @@ fn time_out_member_3(members: &mut [Member; 3]) {
 /// Runs all members until they are idle, and takes the messages that they have sent.
 fn take_messages(members: &mut [Member; 3]) -> Vec<Envelope> {
     members.iter_mut().for_each(Member::run_until_idle);
-    let outboxes = members.iter_mut().map(|member| &mut member.outbox);
-    outboxes.flat_map(std::mem::take).collect()
+    members
+        .iter_mut()
+        .map(|member| &mut member.outbox)
+        .flat_map(std::mem::take)
+        .collect()
 }
 
 pub(crate) fn tick_all(members: &mut [Member; 3]) {

@@ -68,11 +68,13 @@ fn proposal(id: u64) -> Proposal<&'static str> {
 }
 
 fn rejections(effects: &Effects<u32, &'static str>) -> Vec<(u64, ProposalFailure)> {
-    let refused = effects.iter().filter_map(|effect| match effect {
-        Effect::Reject(id, refusal) => Some((id.0, *refusal)),
-        _ => None,
-    });
-    refused.collect()
+    effects
+        .iter()
+        .filter_map(|effect| match effect {
+            Effect::Reject(id, refusal) => Some((id.0, *refusal)),
+            _ => None,
+        })
+        .collect()
 }
 
 #[test]
@@ -104,11 +106,14 @@ fn sole_voter_leads_and_proposes_held_requests() {
     assert!(has_effect(
         |it| matches!(it, Effect::Status { now, before: None } if now.leader == Some(LOCAL_ID))
     ));
-    let applied = effects.iter().filter_map(|effect| match effect {
-        Effect::Apply(entries) => Some(entries),
-        _ => None,
-    });
-    let proposed = applied.flatten().filter(|entry| entry.data == b"x"[..]);
+    let proposed = effects
+        .iter()
+        .filter_map(|effect| match effect {
+            Effect::Apply(entries) => Some(entries),
+            _ => None,
+        })
+        .flatten()
+        .filter(|entry| entry.data == b"x"[..]);
     assert_eq!(proposed.count(), 1);
 }
 
@@ -134,11 +139,13 @@ fn reads_are_confirmed_during_a_write() {
 }
 
 fn local_reads(effects: &Effects<u32, &'static str>) -> Vec<Option<Index>> {
-    let changes = effects.iter().filter_map(|effect| match effect {
-        Effect::LocalReads(from) => Some(*from),
-        _ => None,
-    });
-    changes.collect()
+    effects
+        .iter()
+        .filter_map(|effect| match effect {
+            Effect::LocalReads(from) => Some(*from),
+            _ => None,
+        })
+        .collect()
 }
 
 /// [L6]

@@ -28,8 +28,10 @@ impl Fixture {
     }
 
     fn open(disk: Arc<SimulatedDisk>, file: storage::Store, checkpoint: Option<Vec<u8>>) -> Fixture {
-        let decoded = checkpoint.as_deref().map(|bytes| Checkpoint::decode(bytes).unwrap());
-        let decoded = decoded.filter(|it| it.fits(file.committed()).unwrap());
+        let decoded = checkpoint
+            .as_deref()
+            .map(|bytes| Checkpoint::decode(bytes).unwrap())
+            .filter(|it| it.fits(file.committed()).unwrap());
         let opened = Store::open_from(file.committed().clone(), decoded).unwrap();
         let mut attached = opened.attached;
         attached.sort();
@@ -113,11 +115,13 @@ impl Fixture {
     /// The positions of all records in the file.
     pub(crate) fn stored_positions(&self) -> Vec<String> {
         let entries = self.entries();
-        let list = entries.iter().map(|(key, _)| {
-            let key = mvcc::RecordKey::decode(key).expect("a record's key");
-            format!("{}{}", key.position, if key.tombstone { "t" } else { "" })
-        });
-        list.collect()
+        entries
+            .iter()
+            .map(|(key, _)| {
+                let key = mvcc::RecordKey::decode(key).expect("a record's key");
+                format!("{}{}", key.position, if key.tombstone { "t" } else { "" })
+            })
+            .collect()
     }
 
     /// The stored records of the file.

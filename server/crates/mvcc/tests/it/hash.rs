@@ -99,8 +99,9 @@ fn last_ten_compaction_hashes_are_kept() {
         member.compact(revision);
     }
     // Only the last revision is still readable, so the other hashes must have been stored.
-    let found = (0..40).filter(|at| member.store.view().hash(Some(Revision(*at))).is_ok());
-    let found: Vec<_> = found.collect();
+    let found: Vec<_> = (0..40)
+        .filter(|at| member.store.view().hash(Some(Revision(*at))).is_ok())
+        .collect();
     assert_eq!(found.len(), 11, "{found:?}");
 }
 
@@ -171,8 +172,12 @@ fn replica_hashes_match_across_many_compactions() {
             if member.store.compact_step(entries).unwrap() == CompactionState::AwaitingCommit || rng.below(8) == 0 {
                 member.commit();
             }
-            let running = members.iter().map(|member| member.store.compaction_state());
-            let is_running = running.filter(|state| *state == CompactionState::Runnable).count() == 1;
+            let is_running = members
+                .iter()
+                .map(|member| member.store.compaction_state())
+                .filter(|state| *state == CompactionState::Runnable)
+                .count()
+                == 1;
             while_running += u64::from(is_running);
         }
         let when = format!("compaction {round} at {at}");

@@ -116,10 +116,11 @@ impl Model {
                 oldest: Revision(compacted),
             });
         }
-        let all = self.maps[at as usize]
+        let mut pairs: Vec<_> = self.maps[at as usize]
             .iter()
-            .filter(|(key, _)| query.keys.contains(key));
-        let mut pairs: Vec<_> = all.map(|(key, pair)| (key.clone(), pair.clone())).collect();
+            .filter(|(key, _)| query.keys.contains(key))
+            .map(|(key, pair)| (key.clone(), pair.clone()))
+            .collect();
         let count = pairs.len() as u64;
         if query.content == RangeContent::CountOnly {
             return Ok((vec![], count, false));
@@ -245,13 +246,15 @@ fn check_view(view: &View, model: &Model) {
 /// compacted revision. Queries for a single key, which use the index, must return the same versions.
 fn check_versions(view: &View, model: &Model, oldest: i64) {
     let versions = |keys: &KeyRange| -> Vec<_> {
-        let events = view.versions(keys, ChangePosition::first(Revision(0))).unwrap();
-        let events = events.map(|event| event.unwrap());
+        let events = view
+            .versions(keys, ChangePosition::first(Revision(0)))
+            .unwrap()
+            .map(|event| event.unwrap());
         // The index may lack a tombstone at exactly the compacted revision.
         let survives =
             |event: &Event| event.kind == EventKind::Put || Some(event.position.revision.0) != model.compacted;
-        let events = events.filter(survives);
         events
+            .filter(survives)
             .map(|event| {
                 let is_put = event.kind == EventKind::Put;
                 (event.position, is_put, to_model(&event.pair))
@@ -362,8 +365,9 @@ fn run(steps: Vec<Step>) {
                 }
             }
             Step::Checkpoint => {
-                let pairs = model.maps[model.revision() as usize].iter();
-                let attached = pairs.filter(|(_, pair)| pair.lease != 0);
+                let attached = model.maps[model.revision() as usize]
+                    .iter()
+                    .filter(|(_, pair)| pair.lease != 0);
                 member.write_checkpoint(attached.map(|(key, pair)| (&key[..], LeaseId(pair.lease))));
             }
             Step::Restart => {

@@ -546,8 +546,10 @@ impl Auth {
             }
             _ => {
                 // Insert after existing permissions of the same key.
-                let same = permissions[index..].iter();
-                let same = same.take_while(|granted| granted.key == permission.key).count();
+                let same = permissions[index..]
+                    .iter()
+                    .take_while(|granted| granted.key == permission.key)
+                    .count();
                 permissions.insert(index + same, permission);
             }
         }
@@ -579,8 +581,10 @@ impl Auth {
 
     fn build_user(&self, hash: Bytes, no_password: bool, roles: Vec<String>) -> User {
         let permissions = || {
-            let roles = roles.iter().filter_map(|role| self.roles.get(role));
-            roles.flat_map(|role| &role.permissions)
+            roles
+                .iter()
+                .filter_map(|role| self.roles.get(role))
+                .flat_map(|role| &role.permissions)
         };
         let ranges = |kinds: [PermissionKind; 2]| {
             let granted = permissions().filter(move |permission| kinds.contains(&permission.kind));
@@ -664,8 +668,7 @@ impl NewPassword {
             NewPassword::Plain(password) => {
                 let mut salt = [0; 16];
                 salt[..8].copy_from_slice(&index.to_be_bytes());
-                let hash = bcrypt::hash_with_salt(password, LEGACY_COST, salt);
-                let hash = hash.expect("the cost is valid for bcrypt");
+                let hash = bcrypt::hash_with_salt(password, LEGACY_COST, salt).expect("the cost is valid for bcrypt");
                 Ok(hash.format_for_version(bcrypt::Version::TwoA).into())
             }
         }

@@ -149,8 +149,10 @@ fn request_from(message: wire::InternalRaftRequest) -> Result<Request, CommandEr
         return Ok(Request::LeaseRevoke(LeaseId(revoke.id)));
     }
     if let Some(checkpoint) = message.lease_checkpoint {
-        let leases = checkpoint.checkpoints.iter();
-        let leases = leases.map(|lease| (LeaseId(lease.id), lease.remaining_ttl));
+        let leases = checkpoint
+            .checkpoints
+            .iter()
+            .map(|lease| (LeaseId(lease.id), lease.remaining_ttl));
         return Ok(Request::LeaseCheckpoint(leases.collect()));
     }
     if let Some(version) = message.cluster_version_set {
@@ -183,8 +185,9 @@ fn request_from(message: wire::InternalRaftRequest) -> Result<Request, CommandEr
     if is_read.contains(&true) {
         return Ok(Request::Noop);
     }
-    let request = auth_request_from(message).map(Request::Auth);
-    request.ok_or_else(|| CommandError::Malformed("no request field is set".to_owned()))
+    auth_request_from(message)
+        .map(Request::Auth)
+        .ok_or_else(|| CommandError::Malformed("no request field is set".to_owned()))
 }
 
 fn auth_request_from(message: wire::InternalRaftRequest) -> Option<AuthRequest> {

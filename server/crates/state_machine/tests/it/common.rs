@@ -36,8 +36,7 @@ pub(crate) fn content(committed: &Committed) -> Content {
         let pairs = bucket.range(&[]).expect("readable");
         pairs.collect::<Result<_, _>>().expect("readable")
     };
-    let buckets = names.into_iter().map(|name| (name.clone(), pairs(&name)));
-    buckets.collect()
+    names.into_iter().map(|name| (name.clone(), pairs(&name))).collect()
 }
 
 /// A member that has not published its attributes yet.

@@ -79,8 +79,11 @@ impl Fixture {
                     // configuration in the same way.
                     let members = self.machine.members();
                     let ids = |learner| {
-                        let members = members.iter().filter(move |it| it.learner == learner);
-                        members.map(|member| member.id).collect::<Vec<_>>()
+                        members
+                            .iter()
+                            .filter(move |it| it.learner == learner)
+                            .map(|member| member.id)
+                            .collect::<Vec<_>>()
                     };
                     self.machine.set_configuration(&ids(false), &ids(true));
                 }
@@ -343,8 +346,11 @@ fn members_match_conf_state_after_crash() {
         let machine = StateMachine::open(committed.clone(), SETTINGS).expect("valid");
         let members = machine.members();
         let ids = |learner| {
-            let members = members.iter().filter(move |it| it.learner == learner);
-            members.map(|member| member.id.0).collect::<Vec<_>>()
+            members
+                .iter()
+                .filter(move |it| it.learner == learner)
+                .map(|member| member.id.0)
+                .collect::<Vec<_>>()
         };
         let meta = committed.bucket(schema::META).expect("readable");
         let record = meta.and_then(|meta| meta.get(schema::CONF_STATE).expect("readable"));
@@ -352,9 +358,13 @@ fn members_match_conf_state_after_crash() {
             serde_json::from_slice(&record).expect("JSON")
         });
         let listed = |name: &str| -> Vec<u64> {
-            let ids = record.get(name).and_then(|ids| ids.as_array());
-            let ids = ids.into_iter().flatten();
-            ids.map(|id| id.as_u64().expect("an ID")).collect()
+            record
+                .get(name)
+                .and_then(|ids| ids.as_array())
+                .into_iter()
+                .flatten()
+                .map(|id| id.as_u64().expect("an ID"))
+                .collect()
         };
         assert_eq!(listed("voters"), ids(false), "{context}");
         assert_eq!(listed("learners"), ids(true), "{context}");

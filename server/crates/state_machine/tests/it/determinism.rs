@@ -114,8 +114,11 @@ impl Replica {
         let position = LogPosition { index, term: TERM };
         match entry {
             Entry::Command(data) => {
-                let applied = self.machine.apply(position, data).expect("no fatal error");
-                let applied = applied.expect("entries come in order");
+                let applied = self
+                    .machine
+                    .apply(position, data)
+                    .expect("no fatal error")
+                    .expect("entries come in order");
                 (applied.result, applied.revision)
             }
             Entry::Change(change) => {

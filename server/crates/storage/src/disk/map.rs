@@ -94,8 +94,13 @@ mod tests {
     fn released_pages_leave_rss_and_stay_readable() {
         const BYTES: usize = 64 << 20;
         let resident = || {
-            let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
-            let pages: usize = pages.split(' ').nth(1).unwrap().parse().unwrap();
+            let pages: usize = std::fs::read_to_string("/proc/self/statm")
+                .unwrap()
+                .split(' ')
+                .nth(1)
+                .unwrap()
+                .parse()
+                .unwrap();
             pages * 4096
         };
         let file = tempfile::tempfile().unwrap();

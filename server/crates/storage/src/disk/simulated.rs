@@ -745,7 +745,7 @@ impl InodeState {
                     }
                 }
                 ChangeKind::Resize => {
-                    pages.zero_from(change.size_after, |sector| number < sizes_kept || found(sector, number))
+                    pages.zero_from(change.size_after, |sector| number < sizes_kept || found(sector, number));
                 }
             }
         }

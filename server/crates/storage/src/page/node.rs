@@ -67,8 +67,10 @@ impl<'k> SearchKey<'k> {
 pub(crate) fn prefetch_element(page: &[u8], index: usize) -> u8 {
     let at = HEADER_SIZE.saturating_add(index.saturating_mul(ELEMENT_SIZE));
     let element: Option<&[u8; ELEMENT_SIZE]> = page.get(at..).and_then(<[u8]>::first_chunk);
-    let key = element.and_then(|element| page.get(at + u32_at(element, 4) as usize));
-    key.copied().unwrap_or_default()
+    element
+        .and_then(|element| page.get(at + u32_at(element, 4) as usize))
+        .copied()
+        .unwrap_or_default()
 }
 
 /// Returns the value of element `index` of a leaf, if the element has the key `key` and is not a bucket. The function
@@ -144,8 +146,9 @@ impl<'a> Node<'a> {
     pub(crate) fn leaf(&self, index: usize) -> Result<LeafElement<'a>, String> {
         debug_assert_eq!(self.kind, NodeKind::Leaf);
         let at = self.element(index);
-        let element = self.bytes[at..].first_chunk::<ELEMENT_SIZE>();
-        let element = element.expect("the elements are in the page");
+        let element = self.bytes[at..]
+            .first_chunk::<ELEMENT_SIZE>()
+            .expect("the elements are in the page");
         let [position, key_size, value_size] = [4, 8, 12].map(|field| u32_at(element, field) as usize);
         if key_size > KEY_SIZE_MAX {
             return Err(format!("element {index} has a key of {key_size} bytes"));

@@ -301,8 +301,9 @@ impl Scan {
         let reader = &mut self.readers[self.current];
         let body_start = start + FRAME_HEAD_SIZE;
         let body = reader.bytes(body_start, self.frame.length)?;
-        let record = RawRecord::decode(body).and_then(|record| record.content());
-        record.map_err(|malformed| reader.damaged(start, &format!("a record with {malformed}")))
+        RawRecord::decode(body)
+            .and_then(|record| record.content())
+            .map_err(|malformed| reader.damaged(start, &format!("a record with {malformed}")))
     }
 
     /// The segment file of the last record.

@@ -67,8 +67,10 @@ impl WalTailer {
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, after: SnapshotPoint) -> Result<WalTailer, TailError> {
         let next = Index(after.index.0.saturating_add(1));
         let names = list_segments(&*disk, dir)?;
-        let first = names.iter().rposition(|name| name.index <= next);
-        let first = first.ok_or(TailError::EntryMissing(next))?;
+        let first = names
+            .iter()
+            .rposition(|name| name.index <= next)
+            .ok_or(TailError::EntryMissing(next))?;
         let open = |name: &SegmentName| Segment::open_to_read(&*disk, dir, *name);
         let segments = names[first..].iter().map(open).collect::<Result<_, _>>()?;
         Ok(WalTailer {

@@ -120,8 +120,7 @@ fn append_one(log: &mut Log, index: u64, size: usize) {
 }
 
 fn indices(recovered: &Recovered) -> Vec<u64> {
-    let entries = recovered.entries.iter();
-    entries.map(|entry| entry.index.0).collect()
+    recovered.entries.iter().map(|entry| entry.index.0).collect()
 }
 
 fn read_file(disk: &SimulatedDisk, path: &Path) -> Vec<u8> {
@@ -146,12 +145,10 @@ fn disk_with(segments: &[(String, Vec<u8>)]) -> SimulatedDisk {
 }
 
 fn segments_of(disk: &SimulatedDisk) -> Vec<(String, Vec<u8>)> {
-    let names = disk
-        .list(dir())
+    disk.list(dir())
         .unwrap()
         .into_iter()
-        .filter(|name| name.ends_with(".wal"));
-    names
+        .filter(|name| name.ends_with(".wal"))
         .map(|name| (name.clone(), read_file(disk, &dir().join(name))))
         .collect()
 }

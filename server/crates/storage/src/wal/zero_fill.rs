@@ -128,8 +128,9 @@ impl ZeroFiller {
         let mut filler = ZeroFiller { shared, thread: None };
         if fill_mode == ZeroFillMode::Background {
             let shared = Arc::clone(&filler.shared);
-            let thread = thread::Builder::new().name("wal-filling".to_owned());
-            let thread = thread.spawn(move || shared.run_until_stopped());
+            let thread = thread::Builder::new()
+                .name("wal-filling".to_owned())
+                .spawn(move || shared.run_until_stopped());
             filler.thread = Some(thread.map_err(StorageError::io("start the zero-fill thread for", path))?);
         }
         filler.run_inline()?;

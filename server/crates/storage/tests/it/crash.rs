@@ -276,8 +276,7 @@ fn read_while_full(disk: &SimulatedDisk, run: &RunResult, context: &str) {
         return;
     }
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let store = Store::open(shared, Path::new(DB));
-    let store = store.unwrap_or_else(|error| panic!("{context}: {error}"));
+    let store = Store::open(shared, Path::new(DB)).unwrap_or_else(|error| panic!("{context}: {error}"));
     let possible = &run.states[run.acknowledged..];
     let state = content(store.committed());
     assert!(possible.contains(&state), "{context}, while the disk is full");

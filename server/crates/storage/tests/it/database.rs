@@ -570,8 +570,7 @@ proptest! {
             batch.put("key", key.clone(), value.clone());
         }
         let committed = store.commit(batch).expect("committed");
-        let file = std::fs::OpenOptions::new().write(true).open(fixture.path());
-        let file = file.expect("open");
+ let file = std::fs::OpenOptions::new().write(true).open(fixture.path()).expect("open");
         let first = 2 * u64::from(PAGE_SIZE);
         let size = usize::try_from(committed.size() - first).expect("small");
         for (position, byte) in damage {
@@ -588,8 +587,7 @@ proptest! {
         });
         if check(&committed).is_ok() {
             all.expect("readable");
-            let one_by_one = pairs.iter().map(|(key, _)| bucket.get(key));
-            let one_by_one: Result<Vec<_>, _> = one_by_one.collect();
+ let one_by_one: Result<Vec<_>, _> = pairs.iter().map(|(key, _)| bucket.get(key)).collect();
             prop_assert_eq!(found, one_by_one.expect("readable"));
         }
     }

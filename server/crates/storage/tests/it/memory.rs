@@ -95,8 +95,11 @@ fn read_all(states: Receiver<Committed>) -> Vec<(Bytes, Bytes)> {
     let mut held: VecDeque<(Committed, Vec<(Bytes, Bytes)>)> = VecDeque::new();
     for committed in states {
         let bucket = committed.bucket("key").expect("readable").expect("exists");
-        let pairs = bucket.range(&[]).expect("readable");
-        let pairs: Vec<_> = pairs.map(|pair| pair.expect("readable")).collect();
+        let pairs: Vec<_> = bucket
+            .range(&[])
+            .expect("readable")
+            .map(|pair| pair.expect("readable"))
+            .collect();
         held.push_back((committed, pairs));
         held.iter().flat_map(|(_, pairs)| pairs).for_each(compare);
         if held.len() > HELD {

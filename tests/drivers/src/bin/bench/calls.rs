@@ -75,8 +75,8 @@ impl Call {
         let read = (0..KEYS_READ).map(|number| (key((READ, number)), value(READ_BYTES)));
         let listed = (0..KEYS_LISTED).map(|number| (key((LISTED, number)), value(LISTED_BYTES)));
         let pods = (0..NAMESPACES * PODS_PER_NAMESPACE)
-            .map(|number| number % NAMESPACES * PODS_PER_NAMESPACE + number / NAMESPACES);
-        let pods = pods.map(|number| (key((PODS, number)), value(POD_BYTES)));
+            .map(|number| number % NAMESPACES * PODS_PER_NAMESPACE + number / NAMESPACES)
+            .map(|number| (key((PODS, number)), value(POD_BYTES)));
         let mut puts = tokio::task::JoinSet::new();
         for (key, value) in read.chain(listed).chain(pods) {
             if puts.len() as u64 >= PREPARED_AT_ONCE {
@@ -98,12 +98,13 @@ impl Call {
         end: Instant,
         written: &mut Vec<(i64, Write)>,
     ) -> Vec<Duration> {
-        let callers = (0..in_flight).map(|_| RepeatingCaller {
-            call: self,
-            step: self.first_step(),
-            written: Vec::new(),
-        });
-        let mut callers: Vec<_> = callers.collect();
+        let mut callers: Vec<_> = (0..in_flight)
+            .map(|_| RepeatingCaller {
+                call: self,
+                step: self.first_step(),
+                written: Vec::new(),
+            })
+            .collect();
         let latencies = connection::run_all(addresses, &mut callers, end);
         written.extend(callers.into_iter().flat_map(|caller| caller.written));
         latencies

@@ -146,14 +146,20 @@ pub(crate) fn listen(
 /// If a call fails.
 pub(crate) fn run_all<C: Caller>(addresses: &[ServerAddress], mut callers: &mut [C], end: Instant) -> Vec<Duration> {
     std::thread::scope(|scope| {
-        let running = addresses.iter().enumerate().map(|(number, address)| {
-            let share = callers.len() / (addresses.len() - number);
-            let callers = callers.split_off_mut(..share).expect("a part of them");
-            scope.spawn(move || run(address, callers, end))
-        });
-        let running: Vec<_> = running.collect();
-        let ended = running.into_iter().map(|thread| thread.join());
-        ended.flat_map(|latencies| latencies.expect("no call fails")).collect()
+        let running: Vec<_> = addresses
+            .iter()
+            .enumerate()
+            .map(|(number, address)| {
+                let share = callers.len() / (addresses.len() - number);
+                let callers = callers.split_off_mut(..share).expect("a part of them");
+                scope.spawn(move || run(address, callers, end))
+            })
+            .collect();
+        running
+            .into_iter()
+            .map(|thread| thread.join())
+            .flat_map(|latencies| latencies.expect("no call fails"))
+            .collect()
     })
 }
 

@@ -143,8 +143,11 @@ async fn compare(title: &str, loads: &[Load], both: &[Deployment], options: &Opt
 /// Sends both clusters the same requests at the same time, so that they hold the same data.
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
 async fn compare_memory(both: &[Deployment]) {
-    let members = both.iter().flat_map(|it| &it.cluster.members);
-    let clients: Vec<_> = members.map(Member::client).collect();
+    let clients: Vec<_> = both
+        .iter()
+        .flat_map(|it| &it.cluster.members)
+        .map(Member::client)
+        .collect();
     let (mut ticks, mut calls) = (tokio::time::interval(STEADY_INTERVAL), JoinSet::new());
     for number in 0..STEADY_INTERVALS {
         ticks.tick().await;

@@ -170,8 +170,8 @@ fn products() -> [Product; 2] {
 }
 
 async fn compare_single_members(options: &Options) {
-    let loads = LOADS.iter();
-    let loads: Vec<_> = loads
+    let loads: Vec<_> = LOADS
+        .iter()
         .filter(|load| format!("1 member: {}", load.name()).contains(&options.only))
         .collect();
     if loads.is_empty() {

@@ -149,10 +149,11 @@ async fn wait_for_all(cluster: &Cluster, number: u64, exists: bool) {
 /// Renews a lease, and returns whether the lease still exists.
 pub(crate) async fn renew(client: &Client, id: i64) -> Result<bool, Status> {
     let request = tokio_stream::once(LeaseKeepAliveRequest { id });
-    let responses = client.lease.clone().lease_keep_alive(request).await?;
-    let mut responses = responses.into_inner();
-    let response = responses.message().await?;
-    let response = response.ok_or_else(|| Status::unavailable("no response"))?;
+    let mut responses = client.lease.clone().lease_keep_alive(request).await?.into_inner();
+    let response = responses
+        .message()
+        .await?
+        .ok_or_else(|| Status::unavailable("no response"))?;
     // The stream is read to its end, because dropping it earlier would reset it.
     while let Ok(Some(_)) = responses.message().await {}
     Ok(response.ttl > 0)

@@ -43,13 +43,17 @@ pub(crate) fn run(addresses: &[ServerAddress], in_flight: usize, layout: WatchLa
     let created = Barrier::new(addresses.len() + 1);
     let writers = |count, epoch| -> Vec<Writer> { (0..count).map(|next| Writer { layout, next, epoch }).collect() };
     std::thread::scope(|scope| {
-        let listeners = addresses.iter().enumerate().map(|(number, address)| {
-            let watches = (number..WATCHES).step_by(addresses.len());
-            let watches = watches.map(move |watch| watch % layout.prefixes);
-            let created = &created;
-            scope.spawn(move || listen(address, layout.streams, watches, epoch, created))
-        });
-        let listeners: Vec<_> = listeners.collect();
+        let listeners: Vec<_> = addresses
+            .iter()
+            .enumerate()
+            .map(|(number, address)| {
+                let watches = (number..WATCHES)
+                    .step_by(addresses.len())
+                    .map(move |watch| watch % layout.prefixes);
+                let created = &created;
+                scope.spawn(move || listen(address, layout.streams, watches, epoch, created))
+            })
+            .collect();
         created.wait();
         let puts = connection::run_all(addresses, &mut writers(in_flight, Some(epoch)), end).len();
         connection::run(&addresses[0], &mut writers(layout.prefixes, None), epoch);

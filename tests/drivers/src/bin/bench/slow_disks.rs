@@ -97,8 +97,11 @@ async fn measure(product: Product, (_, affected, effect, seconds): Fault, rate: 
     let index = |nth: usize| (leader + nth) % ALL.len();
     let client = |nth| Client::with_timeout(&cluster.members[index(nth)].url(), CALL_TIMEOUT);
     let is_stopped = |nth: &usize| matches!(effect, Effect::Terminate) && affected.contains(nth);
-    let clients = ALL.iter().filter(|nth| !is_stopped(nth));
-    let clients: Vec<(Client, bool)> = clients.map(|nth| (client(*nth), affected.contains(nth))).collect();
+    let clients: Vec<(Client, bool)> = ALL
+        .iter()
+        .filter(|nth| !is_stopped(nth))
+        .map(|nth| (client(*nth), affected.contains(nth)))
+        .collect();
     let mut renewers = JoinSet::new();
     for (id, (client, _)) in (1..).zip(clients.clone()) {
         retry(async || client.grant_lease(id, LEASE_SECONDS as i64).await).await;

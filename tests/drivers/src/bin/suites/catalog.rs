@@ -57,8 +57,10 @@ impl Test {
     }
 
     fn belongs_to(&self, suites: &[Suite]) -> bool {
-        let mut packages = suites.iter().flat_map(|suite| suite.packages());
-        packages.any(|package| *package == self.package)
+        suites
+            .iter()
+            .flat_map(|suite| suite.packages())
+            .any(|package| *package == self.package)
     }
 }
 
@@ -109,8 +111,10 @@ impl Selection {
             file,
             ..Selection::default()
         };
-        let lines = text.lines().map(|line| line.split('#').next());
-        let lines = lines.map(|line| line.unwrap_or("").trim());
+        let lines = text
+            .lines()
+            .map(|line| line.split('#').next())
+            .map(|line| line.unwrap_or("").trim());
         for line in lines.filter(|line| !line.is_empty()) {
             let (set, text) = match line.strip_prefix("- ") {
                 Some(rest) => (&mut selection.excluded, rest),
@@ -131,12 +135,16 @@ impl Selection {
 
     /// Lists what the file names but the suites do not have.
     pub(crate) fn unknown(&self, tests: &[Test], suites: &[Suite]) -> Vec<String> {
-        let all = Suite::value_variants().iter();
-        let packages: Vec<&str> = all.flat_map(|suite| suite.packages()).copied().collect();
-        let unknown_packages = self.packages.iter();
-        let unknown_packages = unknown_packages.filter(|package| !packages.contains(&package.as_str()));
-        let unknown_packages =
-            unknown_packages.map(|line| format!("{} names {line:?}, which is not a package", self.file));
+        let packages: Vec<&str> = Suite::value_variants()
+            .iter()
+            .flat_map(|suite| suite.packages())
+            .copied()
+            .collect();
+        let unknown_packages = self
+            .packages
+            .iter()
+            .filter(|package| !packages.contains(&package.as_str()))
+            .map(|line| format!("{} names {line:?}, which is not a package", self.file));
         let named = self.tests.union(&self.excluded);
         let missing = missing(&self.file, named, tests, suites);
         unknown_packages.chain(missing).collect()

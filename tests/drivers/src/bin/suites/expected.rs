@@ -39,20 +39,23 @@ impl ExpectedFailures {
     }
 
     fn parse(file: String, text: &str) -> Result<ExpectedFailures, String> {
-        let lines = text.lines().map(str::trim);
-        let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let tests = lines.map(|line| {
-            ExpectedFailure::parse(line)
-                .ok_or_else(|| format!("{file}: {line:?} is not of the form PACKAGE TEST: REASON"))
-        });
-        let tests = tests.collect::<Result<_, _>>()?;
+        let tests = text
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+            .map(|line| {
+                ExpectedFailure::parse(line)
+                    .ok_or_else(|| format!("{file}: {line:?} is not of the form PACKAGE TEST: REASON"))
+            })
+            .collect::<Result<_, _>>()?;
         Ok(ExpectedFailures { file, tests })
     }
 
     /// The entry for this test, if it is expected to fail.
     pub(crate) fn find(&self, test: &Test) -> Option<&ExpectedFailure> {
-        let mut tests = self.tests.iter();
-        tests.find(|listed| listed.test.package == test.package && listed.test.name == test.name)
+        self.tests
+            .iter()
+            .find(|listed| listed.test.package == test.package && listed.test.name == test.name)
     }
 
     /// Lists the tests that the file names but no suite has.
@@ -64,9 +67,13 @@ impl ExpectedFailures {
     pub(crate) fn split(&self, all: Vec<Test>) -> Vec<Test> {
         let mut split = Vec::new();
         for mut test in all {
-            let named = self.tests.iter().map(|listed| &listed.test);
-            let parts = named.filter(|part| part.is_within(&test) && part.name != test.name);
-            let parts: Vec<Test> = parts.cloned().collect();
+            let parts: Vec<Test> = self
+                .tests
+                .iter()
+                .map(|listed| &listed.test)
+                .filter(|part| part.is_within(&test) && part.name != test.name)
+                .cloned()
+                .collect();
             test.excluded_subtests = parts.iter().map(|part| part.name.clone()).collect();
             split.push(test);
             split.extend(parts);

@@ -180,8 +180,11 @@ fn failure(finished: &TestResult) -> String {
     let log = fs::read(&finished.log).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
     // After a timeout, the log ends with long stack dumps of all threads.
-    let lines = log.lines().take_while(|line| !line.starts_with("goroutine "));
-    let lines: Vec<&str> = lines.filter(|line| catalog::is_diagnostic(line)).collect();
+    let lines: Vec<&str> = log
+        .lines()
+        .take_while(|line| !line.starts_with("goroutine "))
+        .filter(|line| catalog::is_diagnostic(line))
+        .collect();
     let mut text = format!("{} FAILED; its log: {}", finished.test, finished.log.display());
     for line in &lines[lines.len().saturating_sub(LINES_SHOWN)..] {
         let _ = write!(text, "\n    {line}");

@@ -16,11 +16,13 @@ fn log_of(sizes: &[usize], commit: impl Fn(u64) -> u64) -> (Vec<u8>, Vec<(u64, R
         log.sync().unwrap();
     }
     drop(log);
-    let ends = all_records(&disk).into_iter().map(|located| match located.item {
-        LogItem::Record { record, size, .. } => (located.offset + size, record),
-        LogItem::Torn(reason) => panic!("{reason}"),
-    });
-    let ends: Vec<_> = ends.collect();
+    let ends: Vec<_> = all_records(&disk)
+        .into_iter()
+        .map(|located| match located.item {
+            LogItem::Record { record, size, .. } => (located.offset + size, record),
+            LogItem::Torn(reason) => panic!("{reason}"),
+        })
+        .collect();
     let (_, mut bytes) = segments_of(&disk).remove(0);
     bytes.truncate(ends.last().unwrap().0 as usize);
     (bytes, ends)
@@ -35,8 +37,8 @@ fn is_damaged(disk: &SimulatedDisk, options: Options) -> bool {
 }
 
 fn entries_until(ends: &[(u64, Record)], cut: usize) -> Vec<u64> {
-    let whole = ends.iter().filter(|(end, _)| *end as usize <= cut);
-    whole
+    ends.iter()
+        .filter(|(end, _)| *end as usize <= cut)
         .filter_map(|(_, record)| match record {
             Record::Entry(entry) => Some(entry.index.0),
             _ => None,
