@@ -1,37 +1,21 @@
 //! Sets up machines that run holdfast; the crate `image` bakes images that set themselves up.
 //!
-//! One engine serves a live host, a directory tree (an image being baked) and a dry run: it derives a [`plan`] from a
-//! checked [`spec`] and the gathered [`facts`], and the [`host`] executes it.
+//! Each directory is one feature, with its logic and its commands. ARCHITECTURE.md lists them in the order of their
+//! dependencies.
 
-mod adopt;
-mod check;
+mod backup;
+mod checks;
 mod cli;
+mod client;
 mod cluster;
-mod commands;
+mod command;
+mod config;
 mod deploy;
-mod encryption;
-mod execute;
-mod explain;
-mod facts;
 mod host;
-mod live_status;
-mod maintenance;
-mod manual;
-mod member;
-mod monitoring;
-mod net;
-mod os_update;
-mod package;
+mod image;
 mod pki;
-mod plan;
-mod read_only_usr;
-mod render;
-mod rolling;
-mod sandbox;
-mod seed;
-mod spec;
-mod state;
-mod store;
+mod setup;
+mod status;
 
 use std::process::ExitCode;
 

@@ -8,7 +8,7 @@ use toml::de::{DeTable, DeValue, Deserializer};
 use toml::{Spanned, Table, Value};
 
 use super::settings::Settings;
-use crate::spec::{self, ConfigError, ConfigIssue, ConfigSource, Host, HttpUrl, MemberName, RawSpec, Spec};
+use crate::config::{self, ConfigError, ConfigIssue, ConfigSource, Host, HttpUrl, MemberName, RawSpec, Spec};
 
 /// The keys that are derived from `[[hosts]]`.
 pub(super) const DERIVED_KEYS: [&str; 6] = [
@@ -137,7 +137,7 @@ impl ClusterFile {
                 "{error}; to write such a file: provision init-config --hosts HOST..."
             ))],
         })?;
-        let text = spec::text(&ConfigSource::File(source_name), &bytes)?;
+        let text = config::text(&ConfigSource::File(source_name), &bytes)?;
         ClusterFile::parse(path, text)
     }
 
@@ -151,7 +151,7 @@ impl ClusterFile {
 }
 
 fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
-    let syntax = |error| vec![spec::syntax_issue(text, &error)];
+    let syntax = |error| vec![config::syntax_issue(text, &error)];
     // A misspelled `address` is reported as missing, which helps more than a list of the keys of `provision.toml`.
     let raw: RawFile = toml::from_str(text).map_err(syntax)?;
     check_setting_types(text).map_err(syntax)?;
@@ -257,7 +257,7 @@ fn duplicates(text: &str, hosts: &[RawHost]) -> Vec<ConfigIssue> {
             let (name, address) = (host.name.get_ref(), &host.address.get_ref().0);
             let same = |what: &str| format!("{name} and {} have the same {what}", other.name.get_ref());
             let (span, what) = if name == other.name.get_ref() {
-                let line = spec::line_of(text, other.name.span().start);
+                let line = config::line_of(text, other.name.span().start);
                 (
                     host.name.span(),
                     format!("{name} is also the name of the host in line {line}"),
@@ -271,7 +271,7 @@ fn duplicates(text: &str, hosts: &[RawHost]) -> Vec<ConfigIssue> {
                 continue;
             };
             issues.push(ConfigIssue {
-                line: Some(spec::line_of(text, span.start)),
+                line: Some(config::line_of(text, span.start)),
                 message: format!("{what}; give each host its own"),
             });
         }
@@ -320,7 +320,7 @@ fn member((host, settings): (&RawHost, &Settings)) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spec::TlsMode;
+    use crate::config::TlsMode;
 
     const HOSTS: &str = "[[hosts]]\nname = \"a\"\naddress = \"10.0.0.1\"\n\
                          [[hosts]]\nname = \"b\"\naddress = \"10.0.0.2\"\n";
@@ -350,7 +350,7 @@ mod tests {
             assert_eq!(host.spec.fixed_name(), Some(host.name.as_str()));
             let expected = ["a=https://10.0.0.1:2380", "b=https://10.0.0.2:7"];
             assert_eq!(members(host), expected);
-            assert_eq!(spec::parse(&host.config_text(), None), Ok(host.spec.clone()));
+            assert_eq!(config::parse(&host.config_text(), None), Ok(host.spec.clone()));
         }
     }
 

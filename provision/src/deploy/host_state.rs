@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::host::state::{ClusterRecord, Stage};
 use crate::pki::PkiInventory;
-use crate::state::{ClusterRecord, Stage};
 
 /// The two commands may be of different versions, so keep the keys, and add new ones with a default.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -2,6 +2,8 @@
 //! that make them agree. `commands/deploy` executes the steps over [`Ssh`], with the commands of each host.
 
 mod cluster_file;
+pub(crate) mod commands;
+mod fleet;
 mod host_state;
 mod package;
 mod planner;

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use super::DeployError;
 use crate::exit_code::Exit;
 use crate::host::ChildCommand;
-use crate::state::Sha256Hex;
+use crate::host::state::Sha256Hex;
 
 /// The binaries by which a package is compared with a host. Development builds share one version number.
 const BINARIES: [&str; 2] = ["usr/bin/holdfast", "usr/bin/provision"];

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 
 use super::{ClusterMember, DeployError, HostEntry, HostState, SettingChange};
+use crate::config::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, TlsMode, quorum};
 use crate::exit_code::Exit;
+use crate::host::state::Stage;
 use crate::paths;
-use crate::spec::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, TlsMode, quorum};
-use crate::state::Stage;
 
 /// The port of `provision pki serve`.
 const SIGNER_PORT: u16 = 2382;

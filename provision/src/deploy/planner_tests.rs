@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::*;
+use crate::host::state::{ClusterRecord, RecordedMember, Stage};
 use crate::pki::PkiInventory;
-use crate::state::{ClusterRecord, RecordedMember, Stage};
 
 const CA: &str = "ca";
 
@@ -307,7 +307,7 @@ fn hosts_that_do_not_fit_their_entry_are_refused() {
     });
     refused("a healthy member of this name", &|it| *it = fresh(it.entry));
     refused("tls.mode", &|it| {
-        it.present.as_mut().expect("a spec").tls.mode = crate::spec::TlsMode::Off;
+        it.present.as_mut().expect("a spec").tls.mode = crate::config::TlsMode::Off;
     });
     refused("--adopt", &|it| it.state.etcd_config = Some(String::new()));
 }

@@ -12,9 +12,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use crate::clock;
+use crate::config::LeafRole;
 use crate::host::{HostError, Ownership, file_error, parent_dir, replace_file};
 use crate::pki::{CertificateAuthority, LeafCertificate, TrustedCas, verify_key_pair};
-use crate::spec::LeafRole;
 
 const CA_KEY: &str = "ca.key";
 const CLUSTER_ID: &str = "cluster-id";

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
-use crate::spec::{self, ConfigIssue, Spec};
-use crate::state::Sha256Hex;
+use crate::config::{self, ConfigIssue, Spec};
+use crate::host::state::Sha256Hex;
 
 /// The first line of a configuration that `deploy` wrote. The checksum of all following lines comes after it.
 const HEADER: &str = "# Written by provision deploy; change the cluster's file instead. Checksum: ";
@@ -58,7 +58,7 @@ impl Settings {
 
     /// Validates the settings.
     pub(crate) fn spec(&self) -> Result<Spec, Vec<ConfigIssue>> {
-        spec::parse(&self.to_table().to_string(), None)
+        config::parse(&self.to_table().to_string(), None)
     }
 
     /// The text of `provision.toml`, with a header by which [`is_from_deploy`] recognises it.

@@ -9,7 +9,7 @@ use toml::Value;
 use super::PresentConfig;
 use super::cluster_file::DERIVED_KEYS;
 use super::settings::{Key, Settings};
-use crate::spec::{Host, HttpUrl, Profile, Spec};
+use crate::config::{Host, HttpUrl, Profile, Spec};
 
 /// `[NAME=][USER@]ADDRESS` on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,9 +10,9 @@ use toml::Value;
 use super::cluster_file::DERIVED_KEYS;
 use super::host_state::{ConfigFile, HostState};
 use super::settings::{Key, Settings, is_from_deploy};
+use crate::config::Spec;
 use crate::paths;
-use crate::plan::redact;
-use crate::spec::Spec;
+use crate::setup::plan::redact;
 
 /// The configuration that is in effect on a host.
 #[derive(Clone, Debug, Default)]
@@ -135,9 +135,9 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::config::Profile;
     use crate::deploy::ClusterFile;
-    use crate::render;
-    use crate::spec::Profile;
+    use crate::host::render;
 
     const DROP_IN: &str = "/etc/holdfast/provision.d/50-user-data.toml";
 

@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::{ChildCommand, HostError, Ownership, file_error, replace_file, sync_parent, systemd};
+use crate::host::state::Sha256Hex;
 use crate::paths::{self, SERVER_UNIT};
-use crate::state::Sha256Hex;
 
 /// This file exists if SELinux is enforcing or permissive.
 const SELINUX: &str = "/sys/fs/selinux/enforce";

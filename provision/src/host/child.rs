@@ -266,7 +266,7 @@ pub(crate) fn catch_termination(timeout: Duration) -> std::io::Result<Arc<Atomic
 }
 
 /// Removes variables with `prefix` from the environment of `command`.
-pub(super) fn hide_variables(command: &mut Command, prefix: &str) {
+pub(crate) fn hide_variables(command: &mut Command, prefix: &str) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with(prefix) {
             command.env_remove(name);

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use super::partition::grow_partition;
 use super::{ChildCommand, HostError, Ownership, file_error, replace_file};
+use crate::config::{DataDisk, Spec};
+use crate::host::render::{RenderError, data_mount};
 use crate::paths;
-use crate::render::{RenderError, data_mount};
-use crate::spec::{DataDisk, Spec};
 
 /// How many bytes at the start of a disk must be zero for it to count as blank. Every partition table, file system or
 /// volume writes into this range.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Entry, FileAttributes, Host, HostError, IssueCertificates, ServiceIds, Target, UnitAction, UnitFacts};
-use crate::member::MemberAddress;
-use crate::render::{Access, Account};
+use crate::client::MemberAddress;
+use crate::host::render::{Access, Account};
 
 const SERVICE: ServiceIds = ServiceIds { user: 990, group: 991 };
 
@@ -153,7 +153,7 @@ impl Host for FakeHost {
         self.record_call(format!("write {path}"))?;
         self.assert_parent(path);
         let attributes = self.attributes(access);
-        if let Some(name) = crate::facts::unit_name(path) {
+        if let Some(name) = crate::host::facts::unit_name(path) {
             self.stale.insert(name.to_owned());
         }
         self.entries.insert(

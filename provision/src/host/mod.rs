@@ -5,31 +5,28 @@
 //! change is one call, so that a test can simulate a power failure between any two changes.
 
 mod account;
+pub(crate) mod arguments;
 mod binaries;
-mod builder;
-mod child;
-mod config_management;
+pub(crate) mod child;
 mod data_disk;
 mod drop_ins;
-mod etcd;
+pub(crate) mod facts;
 #[cfg(test)]
 pub(crate) mod fake;
-mod google;
-mod hostname;
-mod image_check;
 pub(crate) mod lock;
+pub(crate) mod maintenance;
+pub(crate) mod os_update;
 mod partition;
+pub(crate) mod prepare;
+pub(crate) mod read_only_usr;
 mod real;
-#[cfg(test)]
-mod real_tests;
+pub(crate) mod render;
 mod replace;
-mod scratch_member;
 mod secret;
-mod seed_disk;
-mod server_tool;
-mod set_aside;
-mod sysprep;
-mod systemd;
+pub(crate) mod server_tool;
+pub(crate) mod set_aside;
+pub(crate) mod state;
+pub(crate) mod systemd;
 mod tree;
 
 use std::error::Error;
@@ -38,32 +35,25 @@ use std::time::Duration;
 
 pub(crate) use account::{service_can_access, service_can_read};
 pub(crate) use binaries::{ServerBinary, remove_binaries_except};
-pub(crate) use builder::{exec_builder, exec_package_builder};
 pub(crate) use child::{ChildCommand, ChildError, CommandOutput, catch_termination, ignore_hangup};
-pub(crate) use config_management::{ConfigManager, detect_config_managers};
 pub(crate) use data_disk::{attach_data_disk, grow_data_disk, is_blank, is_data_disk_unmounted};
 pub(crate) use drop_ins::{DropInSetting, server_drop_ins};
-pub(crate) use etcd::{RunningEtcd, Supervisor};
-pub(crate) use google::read_google_seed;
-pub(crate) use hostname::set_host_name;
-pub(crate) use image_check::image_verdict;
 pub(crate) use real::RealHost;
 pub(crate) use replace::{Ownership, parent_dir, remove_if_present, replace_file, sync_parent};
-pub(crate) use scratch_member::{ScratchMember, ScratchOptions};
 pub(crate) use secret::read_secret;
-pub(crate) use seed_disk::read_seed;
 #[cfg(test)]
 pub(crate) use server_tool::tests::built as server_tool_built;
 pub(crate) use server_tool::{
     CheckSummary, HistoryQuery, KeyHash, LogSources, ReplaySummary, RestoreOptions, ServerTool, ToolError,
 };
 pub(crate) use set_aside::{is_set_aside, set_aside};
-pub(crate) use sysprep::generalize_guest;
 pub(crate) use systemd::{main_pid, unit_failure, unit_state};
 pub(crate) use tree::{SavedOwnership, chown_like, copy_tree, exchange, tree_bytes};
 
-use crate::member::MemberAddress;
-use crate::render::Access;
+use provision_base::builder;
+
+use crate::client::MemberAddress;
+use crate::host::render::Access;
 
 /// The kind of target.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,11 +10,11 @@ use super::{
     Entry, FileAttributes, Host, HostError, IssueCertificates, ServiceIds, Target, UnitAction, UnitFacts, file_error,
     systemd,
 };
+use crate::client::{self, MemberAddress, ProbeResult};
 use crate::clock;
-use crate::member::{self, MemberAddress, ProbeResult};
+use crate::host::render::{Access, Account};
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
-use crate::render::{Access, Account};
 
 /// The size limit for files whose content is compared. The provisioner's own files are only a few KiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -75,7 +75,7 @@ impl RealHost {
         };
         let reachable = others
             .iter()
-            .map(|peer| member::probe_peer(peer, PROBE_TIMEOUT))
+            .map(|peer| client::probe_peer(peer, PROBE_TIMEOUT))
             .filter(|probe| matches!(probe, ProbeResult::Ready(_) | ProbeResult::Member { .. }))
             .count();
         let mut text = format!("{SERVER_UNIT} is not serving yet{}", status_suffix(&state.status_text));
@@ -280,7 +280,7 @@ impl Host for RealHost {
         let deadline = start_time + limit;
         let mut shown = String::new();
         loop {
-            let health = member::health(client);
+            let health = client::health(client);
             if health.is_ok_and(|health| health.is_serving())
                 && (self.replaced_pid.is_none() || systemd::main_pid(SERVER_UNIT)? != self.replaced_pid)
             {

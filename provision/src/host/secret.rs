@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{HostError, file_error};
-use crate::spec::SecretSource;
+use crate::config::SecretSource;
 
 /// The directories in which systemd looks for credentials.
 const STORES: [&str; 2] = ["/run/credstore", "/etc/credstore"];

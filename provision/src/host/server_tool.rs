@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{ChildCommand, ChildError};
-use crate::adopt::{EffectiveSettings, EtcdProcess};
-use crate::member::MemberAddress;
+use crate::client::MemberAddress;
+use crate::setup::adopt::{EffectiveSettings, EtcdProcess};
 
 /// The server's binary, run for its tools.
 #[derive(Clone, Debug)]
@@ -380,7 +380,7 @@ fn parse_peers(printed: &str) -> Option<Vec<String>> {
 }
 
 /// The command line of a server.
-pub(super) fn server_arguments(flags: &[(&str, &str)]) -> Vec<OsString> {
+pub(crate) fn server_arguments(flags: &[(&str, &str)]) -> Vec<OsString> {
     flags
         .iter()
         .map(|(flag, value)| OsString::from(format!("--{flag}={value}")))

@@ -56,7 +56,7 @@ fn set_content_aside(dir: &Path, inner: &str, seconds: u64) -> Result<Option<Pat
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::{DataState, data_state};
+    use crate::checks::{DataState, data_state};
 
     #[test]
     fn set_aside_renames_dir_and_ignores_missing_one() {

@@ -69,7 +69,7 @@ fn parse_unit(output: &str) -> UnitFacts {
 
 /// Runs an action on a unit. Enabling and disabling take effect at the next [`reload`]; one reload is enough for
 /// several units.
-pub(super) fn run_unit_action(target: &Target, name: &str, action: UnitAction) -> Result<(), HostError> {
+pub(crate) fn run_unit_action(target: &Target, name: &str, action: UnitAction) -> Result<(), HostError> {
     let child = systemctl(target);
     let child = match action {
         // systemctl need not block: the caller waits for readiness itself, with a time limit and by checking the unit's
@@ -86,7 +86,7 @@ pub(super) fn run_unit_action(target: &Target, name: &str, action: UnitAction) -
     Ok(())
 }
 
-pub(super) fn reload() -> Result<(), HostError> {
+pub(crate) fn reload() -> Result<(), HostError> {
     systemctl(&Target::Live).arg("daemon-reload").run_checked()?;
     Ok(())
 }
@@ -145,14 +145,14 @@ fn analyze_units_with(arguments: &[&str], dir: &Path, units: &[(String, String)]
 
 /// The state of the server's unit: state, result, exit code and status text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ServerState {
-    pub(super) active_state: String,
+pub(crate) struct ServerState {
+    pub(crate) active_state: String,
     pub(super) result: String,
     pub(super) exit_code: Option<i32>,
     pub(super) status_text: String,
 }
 
-pub(super) fn server_state(name: &str) -> Result<ServerState, HostError> {
+pub(crate) fn server_state(name: &str) -> Result<ServerState, HostError> {
     let properties = "--property=ActiveState,Result,ExecMainStatus,StatusText";
     let output = show(name, properties)?;
     let value = |key| property(&output, key).to_owned();

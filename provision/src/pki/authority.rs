@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use time::{Duration, OffsetDateTime};
 
 use super::{LeafCertificate, PkiError};
-use crate::spec::{LeafRole, TimeSpan};
+use crate::config::{LeafRole, TimeSpan};
 
 const PEM_CERTIFICATE_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 /// Validity of a CA certificate.

@@ -10,9 +10,9 @@ use serde::de::DeserializeOwned;
 
 use super::authority::PrivateKey;
 use super::{CertificateAuthority, LeafCertificate, PkiError, TrustedCas, verify_key_pair};
+use crate::config::{LeafRole, Tls};
 use crate::host::{Ownership, file_error, replace_file, sync_parent};
 use crate::paths;
-use crate::spec::{LeafRole, Tls};
 
 /// Size limit of a file in the directory; a bundle of two CAs or a certificate chain has a few KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;

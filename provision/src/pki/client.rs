@@ -24,9 +24,9 @@ use super::protocol::{
 use super::renewal::{IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, install_certificate, key};
 use super::token::{Token, TokenSecret};
 use super::{CertDir, CertificateSpec, PkiError, TrustedCas, cert_dir};
+use crate::client::TlsFiles;
+use crate::config::{Host, HttpUrl, LeafRole, Spec};
 use crate::host::{Ownership, replace_file};
-use crate::member::TlsFiles;
-use crate::spec::{Host, HttpUrl, LeafRole, Spec};
 
 /// The connection timeout. A host that is up accepts a connection within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -311,7 +311,7 @@ fn round_trip(
     body: String,
     credential: Credential<'_>,
 ) -> std::io::Result<SigningResponse> {
-    let socket = crate::net::connect(signer, CONNECT_TIMEOUT)?;
+    let socket = crate::client::net::connect(signer, CONNECT_TIMEOUT)?;
     let name = match signer.host() {
         Host::Ip(ip) => ServerName::from(*ip),
         Host::Name(name) => ServerName::try_from(name.clone()).map_err(std::io::Error::other)?,

@@ -13,11 +13,11 @@ use super::probe;
 use super::rotation::Rotation;
 use super::token::{Token, TokenPolicy, TokenStore};
 use super::*;
+use crate::client::test_server::{path, rendered_env, wait_until_healthy};
+use crate::client::{MemberAddress, MemberClient};
 use crate::clock;
+use crate::config::{self, HttpUrl, LeafRole, Spec};
 use crate::host::copy_tree;
-use crate::member::test_server::{path, rendered_env, wait_until_healthy};
-use crate::member::{MemberAddress, MemberClient};
-use crate::spec::{self, HttpUrl, LeafRole, Spec};
 
 pub(super) struct Node {
     pub(super) name: &'static str,
@@ -26,7 +26,7 @@ pub(super) struct Node {
 }
 
 pub(super) fn node(root: &Path, name: &'static str, [client, peer]: [u16; 2]) -> Node {
-    let mut spec = spec::parse(
+    let mut spec = config::parse(
         &format!(
             "[node]\nname = \"{name}\"\n[listen]\nclient = [\"https://127.0.0.1:{client}\"]\npeer = [\"https://127.0.0.1:{peer}\"]\nmetrics = []\n[tls]\nmode = \"cluster-ca\"\n"
         ),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::client::SignerRecord;
 use super::hosts::JoinedHosts;
 use super::{CertDir, PkiError, missing_certificates, names};
-use crate::spec::{LeafRole, Spec, TlsMode};
+use crate::config::{LeafRole, Spec, TlsMode};
 
 /// Certificates are identified by their SHA-256.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
 use super::authority::fingerprint;
-use crate::spec::LeafRole;
+use crate::config::LeafRole;
 
 /// A parsed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]

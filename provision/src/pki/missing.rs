@@ -2,7 +2,7 @@
 
 use super::{CertDir, PkiError, TrustedCas, certificate_spec, issue_missing, renewal_reason};
 use crate::clock;
-use crate::spec::{Cluster, LeafRole, Spec, TlsMode};
+use crate::config::{Cluster, LeafRole, Spec, TlsMode};
 
 /// The certificates that a host lacks.
 #[derive(Clone, Debug, PartialEq)]

@@ -13,12 +13,13 @@ mod cert_dir;
 mod client;
 #[cfg(test)]
 mod cluster_tests;
+pub(crate) mod commands;
 mod hosts;
 mod inventory;
-pub(crate) mod kubeadm;
+mod kubeadm;
 mod leaf;
 mod missing;
-mod names;
+pub(crate) mod names;
 mod probe;
 mod protocol;
 mod rate_limit;

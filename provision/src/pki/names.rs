@@ -1,7 +1,7 @@
 //! The names and addresses that a certificate must contain, derived from the configuration.
 
-use crate::render::PEER_COMMON_NAME;
-use crate::spec::{AdvertisedUrl, Host, HttpUrl, LeafRole, Spec};
+use crate::config::{AdvertisedUrl, Host, HttpUrl, LeafRole, Spec};
+use crate::host::render::PEER_COMMON_NAME;
 
 /// The common name of the client certificate, and thus the user name of this host's tools if authentication is enabled.
 /// It is `root` because maintenance needs all permissions.
@@ -101,12 +101,12 @@ fn bare_host(url: &HttpUrl) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spec;
+    use crate::config;
 
     #[track_caller]
     fn check(listen: &str, role: LeafRole, expected: &[&str]) {
         let text = format!("[tls]\nmode = \"cluster-ca\"\nnames = [\"store.example\"]\n[listen]\n{listen}\n");
-        let spec = spec::parse(&text, None).expect("good");
+        let spec = config::parse(&text, None).expect("good");
         assert_eq!(names(&spec, role, "n1"), expected);
     }
 

@@ -10,8 +10,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::net::{HttpEndpoint, HttpError, HttpRequest};
-use crate::spec::{Host, HttpUrl};
+use crate::client::net::{HttpEndpoint, HttpError, HttpRequest};
+use crate::config::{Host, HttpUrl};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit of a response. A list of members has a few KiB.

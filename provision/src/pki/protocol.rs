@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::net::DeadlineSocket;
-use crate::spec::LeafRole;
+use crate::client::net::DeadlineSocket;
+use crate::config::LeafRole;
 
 /// The size limit of a message. A message holds a few certificates and requests of less than 2 KiB each.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;

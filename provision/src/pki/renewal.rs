@@ -8,7 +8,7 @@ use super::protocol::GrantedCertificates;
 use super::{
     CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas, common_name, names,
 };
-use crate::spec::{Cluster, LeafRole, Spec};
+use crate::config::{Cluster, LeafRole, Spec};
 
 /// Why a certificate is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -364,7 +364,7 @@ mod tests {
 
     use super::super::{FileOwner, verify_key_pair};
     use super::*;
-    use crate::spec;
+    use crate::config;
 
     const NOW: u64 = 1_800_000_000;
     const DAY: u64 = 86_400;
@@ -381,7 +381,7 @@ mod tests {
         Fixture {
             dir: CertDir::new(&temporary.path().join("pki"), FileOwner::current_user()),
             _temporary: temporary,
-            spec: spec::parse(CONFIG, None).expect("good"),
+            spec: config::parse(CONFIG, None).expect("good"),
         }
     }
 
@@ -455,7 +455,7 @@ mod tests {
         let peer_key = fixture.content("peer.key");
         fixture.write("server.crt", "no certificate");
         fixture.write("client.key", &peer_key);
-        fixture.spec = spec::parse(
+        fixture.spec = config::parse(
             &format!("{CONFIG}[listen]\nadvertise_peer = [\"https://10.0.0.9:2380\"]\n"),
             None,
         )

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::probe::{self, ProbeError};
 use super::renewal::renew;
 use super::{CertDir, CertificateAuthority, CertificateSpec, PkiError, cert_dir, common_name};
-use crate::member::{MemberAddress, MemberClient, PeerMember};
-use crate::spec::{HttpUrl, LeafRole, Spec, TimeSpan};
+use crate::client::{MemberAddress, MemberClient, PeerMember};
+use crate::config::{HttpUrl, LeafRole, Spec, TimeSpan};
 
 /// Validity of a certificate that is only used to test a member.
 const PROBE_VALIDITY: TimeSpan = TimeSpan::from_hours(1);

@@ -19,8 +19,8 @@ use rustls::server::Acceptor;
 use super::client::{Credential, JoinRequest, SignerRecord, fetch_bundle, joining_config, refused};
 use super::protocol::GrantedCertificates;
 use super::{CertDir, IssuedCertificate, PkiError, StoredToken, TokenSecret, TokenStore, TrustedCas, ensure_ca};
-use crate::net::DeadlineSocket;
-use crate::spec::{HttpUrl, Spec};
+use crate::client::net::DeadlineSocket;
+use crate::config::{HttpUrl, Spec};
 
 /// A host with a seed offers this ALPN protocol, followed by its name, so that the first host can see who waits before it
 /// has a certificate of its own. The name is not authenticated, and grants nothing.

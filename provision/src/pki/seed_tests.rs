@@ -9,7 +9,7 @@ use super::cluster_tests::{Node, node, temp_dir, with_signing_server};
 use super::protocol::{Connection, Envelope, GrantedCertificates, SigningResponse};
 use super::*;
 use crate::clock;
-use crate::spec::HttpUrl;
+use crate::config::HttpUrl;
 
 const LIFETIME: u64 = 600;
 

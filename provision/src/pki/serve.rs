@@ -19,9 +19,9 @@ use super::rate_limit::RateLimiter;
 use super::token::{TokenClaim, TokenStore, allows};
 use super::{CertDir, CertificateSpec, LeafCertificate, PkiError, cert_dir, common_name};
 use crate::clock;
+use crate::config::{LeafRole, Spec, is_certificate_name};
 use crate::host::file_error;
-use crate::render::PEER_COMMON_NAME;
-use crate::spec::{LeafRole, Spec, is_certificate_name};
+use crate::host::render::PEER_COMMON_NAME;
 
 /// Limit of simultaneous connections.
 const CONNECTIONS_MAX: usize = 16;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::names::advertised_names;
 use super::{CertDir, LeafCertificate, PkiError, certificate_spec, kubeadm};
-use crate::spec::{LeafRole, Spec, TlsMode};
+use crate::config::{LeafRole, Spec, TlsMode};
 
 /// A certificate needs attention if it expires in fewer than this many days.
 const DAYS_LEFT_MIN: i64 = 7;
@@ -217,7 +217,7 @@ fn check_key_mode(dir: &CertDir, role: LeafRole, leaf: &LeafCertificate) -> Resu
 mod tests {
     use super::super::{CertificateAuthority, FileOwner, issue_missing};
     use super::*;
-    use crate::spec;
+    use crate::config;
 
     const NOW: u64 = 1_800_000_000;
     const DAY: u64 = 86_400;
@@ -226,7 +226,7 @@ mod tests {
     fn status_shows_days_left_renewal_and_problems() {
         let temporary = tempfile::tempdir().expect("temporary directory");
         let dir = CertDir::new(&temporary.path().join("pki"), FileOwner::current_user());
-        let spec = spec::parse("[tls]\nmode = \"cluster-ca\"\n", None).expect("good");
+        let spec = config::parse("[tls]\nmode = \"cluster-ca\"\n", None).expect("good");
         issue_missing(&dir, &spec, "n1", NOW).expect("made");
         let statuses_after = |days: u64| certificate_statuses(&dir, &spec, "n1", NOW + days * DAY);
         let fresh = statuses_after(0);
@@ -264,7 +264,7 @@ mod tests {
         let temporary = tempfile::tempdir().expect("temporary directory");
         let dir = CertDir::new(&temporary.path().join("pki"), FileOwner::current_user());
         let text = "[tls]\nmode = \"cluster-ca\"\n[listen]\nclient = [\"https://0.0.0.0:2379\"]\n";
-        let spec = spec::parse(text, None).expect("good");
+        let spec = config::parse(text, None).expect("good");
         issue_missing(&dir, &spec, "n1", NOW).expect("made");
         let kinds = |host: &str, now: u64| -> Vec<ProblemKind> {
             let server = certificate_statuses(&dir, &spec, host, now).remove(1);
@@ -289,7 +289,7 @@ mod tests {
         let dir = CertDir::new(temporary.path(), FileOwner::current_user());
         let spec = |mode: &str, address: &str| {
             let text = format!("[tls]\nmode = \"{mode}\"\n[listen]\nadvertise_client = [\"https://{address}:2379\"]\n");
-            spec::parse(&text, None).expect("good")
+            config::parse(&text, None).expect("good")
         };
         let authority = CertificateAuthority::generate("elsewhere", NOW).expect("authority");
         dir.write_bundle(authority.pem()).expect("bundle");

@@ -13,8 +13,8 @@ use sha2::{Digest, Sha256};
 use super::authority::{hex, random_bytes};
 use super::{CertDir, PkiError, cert_dir};
 use crate::clock;
+use crate::config::is_certificate_name;
 use crate::host::lock;
-use crate::spec::is_certificate_name;
 
 const TOKEN_PREFIX: &str = "NT1";
 /// The maximum number of valid tokens. A larger number is probably a mistake.

@@ -15,8 +15,8 @@ use super::{
     CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, RenewalReason, TrustedCas,
     verify_key_pair,
 };
+use crate::config::{API_SERVER_CLIENT, LeafRole, Tls};
 use crate::host::{Ownership, file_error, replace_file};
-use crate::spec::{API_SERVER_CLIENT, LeafRole, Tls};
 
 /// The certificates that are copied for the member, as paths relative to kubeadm's directory, without the extension.
 const MEMBER_CERTIFICATES: [(&str, LeafRole); 3] = [

@@ -3,9 +3,9 @@
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
+use crate::config::{self, Spec};
 use crate::host::ChildCommand;
 use crate::pki::{FileOwner, certificate_statuses};
-use crate::spec::{self, Spec};
 
 const DAY: u64 = 86_400;
 const ALL: [&str; 4] = ["etcd/server", "etcd/peer", "etcd/healthcheck-client", API_SERVER_CLIENT];
@@ -30,7 +30,7 @@ impl Fixture {
         let host = Fixture {
             dir,
             cert_dir: CertDir::new(&root.path().join("pki"), FileOwner::current_user()),
-            spec: spec::parse(&text, None).expect("valid"),
+            spec: config::parse(&text, None).expect("valid"),
             _root: root,
         };
         host.make_ca();

@@ -1,0 +1,240 @@
+//! Segment storage: the backup bucket if one is configured, otherwise the backup directory.
+
+use std::fs;
+use std::io::{ErrorKind, Read, Write};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::super::MaintenanceError;
+use super::super::remote::open_store;
+use super::Segment;
+use crate::backup::encryption::{self, EncryptionError};
+use crate::backup::store::{Object, Store};
+use crate::config::{Backup, Remote};
+use crate::host::{Ownership, chown_like, file_error, parent_dir, read_secret, replace_file, sync_parent};
+
+/// The directory, next to the backups, that holds the archives of all incarnations.
+const DIRECTORY: &str = "log";
+const ENCRYPTED_SUFFIX: &str = ".age";
+
+/// Storage for the segments of one incarnation.
+pub(crate) struct ArchiveStore<'s> {
+    cluster: String,
+    location: ArchiveLocation<'s>,
+}
+
+enum ArchiveLocation<'s> {
+    Directory(PathBuf),
+    Bucket(Box<Bucket<'s>>),
+}
+
+/// Segment storage in a bucket. Segments are encrypted in the same way as the bucket's backups.
+struct Bucket<'s> {
+    store: Store,
+    remote: &'s Remote,
+    prefix: String,
+}
+
+/// Opens the segments with the storage prefix `cluster`. `directory` is the backup directory.
+///
+/// # Errors
+/// When the credentials of the remote cannot be read.
+pub(crate) fn open<'s>(
+    backup: &'s Backup,
+    directory: &Path,
+    cluster: &str,
+) -> Result<ArchiveStore<'s>, MaintenanceError> {
+    let Some(remote) = &backup.remote else {
+        return Ok(ArchiveStore::local(directory, cluster));
+    };
+    Ok(ArchiveStore {
+        cluster: cluster.to_owned(),
+        location: ArchiveLocation::Bucket(Box::new(Bucket {
+            store: open_store(remote)?,
+            prefix: format!("{}{DIRECTORY}/{cluster}/", remote.prefix),
+            remote,
+        })),
+    })
+}
+
+impl ArchiveStore<'_> {
+    pub(super) fn local(directory: &Path, cluster: &str) -> ArchiveStore<'static> {
+        ArchiveStore {
+            cluster: cluster.to_owned(),
+            location: ArchiveLocation::Directory(directory.join(DIRECTORY).join(cluster)),
+        }
+    }
+
+    /// The location, to show to the operator.
+    pub(crate) fn display_location(&self) -> String {
+        match &self.location {
+            ArchiveLocation::Directory(path) => format!("{}/", path.display()),
+            ArchiveLocation::Bucket(bucket) => {
+                format!("{}/{}", bucket.store.display_url(), bucket.prefix)
+            }
+        }
+    }
+
+    /// Lists all segments, ordered by their entry indexes.
+    pub(crate) fn list(&self) -> Result<Vec<Segment>, MaintenanceError> {
+        match &self.location {
+            ArchiveLocation::Directory(path) => match fs::read_dir(path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+                entries => {
+                    let entries = entries.map_err(file_error("read", path.display()))?;
+                    let name = |entry: fs::DirEntry| entry.file_name().into_string().ok();
+                    Ok(parse(entries.filter_map(|entry| name(entry.ok()?))))
+                }
+            },
+            ArchiveLocation::Bucket(bucket) => Ok(bucket.parse(&bucket.store.list(&bucket.prefix)?)),
+        }
+    }
+
+    /// Lists the segments whose names sort after the name of `segment`. In a bucket this takes one request, whereas a
+    /// full listing takes one request per thousand segments.
+    pub(crate) fn list_after(&self, segment: Segment) -> Result<Vec<Segment>, MaintenanceError> {
+        let mut segments = match &self.location {
+            ArchiveLocation::Directory(_) => self.list()?,
+            ArchiveLocation::Bucket(bucket) => {
+                let key = bucket.key(segment, false);
+                bucket.parse(&bucket.store.list_after(&bucket.prefix, &key)?)
+            }
+        };
+        let name = segment.to_string();
+        segments.retain(|other| other.to_string() > name);
+        Ok(segments)
+    }
+
+    /// Stores a segment atomically and durably. Returns the segment with its checksum filled in.
+    pub(super) fn put(&self, segment: Segment, content: &[u8]) -> Result<Segment, MaintenanceError> {
+        let segment = segment.with_checksum(&self.cluster, content);
+        match &self.location {
+            ArchiveLocation::Directory(path) => {
+                if !path.exists() {
+                    fs::create_dir_all(path).map_err(file_error("create", path.display()))?;
+                    // If root runs the archiver by hand, the service's user must still be able to write here
+                    // afterwards.
+                    let logs = parent_dir(path);
+                    chown_like(logs, parent_dir(logs))?;
+                    sync_parent(path)?;
+                    sync_parent(logs)?;
+                }
+                let file = path.join(segment.to_string());
+                replace_file(&file, content, Ownership::from_parent_dir(&file, 0o600)?)?;
+            }
+            ArchiveLocation::Bucket(bucket) => bucket.put(segment, content)?,
+        }
+        Ok(segment)
+    }
+
+    /// Reads the compressed content of a segment and verifies its checksum.
+    pub(crate) fn read(&self, segment: Segment) -> Result<Vec<u8>, MaintenanceError> {
+        let content = match &self.location {
+            ArchiveLocation::Directory(path) => {
+                let path = path.join(segment.to_string());
+                Some(fs::read(&path).map_err(file_error("read", path.display()))?)
+            }
+            ArchiveLocation::Bucket(bucket) => bucket.read(segment)?,
+        };
+        let is_intact =
+            |content: &[u8]| segment.legacy_term.is_some() || segment.with_checksum(&self.cluster, content) == segment;
+        let problem = match content {
+            Some(content) if is_intact(&content) => return Ok(content),
+            Some(_) => {
+                "has a wrong checksum: it is damaged, or from another cluster. Move it away, and `provision backup \
+                 list` shows what can be restored without it"
+            }
+            None => "was removed meanwhile; run the command again",
+        };
+        let text = format!("{}{segment} {problem}", self.display_location());
+        Err(MaintenanceError::Refused(text))
+    }
+
+    /// Removes a segment; does nothing if it does not exist.
+    pub(crate) fn remove(&self, segment: Segment) -> Result<(), MaintenanceError> {
+        match &self.location {
+            ArchiveLocation::Directory(path) => {
+                let path = path.join(segment.to_string());
+                match fs::remove_file(&path) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                    removed => Ok(removed.map_err(file_error("remove", path.display()))?),
+                }
+            }
+            ArchiveLocation::Bucket(bucket) => match bucket.find(segment)? {
+                Some((key, _)) => Ok(bucket.store.remove(&key)?),
+                None => Ok(()),
+            },
+        }
+    }
+}
+
+fn parse(names: impl Iterator<Item = impl AsRef<str>>) -> Vec<Segment> {
+    let mut segments: Vec<Segment> = names.filter_map(|it| Segment::parse(it.as_ref())).collect();
+    segments.sort();
+    segments.dedup();
+    segments
+}
+
+impl Bucket<'_> {
+    fn key(&self, segment: Segment, is_encrypted: bool) -> String {
+        let suffix = if is_encrypted { ENCRYPTED_SUFFIX } else { "" };
+        format!("{}{segment}{suffix}", self.prefix)
+    }
+
+    fn encrypts(&self) -> bool {
+        !self.remote.encrypt_to.is_empty()
+    }
+
+    fn parse(&self, objects: &[Object]) -> Vec<Segment> {
+        let names = objects.iter().filter_map(|it| it.key.strip_prefix(&self.prefix));
+        parse(names.map(|name| name.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(name)))
+    }
+
+    /// Finds the object key of a segment, and whether the object is encrypted. Encryption may have been turned on or
+    /// off since the segment was stored.
+    fn find(&self, segment: Segment) -> Result<Option<(String, bool)>, MaintenanceError> {
+        for is_encrypted in [self.encrypts(), !self.encrypts()] {
+            let key = self.key(segment, is_encrypted);
+            if self.store.size(&key)?.is_some() {
+                return Ok(Some((key, is_encrypted)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn put(&self, segment: Segment, content: &[u8]) -> Result<(), MaintenanceError> {
+        let content = if self.encrypts() {
+            encryption::encrypt(&self.remote.encrypt_to, Vec::new())
+                .and_then(|mut writer| {
+                    writer.write_all(content)?;
+                    writer.finish()
+                })
+                .map_err(|error| EncryptionError::EncryptFailed(error.to_string()))?
+        } else {
+            content.to_vec()
+        };
+        let key = self.key(segment, self.encrypts());
+        Ok(self.store.put(&key, Bytes::from(content))?)
+    }
+
+    fn read(&self, segment: Segment) -> Result<Option<Vec<u8>>, MaintenanceError> {
+        let Some((key, is_encrypted)) = self.find(segment)? else {
+            return Ok(None);
+        };
+        let mut content = Vec::new();
+        self.store.read(&key, |part| {
+            content.extend_from_slice(part);
+            Ok(())
+        })?;
+        if !is_encrypted {
+            return Ok(Some(content));
+        }
+        let identity = self.remote.identity.as_ref();
+        let identity = read_secret(identity.ok_or(EncryptionError::IdentityMissing)?)?;
+        let mut plain = Vec::new();
+        let read = encryption::decrypt(&content[..], &identity)?.read_to_end(&mut plain);
+        read.map_err(|error| EncryptionError::DecryptFailed(error.to_string()))?;
+        Ok(Some(plain))
+    }
+}

@@ -1,0 +1,61 @@
+//! Which incarnations a host belongs to.
+
+use std::path::Path;
+
+use super::super::MaintenanceError;
+use crate::client::LogPosition;
+use crate::host::maintenance::runs::{read_history, write_state_file};
+
+/// The file that lists this host's incarnations, in the maintenance state directory.
+const INCARNATIONS_FILE: &str = "incarnations.json";
+/// Maximum number of recorded incarnations. Older incarnations are still found through the backups of their successors.
+const RECORDED_MAX: usize = 16;
+
+/// What a host knows about its cluster.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HostIdentity {
+    /// The storage prefix of the running member's backups.
+    pub(crate) running: Option<String>,
+    /// The incarnation of the member, running or not.
+    pub(crate) incarnation: Option<u64>,
+    /// The storage prefixes of the incarnations that this host has been part of earlier.
+    pub(super) recorded: Vec<String>,
+}
+
+impl HostIdentity {
+    /// `position` is the member's log position, or `None` if the member does not respond.
+    pub(crate) fn new(position: Option<&LogPosition>, data: &Path, state: &Path) -> HostIdentity {
+        // The server's `member/incarnation` file starts with the incarnation in hexadecimal.
+        let stored = std::fs::read_to_string(data.join("member/incarnation")).unwrap_or_default();
+        let stored = u64::from_str_radix(stored.split(' ').next().unwrap_or_default(), 16);
+        HostIdentity {
+            running: position.map(LogPosition::storage_key),
+            incarnation: match position {
+                Some(position) => position.incarnation,
+                None => stored.ok().filter(|incarnation| *incarnation != 0),
+            },
+            recorded: recorded_incarnations(state),
+        }
+    }
+}
+
+/// The incarnations that this host has been part of. A missing or unreadable file yields an empty list, which only
+/// means that fewer backups are selected automatically.
+pub(crate) fn recorded_incarnations(state: &Path) -> Vec<String> {
+    read_history(&state.join(INCARNATIONS_FILE))
+        .ok()
+        .flatten()
+        .unwrap_or_default()
+}
+
+/// Adds the storage prefix `id` to [`recorded_incarnations`].
+pub(crate) fn record_incarnation(state: &Path, id: &str) -> Result<(), MaintenanceError> {
+    let mut ids = recorded_incarnations(state);
+    if ids.iter().any(|known| known == id) {
+        return Ok(());
+    }
+    ids.push(id.to_owned());
+    let ids = &ids[ids.len().saturating_sub(RECORDED_MAX)..];
+    let text = serde_json::to_vec(ids).expect("strings serialize");
+    write_state_file(&state.join(INCARNATIONS_FILE), &text)
+}

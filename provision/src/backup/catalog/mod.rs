@@ -1,0 +1,238 @@
+//! Determines what can be restored, for `backup list`, `restore`, retention, `status`, the drill and the archiver.
+//!
+//! Backups and the log archive are stored per incarnation, under the *storage prefix* `CLUSTER-INCARNATION`, or `CLUSTER`
+//! if the member had no incarnation. A host's *lineage* is its current incarnation and that incarnation's predecessors.
+//! Other incarnations in the same bucket are never selected automatically, unless the host has no data and there is
+//! only one incarnation to choose from.
+
+mod host;
+mod incarnation;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+pub(crate) use host::{HostIdentity, record_incarnation, recorded_incarnations};
+pub(crate) use incarnation::{BaseBackup, Incarnation, RestorePlan};
+
+use super::archive::{self, ArchiveStore, SegmentChain};
+use super::{BackupInfo, MaintenanceError, RemoteBackups};
+use crate::config::Backup;
+use crate::progress::ProgressLine;
+
+/// How many seconds an incarnation's files may be dated after the start of its successor, to allow for clock skew.
+const OVERLAP_MAX: u64 = 60;
+
+/// Where backups and log are stored: a directory, and optionally a bucket.
+pub(crate) struct BackupRepository<'a> {
+    settings: &'a Backup,
+    pub(crate) directory: &'a Path,
+    pub(crate) remote: Option<RemoteBackups<'a>>,
+    local: Vec<BackupInfo>,
+}
+
+/// A sequence of incarnations in which each replaced the previous one.
+#[derive(Debug, Default)]
+pub(crate) struct Lineage {
+    /// The incarnations, oldest first.
+    pub(crate) incarnations: Vec<Incarnation>,
+}
+
+impl<'a> BackupRepository<'a> {
+    /// Opens the repository: lists the backup directory, and reads the credentials of the bucket.
+    pub(crate) fn open(
+        settings: &'a Backup,
+        directory: &'a Path,
+        bar: ProgressLine,
+    ) -> Result<BackupRepository<'a>, MaintenanceError> {
+        let remote = settings.remote.as_ref();
+        Ok(BackupRepository {
+            settings,
+            directory,
+            remote: remote.map(|it| RemoteBackups::open(it, bar)).transpose()?,
+            local: if directory.exists() {
+                super::list(directory)?
+            } else {
+                Vec::new()
+            },
+        })
+    }
+
+    pub(crate) fn storage(&self, id: &str) -> Result<ArchiveStore<'a>, MaintenanceError> {
+        archive::open(self.settings, self.directory, id)
+    }
+
+    fn local_ids(&self) -> impl Iterator<Item = String> {
+        self.local
+            .iter()
+            .filter_map(BackupInfo::verified_meta)
+            .map(super::BackupMeta::storage_key)
+    }
+
+    /// The storage prefixes of the incarnations that have backups in this repository.
+    pub(crate) fn ids(&self) -> Result<BTreeSet<String>, MaintenanceError> {
+        let remote = self
+            .remote
+            .as_ref()
+            .map(RemoteBackups::clusters)
+            .transpose()?
+            .unwrap_or_default();
+        Ok(self.local_ids().chain(remote).collect())
+    }
+
+    /// The verified backups and the log of one incarnation.
+    pub(crate) fn incarnation(&self, id: &str) -> Result<Incarnation, MaintenanceError> {
+        let remote = self
+            .remote
+            .as_ref()
+            .map(|remote| remote.list(Some(id)))
+            .transpose()?
+            .unwrap_or_default()
+            .into_iter();
+        let remote = remote.filter(|backup| backup.verified).filter_map(|backup| {
+            Some(BaseBackup {
+                meta: backup.meta.clone()?,
+                remote: Some(backup),
+            })
+        });
+        let local = self
+            .local
+            .iter()
+            .filter_map(BackupInfo::verified_meta)
+            .filter(|meta| meta.storage_key() == id)
+            .map(|meta| BaseBackup {
+                meta: meta.clone(),
+                remote: None,
+            });
+        let chains = SegmentChain::all(&self.storage(id)?.list()?);
+        Ok(Incarnation::new(
+            id,
+            remote.chain(local).collect(),
+            chains,
+            crate::clock::unix_seconds(),
+        ))
+    }
+
+    /// The lineage of this host.
+    pub(crate) fn lineage(&self, host: &HostIdentity) -> Result<Lineage, MaintenanceError> {
+        let current = match (&host.running, host.incarnation) {
+            (Some(id), _) => Some(id.clone()),
+            (None, Some(incarnation)) => {
+                let suffix = format!("-{incarnation:016x}");
+                self.ids()?
+                    .into_iter()
+                    .chain(host.recorded.iter().cloned())
+                    .into_iter()
+                    .find(|id| id.ends_with(&suffix))
+            }
+            (None, None) => None,
+        };
+        let ids = self.local_ids().chain(host.recorded.iter().cloned());
+        let incarnations = self.with_predecessors(ids.chain(current.clone()).collect())?;
+        let started_at = host.incarnation.map(incarnation::start_of);
+        Ok(Lineage::new(incarnations, current.as_deref(), started_at))
+    }
+
+    /// The lineage of the incarnation `id`, which the operator has named: that incarnation and its predecessors.
+    pub(crate) fn lineage_of(&self, id: &str) -> Result<Lineage, MaintenanceError> {
+        let incarnations = self.with_predecessors(vec![id.to_owned()])?;
+        Ok(Lineage::new(incarnations, Some(id), None))
+    }
+
+    fn with_predecessors(&self, mut open: Vec<String>) -> Result<Vec<Incarnation>, MaintenanceError> {
+        let mut found: Vec<Incarnation> = Vec::new();
+        while let Some(id) = open.pop() {
+            if found.iter().all(|known| known.id != id) {
+                let incarnation = self.incarnation(&id)?;
+                open.extend(incarnation.predecessors().cloned());
+                found.push(incarnation);
+            }
+        }
+        Ok(found)
+    }
+
+    /// The newest incarnation of each other cluster that has backups in this repository.
+    pub(crate) fn others(&self, own: &Lineage) -> Result<Vec<Incarnation>, MaintenanceError> {
+        let all: Vec<Incarnation> = self
+            .ids()?
+            .into_iter()
+            .filter(|id| own.get(id).is_none())
+            .map(|id| self.incarnation(&id))
+            .collect::<Result<_, _>>()?;
+        Ok(not_replaced(all))
+    }
+}
+
+/// Keeps the incarnations that have backups and were not replaced by a successor. A cluster that kept running after it
+/// was copied to another cluster does not count as replaced.
+fn not_replaced(mut all: Vec<Incarnation>) -> Vec<Incarnation> {
+    let is_replaced = |old: &Incarnation| {
+        let replaces = |new: &Incarnation| new.predecessors().any(|id| *id == old.id) && old.has_ended_by(new.start());
+        all.iter().any(replaces)
+    };
+    let replaced: Vec<String> = all
+        .iter()
+        .filter(|it| is_replaced(it))
+        .map(|it| it.id.clone())
+        .collect();
+    all.retain(|it| !it.bases.is_empty() && !replaced.contains(&it.id));
+    all
+}
+
+impl Lineage {
+    /// `started_at` is the start of the host's current incarnation, which may have no files yet.
+    fn new(mut incarnations: Vec<Incarnation>, current: Option<&str>, started_at: Option<u64>) -> Lineage {
+        let is_current = |it: &Incarnation| Some(it.id.as_str()) == current;
+        incarnations.sort_by_key(|it| (is_current(it), it.start()));
+        let mut next = started_at.filter(|_| current.is_none());
+        for incarnation in incarnations.iter_mut().rev() {
+            incarnation.replaced_at = next;
+            next = Some(incarnation.start()).filter(|start| *start < u64::MAX).or(next);
+        }
+        Lineage { incarnations }
+    }
+
+    pub(crate) fn get(&self, id: &str) -> Option<&Incarnation> {
+        self.incarnations.iter().find(|it| it.id == id)
+    }
+
+    /// Keeps only the backups for which `keep` returns true.
+    pub(crate) fn retain_bases(&mut self, keep: impl Fn(&BaseBackup) -> bool) {
+        for incarnation in &mut self.incarnations {
+            incarnation.bases.retain(&keep);
+        }
+    }
+
+    /// Whether any backup contains data, as opposed to an empty store.
+    pub(crate) fn has_data(&self) -> bool {
+        self.incarnations
+            .iter()
+            .flat_map(|it| &it.bases)
+            .any(|base| base.meta.revision > 1)
+    }
+
+    /// The restorable ranges of Unix time, in ascending order.
+    pub(crate) fn spans(&self) -> Vec<RangeInclusive<u64>> {
+        timespec::timeline::merge(self.incarnations.iter().flat_map(Incarnation::spans))
+    }
+
+    /// The plan that restores the state at the Unix time `second`. Every time within [`Lineage::spans`] has a plan.
+    pub(crate) fn restore_plan(&self, second: u64) -> Option<RestorePlan<'_>> {
+        self.incarnations.iter().rev().find_map(|it| it.restore_plan(second))
+    }
+
+    /// The plan that restores the newest data.
+    pub(crate) fn plan_to_end(&self) -> Result<RestorePlan<'_>, &'static str> {
+        self.incarnations
+            .iter()
+            .rev()
+            .find_map(Incarnation::plan_to_end)
+            .unwrap_or(Err("this cluster has no backup"))
+    }
+
+    pub(crate) fn newest_backup(&self) -> Option<&BaseBackup> {
+        self.incarnations.iter().rev().find_map(Incarnation::newest_backup)
+    }
+}

@@ -1,0 +1,140 @@
+use timespec::timeline::ClockId;
+
+use super::super::archive::Segment;
+use super::super::name::BackupName;
+use super::super::snapshot::tests::meta;
+use super::*;
+
+/// A backup at log index `index` that is a valid base for restoring times after the Unix time `second`.
+fn base(index: u64, second: u64, predecessors: &[&str]) -> BaseBackup {
+    let name = BackupName {
+        unix_seconds: second,
+        revision: index,
+    };
+    let mut meta = meta("c", &name.to_string());
+    meta.log_index = Some(index);
+    meta.completed = Some(second);
+    meta.predecessors = predecessors.iter().map(|id| (*id).to_owned()).collect();
+    BaseBackup { meta, remote: None }
+}
+
+/// Segments of ten entries and ten seconds each. An entry's index equals its timestamp: entry 1000 is written at time
+/// 1000.
+fn segments(seconds: RangeInclusive<u64>) -> Vec<Segment> {
+    let mut previous = 0;
+    let next = |last: u64| {
+        let segment = Segment {
+            first: last - 9,
+            last,
+            clock: Some(ClockId::for_leader(2, 0)),
+            from: last - 9,
+            to: last,
+            previous,
+            ..Segment::default()
+        };
+        let segment = segment.with_checksum("c", b"");
+        previous = segment.checksum;
+        segment
+    };
+    seconds.step_by(10).map(next).collect()
+}
+
+fn id(start: u64) -> String {
+    format!("c-{:016x}", start << 32)
+}
+
+fn incarnation(start: u64, bases: Vec<BaseBackup>, segments: &[Segment]) -> Incarnation {
+    Incarnation::new(&id(start), bases, SegmentChain::all(segments), 3000)
+}
+
+#[test]
+fn restore_plan_exists_exactly_for_times_listed_as_restorable() {
+    let mut log = segments(1010..=1200);
+    log.retain(|segment| segment.last != 1100);
+    let bases = [900, 1005, 1045, 1150].map(|at| base(at, at, &[]));
+    let own = incarnation(800, bases.to_vec(), &log);
+    assert_eq!(own.spans(), [1006..=1090, 1151..=1200]);
+    for second in 800..1300 {
+        let is_listed = own.spans().iter().any(|span| span.contains(&second));
+        assert_eq!(own.restore_plan(second).is_some(), is_listed, "{second}");
+    }
+    let route = own.restore_plan(1062).expect("listed");
+    let ends: Vec<u64> = route.segments.iter().map(|it| it.last).collect();
+    assert_eq!((route.base.meta.log_index, ends), (Some(1045), vec![1050, 1060, 1070]));
+}
+
+#[test]
+fn pruning_keeps_retention_window_restorable() {
+    let log = segments(1010..=1200);
+    let bases = [1005, 1045, 1150].map(|at| base(at, at, &[])).to_vec();
+    let own = incarnation(800, bases.clone(), &log);
+    for since in 900..1300 {
+        let (backups, obsolete) = (own.needed_backups(since), own.obsolete_segments(&log, since));
+        let (mut bases, mut log) = (bases.clone(), log.clone());
+        bases.retain(|base| backups.contains(&base.meta.name));
+        log.retain(|segment| !obsolete.contains(segment));
+        let pruned = incarnation(800, bases, &log);
+        let promised = since.max(1006)..=1200;
+        assert!(
+            promised.into_iter().all(|second| pruned.restore_plan(second).is_some()),
+            "{since}"
+        );
+        assert_eq!(log.is_empty(), since > 1200);
+    }
+    assert_eq!(own.obsolete_segments(&log, 1100).len(), 4);
+}
+
+#[test]
+fn archived_log_is_not_replayed_onto_backup_taken_before_a_rollback() {
+    let own = incarnation(800, vec![base(1050, 900, &[])], &segments(1010..=1100));
+    assert_eq!(own.spans(), []);
+}
+
+#[test]
+fn catalog_does_not_treat_running_cluster_as_replaced_by_its_restored_copy() {
+    let both = |original_ends| {
+        let original = [1005, original_ends].map(|at| base(at, at, &[])).to_vec();
+        let copy = vec![base(5, 1105, &[&id(800)])];
+        vec![
+            incarnation(800, original, &segments(1010..=original_ends)),
+            incarnation(1100, copy, &[]),
+        ]
+    };
+    assert_eq!(not_replaced(both(1090)).len(), 1);
+    assert_eq!(not_replaced(both(1500)).len(), 2);
+    let lineage = Lineage::new(both(1500), Some(&id(1100)), None);
+    assert_eq!(lineage.spans(), [1006..=1100]);
+    assert_eq!(lineage.newest_backup().map(|it| it.meta.log_index), Some(Some(5)));
+}
+
+#[test]
+fn legacy_format_archive_is_not_restorable_past_a_repeated_restore() {
+    let legacy = |segment: Segment| Segment {
+        legacy_term: Some(2),
+        clock: Some(ClockId::LOCAL),
+        ..segment
+    };
+    let mut log: Vec<Segment> = segments(1010..=1050).into_iter().map(legacy).collect();
+    let first = base(1005, 1005, &[]);
+    assert_eq!(incarnation(0, vec![first.clone()], &log).spans(), [1006..=1050]);
+    log[4].to = 2050;
+    let bases = vec![first, base(1005, 2000, &[])];
+    assert_eq!(incarnation(0, bases, &log).spans(), [1006..=1040]);
+}
+
+#[test]
+fn restore_to_latest_fails_if_segments_are_missing() {
+    let mut log = segments(1010..=1100);
+    log.remove(3);
+    let own = incarnation(800, vec![base(1005, 1005, &[])], &log);
+    assert!(own.plan_to_end().expect("a backup").is_err());
+}
+
+#[test]
+fn future_dated_backup_is_not_selected_as_newest() {
+    let bases = vec![base(1005, 1005, &[]), base(1020, 9000, &[])];
+    let own = incarnation(800, bases, &segments(1010..=1100));
+    let route = own.plan_to_end().expect("a backup").expect("no gap");
+    assert_eq!(route.segments.last().map(|it| it.last), Some(1100));
+    assert_eq!(own.newest_backup().map(|it| it.meta.log_index), Some(Some(1005)));
+}

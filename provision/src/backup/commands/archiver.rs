@@ -1,0 +1,239 @@
+//! `provision backup archive`: continuously stores the cluster's log next to the backups.
+//!
+//! It runs on every host. With a bucket, the leader's host writes the archive, and another host takes over if the
+//! archive falls behind; concurrent archivers do no harm. Without a bucket, each host keeps its own archive.
+
+mod session;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde_json::json;
+
+use crate::backup::archive::{self, Segment, SegmentChain};
+use crate::backup::{self, MaintenanceError, catalog};
+use crate::client::{LogPosition, MemberAddress, MemberClient};
+use crate::command::CommandError;
+use crate::exit_code::Exit;
+use crate::host::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
+use crate::host::maintenance;
+use crate::host::maintenance::ArchiveState;
+use crate::host::prepare::{Configuration, WhenMissing, configuration};
+use crate::output::{Output, StepStatus};
+use crate::{clock, host, paths};
+
+/// The phase label of this command's log lines.
+const PHASE: &str = "archive";
+/// How often an idle host checks whether its member is the leader; also the initial retry delay.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often to reread the configuration, check the progress of other hosts, and record the state.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The maximum backoff after a storage error.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Another host takes over when the archive lags by more than `interval` plus this duration.
+const TAKEOVER_AFTER: Duration = Duration::from_secs(120);
+/// After failing for this long, the process exits: only a restart of its unit loads new credentials.
+const RESTART_AFTER: Duration = Duration::from_secs(600);
+/// Time allowed to flush the remaining entries after SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Args)]
+pub(crate) struct ArchiveArguments {
+    /// Archive the current log, then exit
+    #[arg(long)]
+    once: bool,
+    #[command(flatten)]
+    backup_dir: BackupDirArguments,
+    #[command(flatten)]
+    test_paths: TestPaths,
+}
+
+struct Archiver<'a> {
+    global: &'a GlobalArguments,
+    configuration: &'a Configuration,
+    arguments: &'a ArchiveArguments,
+    output: &'a Output,
+    is_stopping: Arc<AtomicBool>,
+    state: ArchiveState,
+    /// The time at which the current series of failures started.
+    failing: Option<Instant>,
+    /// The time and the error of the last failed backup attempt.
+    backup_failed: Option<(Instant, String)>,
+    /// Whether the failure to remove old segments has already been logged.
+    has_reported_pruning: bool,
+}
+
+/// The reason why this host is the one that archives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ArchiverRole {
+    /// There is no bucket: the host has its own archive.
+    Alone,
+    Leader,
+    /// This host has taken over, because the leader's host has fallen behind.
+    Fallback,
+}
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    configuration: &Configuration,
+    arguments: &ArchiveArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let recorded = maintenance::archive_state(&arguments.test_paths.state_file(paths::ARCHIVE_STATE));
+    let mut archiver = Archiver {
+        global,
+        configuration,
+        arguments,
+        output,
+        is_stopping: host::catch_termination(STOP_TIMEOUT).map_err(host::file_error("handle", "signals"))?,
+        state: recorded.ok().flatten().unwrap_or_default(),
+        failing: None,
+        backup_failed: None,
+        has_reported_pruning: false,
+    };
+    let mut backoff = POLL_INTERVAL;
+    loop {
+        let is_last = archiver.is_last_run();
+        let error = match archiver.run_session() {
+            Ok(()) if is_last || archiver.must_exit() => return Ok(Exit::Done),
+            Ok(()) => continue,
+            Err(error) => error,
+        };
+        // A restarting member is back quickly, so do not back off.
+        let is_member_error = matches!(error, CommandError::Maintenance(MaintenanceError::Member(_)));
+        let is_first = archiver.failing.is_none();
+        backoff = if is_first || is_member_error {
+            POLL_INTERVAL
+        } else {
+            (backoff * 2).min(BACKOFF_MAX)
+        };
+        archiver.record(0, Some(error.to_string()));
+        if arguments.once || archiver.failing.is_some_and(|it| it.elapsed() > RESTART_AFTER) {
+            return Err(error);
+        }
+        clock::wait_for(backoff, || archiver.is_last_run().then_some(()));
+        if is_last || archiver.has_new_configuration() {
+            return Ok(Exit::Done);
+        }
+    }
+}
+
+impl Archiver<'_> {
+    /// Whether to archive the current log and exit.
+    fn is_last_run(&self) -> bool {
+        self.arguments.once || self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    fn must_exit(&self) -> bool {
+        self.is_last_run() || self.has_new_configuration()
+    }
+
+    /// Whether the configuration has changed. If so, the process exits and its unit restarts it.
+    fn has_new_configuration(&self) -> bool {
+        configuration(self.global, WhenMissing::Defaults)
+            .is_ok_and(|new| new.spec.backup != self.configuration.spec.backup)
+    }
+
+    /// Waits until this host should be the archiver, then archives the log until that is no longer the case.
+    fn run_session(&mut self) -> Result<(), CommandError> {
+        let address = MemberAddress::local(&self.configuration.spec);
+        let mut member = backup::connect(&address).map_err(MaintenanceError::from)?;
+        match self.await_turn(&mut member)? {
+            Some((role, position)) => session::run(self, member, role, &position),
+            None => Ok(()),
+        }
+    }
+
+    fn await_turn(
+        &mut self,
+        member: &mut MemberClient,
+    ) -> Result<Option<(ArchiverRole, LogPosition)>, MaintenanceError> {
+        let spec = &self.configuration.spec;
+        let mut head: Option<(String, Segment)> = None;
+        let mut checked: Option<Instant> = None;
+        let start_time = clock::now();
+        loop {
+            let (status, position) = (member.status()?, member.position()?);
+            let id = position.storage_key();
+            let is_due = checked.is_none_or(|checked| checked.elapsed() >= CHECK_INTERVAL);
+            if is_due {
+                self.record_incarnation(&position);
+            }
+            if position.incarnation.is_none() {
+                return Err(MaintenanceError::Refused(
+                    "the log entries have no timestamps: this member or the leader runs etcd or an earlier release of Holdfast".to_owned(),
+                ));
+            }
+            if spec.backup.remote.is_none() {
+                return Ok(Some((ArchiverRole::Alone, position)));
+            }
+            if status.leader_id == Some(status.member_id) || self.is_last_run() {
+                return Ok(Some((ArchiverRole::Leader, position)));
+            }
+            if is_due {
+                checked = Some(clock::now());
+                let storage = archive::open(&spec.backup, self.arguments.backup_dir.dir(spec), &id)?;
+                let newest = match head.take().filter(|(of, _)| *of == id) {
+                    Some((_, head)) => storage
+                        .list_after(head)?
+                        .into_iter()
+                        .chain([head])
+                        .max_by_key(|segment| (segment.end(), segment.last)),
+                    None => SegmentChain::all(&storage.list()?).last().map(SegmentChain::head),
+                };
+                head = newest.map(|newest| (id, newest));
+                let age = newest.map_or(start_time.elapsed().as_secs(), |it| {
+                    position.now.saturating_sub(it.end())
+                });
+                let is_complete = newest.is_some_and(|it| it.last >= position.applied_index);
+                let limit = TAKEOVER_AFTER + spec.backup.archive.interval.as_duration();
+                if age > limit.as_secs() && status.leader_id.is_some() && !status.is_learner {
+                    return Ok(Some((ArchiverRole::Fallback, position)));
+                }
+                self.record(if is_complete { 0 } else { age }, None);
+                if self.has_new_configuration() {
+                    return Ok(None);
+                }
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Records the cluster's incarnation on this host. If the member's data is lost, the record distinguishes this
+    /// host's backups from the backups of other clusters.
+    fn record_incarnation(&self, position: &LogPosition) {
+        let state = &self.arguments.test_paths.state_dir;
+        if let Err(error) = catalog::record_incarnation(state, &position.storage_key()) {
+            self.warn(&error.to_string());
+        }
+    }
+
+    /// Records the state for the metrics and for `provision status`. A new problem is also logged.
+    fn record(&mut self, behind_seconds: u64, problem: Option<String>) {
+        let now = clock::unix_seconds();
+        let is_new = self.failing.is_none() || problem != self.state.problem;
+        if let Some(problem) = problem.as_ref().filter(|_| is_new && !self.arguments.once) {
+            self.warn(problem);
+        }
+        self.failing = problem.as_ref().map(|_| self.failing.unwrap_or_else(clock::now));
+        let failing_since = problem.as_ref().map(|_| self.state.failing_since.unwrap_or(now));
+        self.state = ArchiveState {
+            unix_seconds: now,
+            behind_seconds: behind_seconds.max(now.saturating_sub(failing_since.unwrap_or(now))),
+            failing_since,
+            problem,
+        };
+        let path = self.arguments.test_paths.state_file(paths::ARCHIVE_STATE);
+        if let Err(error) = maintenance::record_archive_state(&path, &self.state) {
+            // A failure to record the state is only logged, because an alert fires when the recorded state becomes
+            // stale.
+            self.warn(&error.to_string());
+        }
+    }
+
+    fn warn(&self, text: &str) {
+        self.output.log(StepStatus::Warning, PHASE, text, json!({}));
+    }
+}

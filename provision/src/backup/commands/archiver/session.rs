@@ -1,0 +1,387 @@
+//! Archives the log for as long as this host is the active archiver.
+
+use std::time::{Duration, Instant};
+
+use proto::holdfastpb::PastMoment;
+use serde_json::json;
+
+use super::{Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
+use crate::backup::archive::{self, ArchiveStore, Segment, SegmentChain, SegmentWriter};
+use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity};
+use crate::backup::commands::create::base_for_archive;
+use crate::backup::{self, BackupMeta, MaintenanceError};
+use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
+use crate::clock;
+use crate::command::CommandError;
+use crate::output::StepStatus;
+
+/// Timeout for the next message of the log stream. A member sends one every second or two.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum size of the entries that are buffered in memory before they are stored.
+const BUFFERED_BYTES_MAX: usize = 4 << 20;
+/// Once no entries have arrived for this long, empty segments are written only once per this interval.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// How long the final run before exit waits for a quorum to confirm that it has received all committed entries.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest time between two rounds of pruning.
+const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+/// The maximum number of segments removed between two messages, so that pruning does not delay archiving.
+const REMOVALS_MAX: usize = 5;
+/// The delay before a failed backup is retried. It is long, because each attempt reads the whole database.
+const BACKUP_RETRY: Duration = Duration::from_secs(1800);
+/// A margin, in seconds, for the delay between timestamping an entry and committing it.
+const COMMIT_MARGIN_SECONDS: u64 = 2;
+/// The number of consecutive checks that must find another host's segments before a conflict is reported. After a
+/// leader change, the previous archiver stops within two checks.
+const CONTESTED_CHECKS: u32 = 3;
+/// The incarnation value for messages from a member that does not report its incarnation.
+const NO_INCARNATION: u64 = 0;
+
+struct ArchiveSession<'a, 'c> {
+    archiver: &'a mut Archiver<'c>,
+    /// This host's member.
+    member: MemberClient,
+    role: ArchiverRole,
+    position: &'a LogPosition,
+    storage: &'a ArchiveStore<'c>,
+    /// Segments to remove, oldest last, each with the id of its incarnation.
+    obsolete: Vec<(String, Segment)>,
+    upkeep_due: Instant,
+    /// The number of consecutive checks that found new segments written by another host.
+    contested: u32,
+}
+
+pub(super) fn run(
+    archiver: &mut Archiver<'_>,
+    member: MemberClient,
+    role: ArchiverRole,
+    position: &LogPosition,
+) -> Result<(), CommandError> {
+    let spec = &archiver.configuration.spec;
+    let directory = archiver.arguments.backup_dir.dir(spec);
+    let storage = archive::open(&spec.backup, directory, &position.storage_key())?;
+    let mut session = ArchiveSession {
+        archiver,
+        member,
+        role,
+        position,
+        storage: &storage,
+        obsolete: Vec::new(),
+        upkeep_due: clock::now(),
+        contested: 0,
+    };
+    let mut writer = match SegmentChain::all(&storage.list()?).pop() {
+        Some(chain) if chain.diverged_at().is_none() => SegmentWriter::after(&storage, chain.head()),
+        diverged => session.start_chain(diverged.map_or(0, |chain| chain.head().end()))?,
+    };
+    let local = MemberAddress::local(spec);
+    let log_error = match session.follow(&local, &mut writer) {
+        Err(CommandError::Maintenance(MaintenanceError::Member(error))) if error.is_other_log() => error,
+        result => return result,
+    };
+    // A member that has received a snapshot lacks entries that other members still have, so try to fetch the entries
+    // from those members.
+    if log_error.lacks_entries() && session.fill_from_others(&mut writer)? {
+        return Ok(());
+    }
+    session.archiver.warn(&format!(
+        "the archive ends at entry {}, but {log_error}; times between then and the next backup cannot be restored",
+        writer.head().last
+    ));
+    let mut writer = session.start_chain(writer.head().end())?;
+    session.follow(&local, &mut writer)
+}
+
+impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
+    /// Starts a new chain. The chain starts at the oldest backup that was taken after the Unix time `end` and that the
+    /// member's log continues. Without such a backup, it starts at the member's applied index and needs a new backup.
+    /// The first segment is then written before that backup is taken, so that no snapshot is wasted on a storage that
+    /// rejects writes.
+    fn start_chain(&mut self, end: u64) -> Result<SegmentWriter<'a>, MaintenanceError> {
+        let position = self.member.position()?;
+        self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
+        let (index, time, base) = match self.continued_backup(end)? {
+            Some((index, meta)) => (index, meta.usable_from() - 1, meta.name),
+            None => (position.applied_index, position.now, "a new backup".to_owned()),
+        };
+        let writer = SegmentWriter::start_chain(self.storage, index, time.saturating_sub(COMMIT_MARGIN_SECONDS))?;
+        let text = format!("the archive begins after entry {index}, with {base}");
+        self.archiver.output.log(StepStatus::Changed, PHASE, &text, json!({}));
+        self.upkeep_due = clock::now();
+        Ok(writer)
+    }
+
+    fn continued_backup(&mut self, end: u64) -> Result<Option<(u64, BackupMeta)>, MaintenanceError> {
+        let spec = &self.archiver.configuration.spec;
+        let directory = self.archiver.arguments.backup_dir.dir(spec);
+        let repository = BackupRepository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
+        let keep = spec.backup.archive.keep.as_duration().as_secs();
+        let after = end.max(self.position.now.saturating_sub(keep));
+        for base in repository.incarnation(&self.position.storage_key())?.bases {
+            let BaseBackup { meta, remote } = base;
+            let is_candidate = remote.is_some() == spec.backup.remote.is_some() && meta.usable_from() > after + 1;
+            let Some(index @ 1..) = meta.log_index.filter(|_| is_candidate) else {
+                continue;
+            };
+            // Detect whether the data directory was rolled back after the backup was taken. In that case, the log entry
+            // at the backup's last index is newer than the backup.
+            let is_newer = |it: &PastMoment| it.after_index < index && it.second.cast_unsigned() >= meta.usable_from();
+            match self
+                .member
+                .log(index - 1, 0)
+                .and_then(|mut log| log.next(MESSAGE_TIMEOUT))
+            {
+                Ok(first) if first.last_index >= index && !first.moments.iter().any(is_newer) => {
+                    return Ok(Some((index, meta)));
+                }
+                Err(error) if !error.is_other_log() => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    fn check_incarnation(&self, found: u64) -> Result<(), MaintenanceError> {
+        if Some(found) == self.position.incarnation {
+            return Ok(());
+        }
+        let text = "the member belongs to a new incarnation of the cluster".to_owned();
+        Err(MaintenanceError::Refused(text))
+    }
+
+    /// Archives entries from another member, up to the applied index of this host's member. Returns whether any other
+    /// member had the entries.
+    fn fill_from_others(&mut self, writer: &mut SegmentWriter<'_>) -> Result<bool, MaintenanceError> {
+        let spec = &self.archiver.configuration.spec;
+        let (own, applied) = (self.member.status()?.member_id, self.member.position()?.applied_index);
+        let others = self.member.members()?.into_iter().filter(|it| it.id != own);
+        for url in others
+            .flat_map(|other| other.client_urls)
+            .filter_map(|url| url.parse().ok())
+        {
+            let fill = || {
+                let mut source = backup::connect(&MemberAddress::new(spec, url))?;
+                let head = writer.head();
+                let mut log = source.log(head.last, head.entry_checksum)?;
+                let deadline = clock::now() + MESSAGE_TIMEOUT;
+                while clock::now() < deadline {
+                    let message = log.next(MESSAGE_TIMEOUT)?;
+                    self.check_incarnation(message.incarnation)?;
+                    writer.push(message)?;
+                    writer.flush()?;
+                    if writer.head().last >= applied {
+                        break;
+                    }
+                }
+                Ok::<_, MaintenanceError>(writer.head().last > head.last)
+            };
+            match fill() {
+                Ok(true) => return Ok(true),
+                Ok(false) | Err(MaintenanceError::Member(_) | MaintenanceError::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(false)
+    }
+
+    fn follow(&mut self, address: &MemberAddress, writer: &mut SegmentWriter<'_>) -> Result<(), CommandError> {
+        let spec = &self.archiver.configuration.spec;
+        let interval = spec.backup.archive.interval.as_duration();
+        let mut source = backup::connect(address).map_err(MaintenanceError::from)?;
+        let mut checked_head = writer.head();
+        let mut log = source
+            .log(checked_head.last, checked_head.entry_checksum)
+            .map_err(MaintenanceError::from)?;
+        let (mut stored, mut changed) = (clock::now(), clock::now());
+        let mut checked: Option<Instant> = None;
+        let mut last_run: Option<(LogPosition, Instant)> = None;
+        loop {
+            let message = match log.next(MESSAGE_TIMEOUT) {
+                Ok(message) => message,
+                Err(error) => {
+                    writer.flush()?;
+                    return Err(MaintenanceError::from(error).into());
+                }
+            };
+            self.check_incarnation(message.incarnation)?;
+            let (last_index, complete_until) = (message.last_index, message.complete_until);
+            let now = clock::now();
+            if !message.entries.is_empty() {
+                changed = now;
+            }
+            writer.push(message)?;
+            let is_idle = now - changed > IDLE_INTERVAL && !writer.has_entries();
+            let due = if is_idle { interval.max(IDLE_INTERVAL) } else { interval };
+            // Allow for jitter: messages arrive about once a second.
+            if now - stored + Duration::from_millis(500) >= due || writer.buffered_bytes() >= BUFFERED_BYTES_MAX {
+                writer.flush()?;
+                stored = now;
+            }
+            if now >= self.upkeep_due {
+                writer.flush()?;
+                self.upkeep()?;
+            }
+            self.remove_obsolete();
+
+            if last_run.is_none() && self.archiver.is_last_run() {
+                last_run = self.member.position().ok().map(|it| (it, clock::now()));
+            }
+            if let Some((end, since)) = &last_run {
+                let is_confirmed = complete_until > end.now || since.elapsed() > CONFIRMATION_TIMEOUT;
+                if last_index >= end.applied_index && is_confirmed {
+                    return self.finish(writer);
+                }
+            } else if checked.is_none_or(|checked| now - checked >= CHECK_INTERVAL) {
+                checked = Some(now);
+                let has_other_archiver = self.has_other_archiver(checked_head, writer)?;
+                checked_head = writer.head();
+                self.record(writer);
+                if has_other_archiver || self.archiver.has_new_configuration() {
+                    return Ok(writer.flush()?);
+                }
+            }
+        }
+    }
+
+    fn finish(&mut self, writer: &mut SegmentWriter<'_>) -> Result<(), CommandError> {
+        writer.flush()?;
+        self.record(writer);
+        while self.archiver.arguments.once && !self.obsolete.is_empty() {
+            self.remove_obsolete();
+        }
+        let last = writer.head().last;
+        let text = format!("entries up to {last} are in {}", self.storage.display_location());
+        let output = self.archiver.output;
+        output.log(StepStatus::Ok, PHASE, &text, json!({ "last": last }));
+        output.result(json!({ "last": last }));
+        Ok(())
+    }
+
+    fn record(&mut self, writer: &SegmentWriter<'_>) {
+        let position = self.member.position().ok();
+        let head = writer.head();
+        let behind = position
+            .filter(|position| position.applied_index > head.last)
+            .map_or(0, |position| position.now.saturating_sub(head.end()));
+        let problem = if head.clock.is_none() {
+            Some("the newest entries have no timestamps, because the leader runs etcd or an earlier release".to_owned())
+        } else if self.contested >= CONTESTED_CHECKS {
+            Some("another host keeps writing to this archive; if it runs a copy of this cluster's data, start it once with --force-new-cluster, and restart this archiver".to_owned())
+        } else {
+            self.archiver.backup_failed.as_ref().map(|(_, why)| why.clone())
+        };
+        self.archiver.record(behind, problem);
+    }
+
+    /// Whether another host is now the active archiver. `since` is the segment that was the chain's head at the
+    /// previous call.
+    fn has_other_archiver(&mut self, since: Segment, writer: &mut SegmentWriter<'_>) -> Result<bool, MaintenanceError> {
+        let own = writer.take_stored();
+        if self.role == ArchiverRole::Alone {
+            return Ok(false);
+        }
+        let recent = clock::unix_seconds().saturating_sub(2 * CHECK_INTERVAL.as_secs());
+        let is_other = |it: &Segment| !own.contains(&it.checksum) && it.end() >= recent.max(self.position.now);
+        let has_other = self.storage.list_after(since)?.iter().any(is_other);
+        self.contested = if has_other { self.contested + 1 } else { 0 };
+        if self.role == ArchiverRole::Fallback {
+            return Ok(has_other);
+        }
+        // Keep archiving while there is no leader, because no other host would take over. A member that shuts down
+        // closes the stream itself, after sending its last entries.
+        let status = self.member.status().ok();
+        Ok(status.is_some_and(|it| it.leader_id.is_some_and(|leader| leader != it.member_id)))
+    }
+
+    /// Takes a backup if the chain has no base backup, or none newer than `keep`. Also finds the segments that are no
+    /// longer needed.
+    fn upkeep(&mut self) -> Result<(), CommandError> {
+        let Archiver {
+            configuration,
+            arguments,
+            output,
+            ..
+        } = *self.archiver;
+        let spec = &configuration.spec;
+        let keep = spec.backup.archive.keep.as_duration();
+        self.upkeep_due = clock::now() + (keep / 2).min(UPKEEP_INTERVAL_MAX);
+        let position = self.member.position().map_err(MaintenanceError::from)?;
+        let since = position.now.saturating_sub(keep.as_secs());
+        let directory = arguments.backup_dir.dir(spec);
+        let repository = BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?;
+        let host = HostIdentity::new(
+            Some(&position),
+            spec.data_dir.as_path(),
+            &arguments.test_paths.state_dir,
+        );
+        let mut lineage = repository.lineage(&host)?;
+        // An archive in a bucket must not depend on this host's disk, so only backups that are stored in the same place
+        // as the archive count as base backups.
+        lineage.retain_bases(|base| base.remote.is_some() == spec.backup.remote.is_some());
+
+        self.obsolete.clear();
+        for incarnation in &lineage.incarnations {
+            // A predecessor cluster that is still running, such as the source of a clone, prunes its own archive.
+            if incarnation.replaced_at.is_none_or(|at| incarnation.has_ended_by(at)) {
+                let all = repository.storage(&incarnation.id)?.list()?;
+                let obsolete = incarnation.obsolete_segments(&all, since).into_iter();
+                self.obsolete.extend(obsolete.map(|it| (incarnation.id.clone(), it)));
+            }
+        }
+        self.obsolete.reverse();
+
+        let own = lineage.get(&position.storage_key());
+        let newest = own.and_then(|own| own.bases_of(own.chains.last()?).pop());
+        if newest.is_some_and(|(base, _)| base.meta.usable_from() > since) {
+            self.archiver.backup_failed = None;
+            return Ok(());
+        }
+        let failed = &mut self.archiver.backup_failed;
+        if failed.as_ref().is_none_or(|(at, _)| at.elapsed() >= BACKUP_RETRY) {
+            *failed = match base_for_archive(configuration, &arguments.backup_dir, &arguments.test_paths, output) {
+                Ok(()) => None,
+                // A member error may be transient, so do not delay the next attempt.
+                Err(
+                    error @ (CommandError::Member(MemberError::Unreachable { .. })
+                    | CommandError::Maintenance(MaintenanceError::Member(_))),
+                ) => return Err(error),
+                Err(error) if arguments.once => return Err(error),
+                Err(error) => Some((
+                    clock::now(),
+                    format!("the backup that the archive needs has failed: {error}"),
+                )),
+            };
+        }
+        if failed.is_some() {
+            self.upkeep_due = self.upkeep_due.min(clock::now() + IDLE_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Removes obsolete segments. A bucket may refuse deletes by design, so a failed removal does not count as a
+    /// failure of the archive.
+    fn remove_obsolete(&mut self) {
+        let spec = &self.archiver.configuration.spec;
+        let directory = self.archiver.arguments.backup_dir.dir(spec);
+        let count = if spec.backup.remote.is_some() {
+            REMOVALS_MAX
+        } else {
+            100 * REMOVALS_MAX
+        };
+        let now = self.obsolete.split_off(self.obsolete.len().saturating_sub(count));
+        let removed = now.iter().rev().try_for_each(|(id, segment)| {
+            if *id == self.position.storage_key() {
+                self.storage.remove(*segment)
+            } else {
+                archive::open(&spec.backup, directory, id)?.remove(*segment)
+            }
+        });
+        if let Err(error) = removed {
+            self.obsolete.clear();
+            if !std::mem::replace(&mut self.archiver.has_reported_pruning, true) {
+                self.archiver
+                    .warn(&format!("old segments stay in the archive: {error}"));
+            }
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! `provision backup create`, and the backups that other commands make.
+
+use std::path::Path;
+
+use clap::Args;
+use serde_json::json;
+
+use super::common::{PHASE, SCRATCH};
+use super::prune::remove_old;
+use crate::backup::{
+    self, BackupMeta, BackupOptions, CreatedBackup, MaintenanceError, RemoteBackups, ScratchDir, SnapshotSource,
+    catalog,
+};
+use crate::client::MemberAddress;
+use crate::clock::{self, Deadline};
+use crate::command::CommandError;
+use crate::config::{ByteSize, HttpUrl, Remote, Spec};
+use crate::exit_code::Exit;
+use crate::host::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
+use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
+use crate::host::maintenance::report::{deferred, record_run};
+use crate::host::prepare::{Configuration, WhenMissing, configuration};
+use crate::host::{chown_like, file_error};
+use crate::output::{Output, StepStatus};
+use crate::paths;
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArguments {
+    #[command(flatten)]
+    backup_dir: BackupDirArguments,
+    /// The client URL of the member to save; defaults to the first one in the configuration, or to a follower if that
+    /// member is the leader
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<HttpUrl>,
+    /// Keep the backup on this host only, even if backup.remote is set
+    #[arg(long)]
+    local: bool,
+    #[command(flatten)]
+    test_paths: TestPaths,
+}
+
+pub(super) fn run(
+    configuration: &Configuration,
+    arguments: &CreateArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let result = create(configuration, arguments, output);
+    let state = &arguments.test_paths.state_dir;
+    record_run(state, paths::BACKUP_RUNS, &result, output);
+    result
+}
+
+fn create(configuration: &Configuration, arguments: &CreateArguments, output: &Output) -> Result<Exit, CommandError> {
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)? else {
+        return Ok(deferred(PHASE, output));
+    };
+    let endpoint = MemberAddress::local(&configuration.spec);
+    let result = save(configuration, arguments, &endpoint, output)?;
+    output.result(result);
+    Ok(Exit::Done)
+}
+
+/// Makes a local backup through the member at `endpoint`, before a command changes the cluster. `server` is the binary
+/// that verifies it.
+pub(crate) fn before_change(
+    global: &GlobalArguments,
+    endpoint: &MemberAddress,
+    server: &Path,
+    output: &Output,
+) -> Result<(), CommandError> {
+    let configuration = configuration(global, WhenMissing::Refuse)?;
+    // On a host that is not a member yet, the backup directory and the maintenance directory do not exist.
+    let dirs = [
+        configuration.spec.backup.dir.as_path(),
+        Path::new(paths::MAINTENANCE_DIR),
+    ];
+    for dir in dirs {
+        std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
+    }
+    let arguments = CreateArguments {
+        backup_dir: BackupDirArguments { dir: None },
+        endpoint: None,
+        local: true,
+        test_paths: TestPaths {
+            state_dir: paths::MAINTENANCE_DIR.into(),
+            server: server.to_owned(),
+        },
+    };
+    let timeout = configuration.spec.backup.timeout.as_duration();
+    let _lock = wait_for_maintenance_lock(&arguments.test_paths.state_dir, timeout, output)?;
+    save(&configuration, &arguments, endpoint, output)?;
+    Ok(())
+}
+
+/// Makes the base backup of a log archive.
+pub(super) fn base_for_archive(
+    configuration: &Configuration,
+    backup_dir: &BackupDirArguments,
+    test_paths: &TestPaths,
+    output: &Output,
+) -> Result<(), CommandError> {
+    let arguments = CreateArguments {
+        backup_dir: backup_dir.clone(),
+        // Back up the local member: a follower may not yet have the entry after which the archive begins.
+        endpoint: Some(configuration.spec.local_client()),
+        local: false,
+        test_paths: test_paths.clone(),
+    };
+    let spec = &configuration.spec;
+    let timeout = spec.backup.timeout.as_duration();
+    let _lock = wait_for_maintenance_lock(&test_paths.state_dir, timeout, output)?;
+    let endpoint = MemberAddress::local(spec);
+    save(configuration, &arguments, &endpoint, output)?;
+    Ok(())
+}
+
+/// [`before_change`] may have created files before the service account existed. This gives those files the owner of
+/// their directory, so that the timer units can use them.
+pub(crate) fn fix_ownership(spec: &Spec) -> Result<(), MaintenanceError> {
+    // The backup directory may also contain unrelated files, so change only the owner of the backups.
+    let dir = spec.backup.dir.as_path();
+    for backup in backup::list(dir)? {
+        chown_like(&dir.join(backup.name), dir)?;
+    }
+    let dir = Path::new(paths::MAINTENANCE_DIR);
+    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
+    for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
+        chown_like(&path, dir)?;
+    }
+    Ok(())
+}
+
+/// Saves a backup and returns the JSON result. Without `--endpoint`, saves from the member at `endpoint` or from one of
+/// its followers.
+fn save(
+    configuration: &Configuration,
+    arguments: &CreateArguments,
+    endpoint: &MemberAddress,
+    output: &Output,
+) -> Result<serde_json::Value, CommandError> {
+    let spec = &configuration.spec;
+    let SnapshotSource {
+        mut client,
+        address,
+        why,
+    } = match &arguments.endpoint {
+        Some(url) => {
+            let address = MemberAddress::new(spec, url.clone());
+            SnapshotSource {
+                client: backup::connect(&address)?,
+                address,
+                why: "as requested",
+            }
+        }
+        None => backup::choose_source(spec, endpoint)?,
+    };
+    let bar = output.bar(PHASE);
+    let backup_job = BackupOptions {
+        dir: arguments.backup_dir.dir(spec),
+        tool: &arguments.test_paths.tool(),
+        config: &configuration.text,
+        incarnations: &catalog::recorded_incarnations(&arguments.test_paths.state_dir),
+        deadline: Deadline::within(spec.backup.timeout.as_duration()),
+        bar: &bar,
+    };
+    if let Err(error) = ScratchDir::clear(&backup_job.dir.join(SCRATCH)) {
+        output.progress(&format!("Files of an earlier test could not be removed: {error}"));
+    }
+    let created = match backup::create(&mut client, &backup_job) {
+        // The previous run may have stopped after its backup, before it removed older backups. So prune now, and retry
+        // if any backup was removed.
+        Err(error @ MaintenanceError::InsufficientSpace { .. }) => match remove_old(backup_job.dir, spec, output)? {
+            0 => return Err(error.into()),
+            _ => backup::create(&mut client, &backup_job)?,
+        },
+        created => created?,
+    };
+    let CreatedBackup { path, meta, elapsed } = created;
+    bar.clear();
+    let text = format!(
+        "saved {} from {address}: {why} ({}, revision {}, verified, took {:.3} s)",
+        path.display(),
+        ByteSize::from_bytes(meta.size).rounded(),
+        meta.revision,
+        elapsed.as_secs_f64()
+    );
+    let facts = json!({ "path": path, "size": meta.size, "from": address.to_string() });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
+    let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
+    let uploaded = remote.map(|remote| upload(remote, &path, &meta, backup_job.deadline, output));
+    if let Some(Err(_)) = &uploaded {
+        // The local backup is valid even though the upload failed. Prune, so that local backups do not fill the disk
+        // while the remote is unavailable.
+        remove_old(backup_job.dir, spec, output)?;
+    }
+    let uploaded = uploaded.transpose()?;
+    Ok(json!({ "path": path, "backup": meta, "remote": uploaded }))
+}
+
+fn upload(
+    remote: &Remote,
+    path: &Path,
+    meta: &BackupMeta,
+    deadline: Deadline,
+    output: &Output,
+) -> Result<String, CommandError> {
+    let start_time = clock::now();
+    let backups = RemoteBackups::open(remote, output.bar(PHASE))?;
+    let stored = backups.upload(path, meta, deadline)?;
+    let location = format!("{}{}/{}", backups.display_url(), meta.storage_key(), meta.name);
+    let text = format!(
+        "sent to {location} ({}{}, read back and compared, took {:.3} s)",
+        ByteSize::from_bytes(stored.size).rounded(),
+        if stored.encrypted { ", encrypted" } else { "" },
+        start_time.elapsed().as_secs_f64()
+    );
+    let facts = json!({ "stored": stored });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
+    Ok(location)
+}

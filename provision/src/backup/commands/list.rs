@@ -1,0 +1,116 @@
+//! `provision backup list`: lists the backups, and the time spans that can be restored from them and the log archive.
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::common::remote_of;
+use super::point_in_time::{BackupSelection, Recovery};
+use crate::backup::catalog::{Incarnation, Lineage};
+use crate::backup::{self, RemoteBackups};
+use crate::command::CommandError;
+use crate::config::{ByteSize, Spec};
+use crate::deploy::commands::all_hosts::{self, ClusterArgument};
+use crate::exit_code::Exit;
+use crate::host::arguments::{BackupDirArguments, GlobalArguments, TestPaths};
+use crate::host::maintenance::report::pluralize;
+use crate::output::Output;
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArguments {
+    /// List the backups of all clusters in backup.remote
+    #[arg(long)]
+    remote: bool,
+    #[command(flatten)]
+    backup_dir: BackupDirArguments,
+    #[command(flatten)]
+    test_paths: TestPaths,
+    #[command(flatten)]
+    all_hosts: ClusterArgument,
+}
+
+/// Lists the backups of every host, if `--cluster` is given.
+pub(super) fn run_on_all_hosts(
+    global: &GlobalArguments,
+    arguments: &ListArguments,
+    output: &Output,
+) -> Option<Result<Exit, CommandError>> {
+    let file = arguments.all_hosts.cluster.as_ref()?;
+    let dir = arguments.backup_dir.dir.as_ref();
+    let dir = dir.map(|dir| format!("--dir={}", dir.display()));
+    let mut line = vec!["backup", "list"];
+    line.extend(arguments.remote.then_some("--remote"));
+    line.extend(dir.as_deref());
+    Some(all_hosts::run(global, file, &line, output))
+}
+
+pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Result<Exit, CommandError> {
+    let directory = arguments.backup_dir.dir(spec);
+    let row = |time: &str, size: u64, rest: String, is_verified: bool| {
+        let size = ByteSize::from_bytes(size).rounded();
+        let note = if is_verified { "" } else { "  NOT VERIFIED" };
+        output.line(&format!("{time}  {size:>10}  {rest}{note}"));
+    };
+    let (count, key, location) = if arguments.remote {
+        let remote = RemoteBackups::open(remote_of(spec)?, output.bar("backup"))?;
+        let backups = remote.list(None)?;
+        for backup in &backups {
+            output.event(json!({ "backup": backup }));
+            let rest = format!("cluster {} {}", backup.directory, backup.name);
+            row(&backup.time, backup.size, rest, backup.verified);
+        }
+        (backups.len(), "remote", remote.display_url())
+    } else {
+        let backups = backup::list(directory)?;
+        for backup in &backups {
+            output.event(json!({ "backup": backup }));
+            let rest = format!("revision {:<12} {}", backup.revision, backup.name);
+            row(&backup.time, backup.size, rest, backup.verified);
+        }
+        (backups.len(), "folder", directory.display().to_string())
+    };
+    output.line(&format!("{} in {location}", pluralize(count, "backup")));
+
+    let mut spans = Vec::new();
+    if spec.backup.archive.enabled || arguments.remote {
+        let directories = (directory, spec.data_dir.as_path());
+        let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
+        for incarnation in &incarnations(&recovery, arguments.remote)? {
+            spans.extend(show_spans(incarnation, output));
+        }
+        if spans.is_empty() && spec.backup.archive.enabled {
+            output.line("the log archive cannot restore any time yet; see: journalctl -u holdfast-archive");
+        }
+    }
+    let newest = spans.last().map(|span| json!([span["from"], span["until"]]));
+    output.result(json!({ "count": count, key: location, "archive": newest, "spans": spans }));
+    Ok(Exit::Done)
+}
+
+/// The incarnations that `restore --at` would choose from, or all incarnations in the remote.
+fn incarnations(recovery: &Recovery<'_>, is_remote: bool) -> Result<Vec<Incarnation>, CommandError> {
+    if !is_remote {
+        return match recovery.lineage(BackupSelection::default(), |own| !own.spans().is_empty()) {
+            Err(CommandError::Usage(_)) => Ok(Vec::new()),
+            lineage => Ok(lineage?.incarnations),
+        };
+    }
+    let mut all = Lineage::default();
+    for id in recovery.repository.ids()? {
+        all.incarnations.push(recovery.repository.incarnation(&id)?);
+    }
+    all.retain_bases(|base| base.remote.is_some());
+    all.incarnations.sort_by_key(Incarnation::start);
+    Ok(all.incarnations)
+}
+
+fn show_spans(incarnation: &Incarnation, output: &Output) -> Vec<Value> {
+    let id = &incarnation.id;
+    let show = |span: std::ops::RangeInclusive<u64>| {
+        let (from, until) = (timespec::format_utc(*span.start()), timespec::format_utc(*span.end()));
+        output.line(&format!(
+            "with the log archive, any second from {from} to {until} can be restored (cluster {id})"
+        ));
+        json!({ "cluster": id, "from": from, "until": until })
+    };
+    incarnation.spans().into_iter().map(show).collect()
+}

@@ -1,0 +1,67 @@
+//! `provision backup`: saves, lists, verifies and prunes snapshots of the database, and tests that one can be
+//! restored.
+
+mod archiver;
+mod common;
+mod create;
+mod drill;
+mod history;
+mod list;
+mod point_in_time;
+mod prune;
+pub(crate) mod recover_quorum;
+pub(crate) mod restore;
+mod undo;
+mod verify;
+
+pub(crate) use create::{before_change, fix_ownership};
+
+use clap::Subcommand;
+
+use crate::command::CommandError;
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::{WhenMissing, configuration};
+use crate::output::Output;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Save a snapshot, from a follower if there is one. It is verified with the server's own tool before it counts
+    /// as a backup
+    Create(create::CreateArguments),
+    /// List the backups, oldest first, and the times that can be restored
+    List(list::ListArguments),
+    /// Read and open backups completely; a damaged one is no longer treated as a valid backup
+    Verify(verify::VerifyArguments),
+    /// Remove the backups that the configured retention does not keep; never the last verified one, and never after a
+    /// failed backup
+    Prune(prune::PruneArguments),
+    /// Restore the newest backup into a test member on loopback, compare the content, and record the result
+    Drill(drill::DrillArguments),
+    /// Show the changes of a key in the log archive, newest first, including compacted ones
+    History(history::HistoryArguments),
+    /// Revert keys of the running cluster to their values at a given time, using the log archive
+    Undo(undo::UndoArguments),
+    /// Continuously store the cluster's log next to the backups; run by holdfast-archive.service
+    Archive(archiver::ArchiveArguments),
+}
+
+pub(crate) fn run(global: &GlobalArguments, command: &BackupCommand, output: &Output) -> Result<Exit, CommandError> {
+    if let BackupCommand::List(arguments) = command
+        && let Some(result) = list::run_on_all_hosts(global, arguments, output)
+    {
+        return result;
+    }
+    let configuration = configuration(global, WhenMissing::Defaults)?;
+    let spec = &configuration.spec;
+    match command {
+        BackupCommand::Create(arguments) => create::run(&configuration, arguments, output),
+        BackupCommand::List(arguments) => list::run(spec, arguments, output),
+        BackupCommand::Undo(arguments) => undo::run(spec, arguments, output),
+        BackupCommand::Verify(arguments) => verify::run(spec, arguments, output),
+        BackupCommand::Prune(arguments) => prune::run(spec, arguments, output),
+        BackupCommand::Drill(arguments) => drill::run(spec, arguments, output),
+        BackupCommand::History(arguments) => history::run(spec, arguments, output),
+        BackupCommand::Archive(arguments) => archiver::run(global, &configuration, arguments, output),
+    }
+}

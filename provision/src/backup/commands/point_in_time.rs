@@ -1,0 +1,329 @@
+//! Point-in-time recovery: selects the cluster, the base backup and the log segments for a target time, and builds a
+//! snapshot of the data at that time.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::common::SCRATCH;
+use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage, RestorePlan};
+use crate::backup::{self, BackupMeta, MaintenanceError, ScratchDir};
+use crate::client::{MemberAddress, MemberClient};
+use crate::clock::{self, Deadline};
+use crate::command::CommandError;
+use crate::config::{ByteSize, Spec};
+use crate::host::arguments::TestPaths;
+use crate::host::{LogSources, ReplaySummary, ServerTool, file_error};
+use crate::output::{Output, StepStatus};
+
+/// The phase label of the progress bars.
+const PHASE: &str = "backup";
+/// A member that does not respond in this time counts as stopped.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for reading all keys of a large database.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The point in time to restore.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RestoreTarget {
+    /// The state at the start of this Unix time, in seconds.
+    Second(u64),
+    /// The state after the last archived entry.
+    Latest,
+}
+
+impl RestoreTarget {
+    pub(crate) fn parse(flag: &str, text: &str) -> Result<RestoreTarget, CommandError> {
+        match text {
+            "latest" => Ok(RestoreTarget::Latest),
+            _ => Ok(RestoreTarget::Second(parse_time(flag, text)?)),
+        }
+    }
+}
+
+pub(crate) fn parse_time(flag: &str, text: &str) -> Result<u64, CommandError> {
+    let second = timespec::parse(text, clock::unix_seconds());
+    second.map_err(|what| CommandError::Usage(format!("{flag} {text}: {what}")))
+}
+
+/// The operator's selection of backup and cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BackupSelection<'a> {
+    /// The name of the base backup.
+    pub(crate) backup: Option<&'a str>,
+    /// The cluster, as `backup list --remote` prints it.
+    pub(crate) cluster: Option<&'a str>,
+    pub(crate) is_remote_only: bool,
+}
+
+/// Access to the backups and the log archives that this host can reach.
+pub(crate) struct Recovery<'a> {
+    pub(crate) repository: BackupRepository<'a>,
+    pub(crate) host: HostIdentity,
+    data: &'a Path,
+    tool: ServerTool,
+    output: &'a Output,
+}
+
+/// A verified backup, and the log segments that follow it.
+pub(crate) struct FetchedBackup {
+    /// The scratch directory that holds the backup and the segments.
+    pub(crate) scratch: ScratchDir,
+    pub(crate) sources: LogSources,
+}
+
+/// A snapshot of the data at a past point in time.
+pub(crate) struct RestoredSnapshot {
+    /// The scratch directory that holds the snapshot.
+    pub(crate) scratch: ScratchDir,
+    pub(crate) snapshot: PathBuf,
+    /// The base backup that the snapshot was built from.
+    pub(crate) base: BackupMeta,
+    pub(crate) replayed: ReplaySummary,
+}
+
+impl<'a> Recovery<'a> {
+    /// Opens the backups and log archives. `directory` is the backup directory, and `data` is the member's data
+    /// directory.
+    pub(crate) fn open(
+        spec: &'a Spec,
+        (directory, data): (&'a Path, &'a Path),
+        test_paths: &TestPaths,
+        output: &'a Output,
+    ) -> Result<Recovery<'a>, MaintenanceError> {
+        let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBER_TIMEOUT);
+        let position = member.and_then(|mut member| member.position()).ok();
+        Ok(Recovery {
+            repository: BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?,
+            host: HostIdentity::new(position.as_ref(), data, &test_paths.state_dir),
+            data,
+            tool: test_paths.tool(),
+            output,
+        })
+    }
+
+    /// Whether this host has been a member of a known cluster that stored data. False for a host that was set up but
+    /// never written to.
+    pub(crate) fn has_data(&self, own: &Lineage) -> bool {
+        let is_written = || {
+            let database = self.data.join("member/snap/db");
+            let hash = self.tool.key_hash(&database, None, DATABASE_TIMEOUT);
+            !hash.is_ok_and(|hash| hash.revision <= 1)
+        };
+        own.has_data() || self.host.incarnation.is_some() && is_written()
+    }
+
+    /// Selects the lineage to restore from: the one that the operator named, or else this host's own. If this host has
+    /// no data and its own lineage fails `suffices`, another lineage is used, provided there is exactly one.
+    pub(crate) fn lineage(
+        &self,
+        selection: BackupSelection<'_>,
+        suffices: impl Fn(&Lineage) -> bool,
+    ) -> Result<Lineage, CommandError> {
+        let repository = &self.repository;
+        let mut lineage = match (selection.cluster, selection.backup) {
+            (None, None) => repository.lineage(&self.host)?,
+            _ => self.named_lineage(selection)?,
+        };
+        let is_named = selection.cluster.or(selection.backup).is_some();
+        if !is_named && !suffices(&lineage) && !self.has_data(&lineage) {
+            match &repository.others(&lineage)?[..] {
+                [] => {}
+                [only] => lineage = repository.lineage_of(&only.id)?,
+                several => {
+                    return Err(CommandError::Usage(format!(
+                        "the remote has backups of several clusters; name the backup, or the cluster with --cluster.{}",
+                        newest_of_each(several)
+                    )));
+                }
+            }
+        }
+        lineage.retain_bases(|base| {
+            selection.backup.is_none_or(|name| base.meta.name == name)
+                && (base.remote.is_some() || !selection.is_remote_only)
+        });
+        Ok(lineage)
+    }
+
+    fn named_lineage(&self, selection: BackupSelection<'_>) -> Result<Lineage, CommandError> {
+        let mut ids = Vec::from_iter(self.repository.ids()?);
+        if let Some(cluster) = selection.cluster {
+            ids.retain(|id| id == cluster);
+        }
+        if let Some(name) = selection.backup {
+            let mut with_backup = Vec::new();
+            for id in ids {
+                let bases = self.repository.incarnation(&id)?.bases;
+                with_backup.extend(bases.iter().any(|it| it.meta.name == name).then_some(id));
+            }
+            ids = with_backup;
+        }
+        // A backup's name contains only a timestamp and a revision, so two clusters can have backups of the same name.
+        // In that case, prefer the cluster in this host's own lineage.
+        if ids.len() > 1 {
+            let own = self.repository.lineage(&self.host)?;
+            if let [only] = &Vec::from_iter(ids.iter().filter(|id| own.get(id).is_some()))[..] {
+                return Ok(self.repository.lineage_of(only)?);
+            }
+        }
+        let wanted = selection.backup.or(selection.cluster).unwrap_or_default();
+        match &ids[..] {
+            [only] => Ok(self.repository.lineage_of(only)?),
+            [] => Err(CommandError::Usage(format!(
+                "there is no verified backup for {wanted:?}; see: provision backup list, also with --remote"
+            ))),
+            several => Err(CommandError::Usage(format!(
+                "several clusters have a backup {wanted}; choose one with --cluster: {}",
+                several.join(", ")
+            ))),
+        }
+    }
+
+    /// The error for a lineage without a suitable backup. It lists the other clusters that have backups.
+    pub(crate) fn no_backup_error(&self, mut text: String, lineage: &Lineage) -> CommandError {
+        let others = self.repository.others(lineage).unwrap_or_default();
+        if !others.is_empty() {
+            text.push_str(". Other clusters are restored only with --cluster or the name of a backup.");
+            text.push_str(&newest_of_each(&others));
+        }
+        MaintenanceError::Refused(text).into()
+    }
+
+    /// Builds a snapshot of the data at a past point in time.
+    pub(crate) fn restore(
+        &self,
+        target: RestoreTarget,
+        selection: BackupSelection<'_>,
+        deadline: Deadline,
+    ) -> Result<RestoredSnapshot, CommandError> {
+        let lineage = self.lineage(selection, |own| match target {
+            RestoreTarget::Second(second) => own.restore_plan(second).is_some(),
+            RestoreTarget::Latest => false,
+        })?;
+        let plan = match target {
+            RestoreTarget::Second(second) => lineage
+                .restore_plan(second)
+                .ok_or_else(|| unrestorable_reason(&lineage, second)),
+            RestoreTarget::Latest => lineage.plan_to_end().map_err(|why| {
+                let nearest = timespec::timeline::describe_nearest(&lineage.spans(), u64::MAX);
+                format!("the newest data cannot be restored: {why}; {nearest}")
+            }),
+        };
+        let plan = plan.map_err(|why| self.no_backup_error(why, &lineage))?;
+        if plan.segments.iter().any(|it| it.legacy_term.is_some()) {
+            let text = "an earlier release wrote this part of the archive: its times are those at which one member applied the changes, which is too late if that member was down";
+            self.output.log(StepStatus::Warning, PHASE, text, json!({}));
+        }
+        Ok(self.replay(&plan, target, deadline)?)
+    }
+
+    pub(crate) fn replay(
+        &self,
+        plan: &RestorePlan<'_>,
+        target: RestoreTarget,
+        deadline: Deadline,
+    ) -> Result<RestoredSnapshot, MaintenanceError> {
+        let FetchedBackup { scratch, sources } = self.fetch(plan, deadline)?;
+        let bar = self.output.bar(PHASE);
+        bar.message("applying the log");
+        let snapshot = scratch.path().join("snapshot.db");
+        let until = match target {
+            RestoreTarget::Second(second) => Some(second),
+            RestoreTarget::Latest => None,
+        };
+        let replayed = self.tool.replay(&sources, until, &snapshot, deadline.remaining())?;
+        bar.clear();
+        Ok(RestoredSnapshot {
+            scratch,
+            snapshot,
+            base: plan.base.meta.clone(),
+            replayed,
+        })
+    }
+
+    /// Verifies a backup, after downloading it if necessary. The returned scratch directory has space for `copies`
+    /// further copies of the backup.
+    pub(crate) fn fetch_backup(
+        &self,
+        base: &BaseBackup,
+        copies: u64,
+        deadline: Deadline,
+    ) -> Result<(ScratchDir, PathBuf), MaintenanceError> {
+        let BackupRepository { directory, remote, .. } = &self.repository;
+        let copies = copies + 2 * u64::from(base.remote.is_some());
+        let space = ByteSize::from_bytes(base.meta.size.saturating_mul(copies));
+        let scratch = ScratchDir::create(directory.join(SCRATCH), space)?;
+        let path = if let Some((remote, backup)) = remote.as_ref().zip(base.remote.as_ref()) {
+            let path = scratch.path().join("base.db");
+            remote.verify(backup, &path, &self.tool, deadline)?;
+            path
+        } else {
+            backup::verify(directory, &base.meta.name, &self.tool, deadline)?;
+            directory.join(&base.meta.name).join("snapshot.db")
+        };
+        Ok((scratch, path))
+    }
+
+    pub(crate) fn fetch(&self, plan: &RestorePlan<'_>, deadline: Deadline) -> Result<FetchedBackup, MaintenanceError> {
+        let (scratch, backup) = self.fetch_backup(plan.base, 2, deadline)?;
+        let log = scratch.path().join("log");
+        std::fs::create_dir(&log).map_err(file_error("create", log.display()))?;
+        let storage = self.repository.storage(plan.id)?;
+        let bar = self.output.bar(PHASE);
+        // Skip empty segments, except at the end of the plan: only there does an empty segment extend the covered
+        // time.
+        let mut segments = plan.segments.clone();
+        segments.retain(|it| it.first <= it.last || Some(it) == plan.segments.last());
+        segments.extend(&plan.duplicates);
+        segments.sort_by_key(|it| (it.first, it.last));
+        for (number, segment) in segments.iter().enumerate() {
+            bar.message(&format!("reading the log archive: {number} of {}", segments.len()));
+            let path = log.join(format!("{number:08}.log.gz"));
+            let written = std::fs::write(&path, storage.read(*segment)?);
+            written.map_err(file_error("write", path.display()))?;
+        }
+        bar.clear();
+        let sources = LogSources {
+            backup,
+            backup_time: plan.base.meta.usable_from() - 1,
+            log,
+        };
+        Ok(FetchedBackup { scratch, sources })
+    }
+}
+
+/// Explains why the Unix time `second` cannot be restored.
+fn unrestorable_reason(lineage: &Lineage, second: u64) -> String {
+    let spans = lineage.spans();
+    let mut bases = lineage.incarnations.iter().flat_map(|it| &it.bases);
+    let has_later_log = lineage.incarnations.iter().any(|it| it.has_log_from(second));
+    let (cause, advice) = match (spans.first(), spans.last()) {
+        _ if !bases.any(|base| base.meta.usable_from() <= second) => ("there is no backup from before that time", ""),
+        (Some(first), _) if second < *first.start() => ("the log archive begins later", ""),
+        (_, Some(last)) if second > *last.end() && !has_later_log => (
+            "the log archive ends before it",
+            ". `--at latest` restores all that is archived. If a member still has later changes, start it and run: \
+             provision backup archive --once",
+        ),
+        (Some(_), _) => (
+            "the log archive has a gap there: the archiver did not run, segments are missing or from a copy of the \
+             data directory, the leader's clock was changed, or the leader ran etcd or an earlier release",
+            "",
+        ),
+        (None, _) => ("no log archive continues a backup; see backup.archive", ""),
+    };
+    let nearest = timespec::timeline::describe_nearest(&spans, second);
+    let time = timespec::format_utc(second);
+    format!("{time} cannot be restored: {cause}; {nearest}; see: provision backup list{advice}")
+}
+
+fn newest_of_each(incarnations: &[Incarnation]) -> String {
+    let mut text = " The newest of each:".to_owned();
+    for (id, base) in incarnations.iter().filter_map(|it| Some((&it.id, it.bases.last()?))) {
+        // Writing to a String cannot fail.
+        let _ = write!(text, "\n  {}  of cluster {id}, {}", base.meta.name, base.meta.time);
+    }
+    text
+}

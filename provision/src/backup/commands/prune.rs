@@ -1,0 +1,138 @@
+//! `provision backup prune`: removes the backups that the retention does not keep.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use clap::Args;
+use serde_json::json;
+
+use super::common::PHASE;
+use crate::backup::catalog::BackupRepository;
+use crate::backup::store::StoreError;
+use crate::backup::{self, MaintenanceError, RemoteBackups};
+use crate::command::CommandError;
+use crate::config::Spec;
+use crate::exit_code::Exit;
+use crate::host::arguments::{BackupDirArguments, TestPaths};
+use crate::host::maintenance;
+use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
+use crate::host::maintenance::report::{deferred, pluralize};
+use crate::output::{Output, StepStatus};
+use crate::{clock, paths};
+
+#[derive(Debug, Args)]
+pub(crate) struct PruneArguments {
+    #[command(flatten)]
+    backup_dir: BackupDirArguments,
+    /// Print what would be removed, and remove nothing
+    #[arg(long, visible_alias = "dry-run")]
+    plan: bool,
+    /// Do not prune backup.remote
+    #[arg(long)]
+    local: bool,
+    #[command(flatten)]
+    test_paths: TestPaths,
+}
+
+pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> Result<Exit, CommandError> {
+    let held = try_lock_maintenance(&arguments.test_paths.state_dir, !arguments.plan)?;
+    if matches!(held, LockAttempt::Busy) {
+        return Ok(deferred(PHASE, output));
+    }
+    refuse_if_last_backup_failed(&arguments.test_paths)?;
+    let dir = arguments.backup_dir.dir(spec);
+    let needed = needed_by_archive(spec, dir, None, output)?;
+    let removed = backup::prune(dir, spec.backup.retention, &needed, arguments.plan)?;
+    // In the remote, only the directory of this host's own cluster is pruned.
+    let cluster = backup::cluster_of_newest(dir)?;
+    let removed_remotely = match (&spec.backup.remote, cluster) {
+        (Some(remote), Some(cluster)) if !arguments.local => {
+            let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
+            let needed = needed_by_archive(spec, dir, Some(&cluster), output)?;
+            // List the backups first to verify the credentials, so that a refused delete below cannot be due to invalid
+            // credentials.
+            remote.list(Some(&cluster))?;
+            match remote.prune(&cluster, spec.backup.retention, &needed, arguments.plan) {
+                // A bucket may refuse deletes by design, so a refusal is only a warning.
+                Err(error @ MaintenanceError::Remote(StoreError::Refused { status: 400..500, .. })) => {
+                    let text = format!("old backups stay in the remote: {error}");
+                    output.log(StepStatus::Warning, PHASE, &text, json!({}));
+                    Vec::new()
+                }
+                removed => removed?,
+            }
+        }
+        _ => Vec::new(),
+    };
+    let (status, word) = if arguments.plan {
+        (StepStatus::Pending, "would remove")
+    } else {
+        (StepStatus::Changed, "removed")
+    };
+    let local_names = removed.iter().map(|name| (name, ""));
+    let remote_names = removed_remotely.iter().map(|name| (name, " from the remote"));
+    for (name, location) in local_names.chain(remote_names) {
+        let text = format!("{word} {name}{location}");
+        output.log(status, PHASE, &text, json!({ "name": name }));
+    }
+    let kept = backup::list(dir)?.len();
+    let kept = if arguments.plan { kept - removed.len() } else { kept };
+    let text = format!("{word} {}, {kept} kept", pluralize(removed.len(), "backup"));
+    let facts = json!({ "removed": removed.len(), "kept": kept });
+    output.log(StepStatus::Ok, PHASE, &text, facts);
+    output.result(json!({ "removed": removed, "removed_from_remote": removed_remotely, "kept": kept }));
+    Ok(Exit::Done)
+}
+
+/// Refuses to prune while backups are failing, because no new backups would replace the removed ones.
+fn refuse_if_last_backup_failed(test_paths: &TestPaths) -> Result<(), CommandError> {
+    let runs = maintenance::last_runs(&test_paths.state_file(paths::BACKUP_RUNS))?;
+    match runs.and_then(|runs| runs.result) {
+        Some(code) if code != Exit::Done.code() => {
+            Err(MaintenanceError::Refused(format!(
+                "the last backup failed (exit code {code}), so nothing is removed; first make a new one: provision backup create"
+            ))
+            .into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Removes the backups that the retention policy does not keep, and returns how many were removed.
+pub(super) fn remove_old(dir: &Path, spec: &Spec, output: &Output) -> Result<usize, MaintenanceError> {
+    let needed = needed_by_archive(spec, dir, None, output)?;
+    let removed = backup::prune(dir, spec.backup.retention, &needed, false)?;
+    for name in &removed {
+        let text = format!("removed {name}");
+        output.log(StepStatus::Changed, PHASE, &text, json!({ "name": name }));
+    }
+    Ok(removed.len())
+}
+
+/// The base backups that the log archive needs for its retention period. If `in_remote` names a cluster, these are that
+/// cluster's remote backups; otherwise they are local backups.
+fn needed_by_archive(
+    spec: &Spec,
+    dir: &Path,
+    in_remote: Option<&str>,
+    output: &Output,
+) -> Result<BTreeSet<String>, MaintenanceError> {
+    let mut needed = BTreeSet::new();
+    if !spec.backup.archive.enabled || in_remote.is_some() != spec.backup.remote.is_some() {
+        return Ok(needed);
+    }
+    let keep = spec.backup.archive.keep.as_duration().as_secs();
+    let repository = BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?;
+    let ids = match in_remote {
+        Some(id) => BTreeSet::from([id.to_owned()]),
+        None => repository.ids()?,
+    };
+    for id in ids {
+        let mut incarnation = repository.incarnation(&id)?;
+        incarnation
+            .bases
+            .retain(|base| base.remote.is_some() == in_remote.is_some());
+        needed.extend(incarnation.needed_backups(clock::unix_seconds().saturating_sub(keep)));
+    }
+    Ok(needed)
+}

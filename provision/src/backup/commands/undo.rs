@@ -1,0 +1,110 @@
+//! `provision backup undo`: like `holdfast undo`, but also for points in time whose revisions have been compacted.
+
+use clap::Args;
+
+use super::point_in_time::{BackupSelection, Recovery, RestoreTarget, parse_time};
+use crate::backup::MaintenanceError;
+use crate::client::MemberAddress;
+use crate::clock::Deadline;
+use crate::command::CommandError;
+use crate::config::Spec;
+use crate::exit_code::Exit;
+use crate::host::arguments::{BackupDirArguments, TestPaths};
+use crate::host::maintenance::lock::lock_maintenance_or_fail;
+use crate::output::Output;
+
+#[derive(Debug, Args)]
+pub(crate) struct UndoArguments {
+    /// The key
+    #[arg(value_name = "KEY")]
+    key: String,
+    /// All keys that begin with KEY
+    #[arg(long)]
+    prefix: bool,
+    /// The time to revert to: "10 minutes ago", 10m, or "2026-12-20 14:03:10 UTC"
+    #[arg(long, value_name = "TIME")]
+    to: String,
+    /// Exclude keys with this prefix; may be repeated
+    #[arg(long, value_name = "PREFIX")]
+    exclude: Vec<String>,
+    /// Also undo keys that had or have a lease
+    #[arg(long)]
+    include_leased: bool,
+    /// Execute the plan that was made at this revision: keys that were written later are skipped
+    #[arg(long, value_name = "N")]
+    plan_revision: Option<u64>,
+    /// Take the keys from this cluster's archive, as `provision backup list --remote` names it
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
+    /// Make the changes without asking
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    backup_dir: BackupDirArguments,
+    #[command(flatten)]
+    test_paths: TestPaths,
+}
+
+pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Result<Exit, CommandError> {
+    let second = parse_time("--to", &arguments.to)?;
+    // Take the maintenance lock, because the restore drill (`provision backup drill`) uses the same scratch directory.
+    let _lock = lock_maintenance_or_fail(&arguments.test_paths.state_dir)?;
+    let directories = (arguments.backup_dir.dir(spec), spec.data_dir.as_path());
+    let recovery = Recovery::open(spec, directories, &arguments.test_paths, output)?;
+    // Unlike a restore, an undo never falls back to the archive of another cluster.
+    let own = recovery
+        .host
+        .running
+        .as_deref()
+        .ok_or_else(|| MaintenanceError::Refused(format!("no member responds at {}", spec.local_client())))?;
+    let lineage = recovery.repository.lineage(&recovery.host)?;
+    let choice = BackupSelection {
+        cluster: (arguments.cluster.as_deref()).or(Some(own).filter(|_| lineage.restore_plan(second).is_none())),
+        ..BackupSelection::default()
+    };
+    let deadline = Deadline::within(spec.backup.timeout.as_duration());
+    let restored = recovery.restore(RestoreTarget::Second(second), choice, deadline)?;
+
+    let mut flags = vec![
+        format!("--snapshot-time={second}"),
+        format!("--repeat-command={}", repeat_command(second)),
+    ];
+    let switches = [
+        (arguments.prefix, "--prefix"),
+        (arguments.include_leased, "--include-leased"),
+        (arguments.yes, "--yes"),
+        (output.is_json(), "--write-out=json"),
+    ];
+    flags.extend(switches.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+    flags.extend(arguments.exclude.iter().map(|it| format!("--exclude={it}")));
+    flags.extend(arguments.plan_revision.map(|it| format!("--plan-revision={it}")));
+    let (tool, member) = (arguments.test_paths.tool(), MemberAddress::local(spec));
+    let code = tool.undo(&member, &restored.snapshot, &flags, &arguments.key);
+    Ok(match code.map_err(MaintenanceError::Tool)? {
+        Some(0) => Exit::Done,
+        Some(2) => Exit::BadConfiguration,
+        _ => Exit::Failed,
+    })
+}
+
+/// Builds the shell command that repeats the current invocation. The time is made absolute, and the flags that
+/// `holdfast undo` appends are left out.
+fn repeat_command(second: u64) -> String {
+    let mut words = Vec::new();
+    let mut given = std::env::args();
+    while let Some(word) = given.next() {
+        match word.split_once('=').map_or(word.as_str(), |(flag, _)| flag) {
+            flag @ ("--to" | "--plan-revision") if flag == word => drop(given.next()),
+            "--to" | "--plan-revision" | "--yes" => {}
+            _ if word
+                .chars()
+                .all(|it| it.is_ascii_alphanumeric() || "/-_.=:".contains(it))
+                && !word.is_empty() =>
+            {
+                words.push(word);
+            }
+            _ => words.push(format!("'{}'", word.replace('\'', r"'\''"))),
+        }
+    }
+    format!("{} --to {}", words.join(" "), timespec::format_utc(second))
+}

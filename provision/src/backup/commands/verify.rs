@@ -1,0 +1,118 @@
+//! `provision backup verify`: reads and opens backups completely.
+
+use clap::Args;
+use serde_json::json;
+
+use super::common::{PHASE, SCRATCH, remote_of};
+use crate::backup::{self, BackupInfo, BackupMeta, MaintenanceError, RemoteBackupInfo, RemoteBackups, ScratchDir};
+use crate::clock::Deadline;
+use crate::command::CommandError;
+use crate::config::{ByteSize, Spec};
+use crate::exit_code::Exit;
+use crate::host::arguments::{BackupDirArguments, TestPaths};
+use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
+use crate::host::maintenance::report::deferred;
+use crate::output::{Output, StepStatus};
+
+#[derive(Debug, Args)]
+pub(crate) struct VerifyArguments {
+    /// Names as printed by `provision backup list`; defaults to the newest
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+    /// Verify all backups
+    #[arg(long, conflicts_with = "names")]
+    all: bool,
+    /// Verify the backups in backup.remote: fetch and open each
+    #[arg(long)]
+    remote: bool,
+    #[command(flatten)]
+    backup_dir: BackupDirArguments,
+    #[command(flatten)]
+    test_paths: TestPaths,
+}
+
+pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> Result<Exit, CommandError> {
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)? else {
+        return Ok(deferred(PHASE, output));
+    };
+    let dir = arguments.backup_dir.dir(spec);
+    let deadline = Deadline::within(spec.backup.timeout.as_duration());
+    let tool = arguments.test_paths.tool();
+    let results = if arguments.remote {
+        let remote = RemoteBackups::open(remote_of(spec)?, output.bar(PHASE))?;
+        let available = remote.list(None)?;
+        let location = remote.display_url();
+        let chosen = select_backups(arguments, &available, |it| &it.name, &location)?;
+        let verify_one = |backup: &RemoteBackupInfo| {
+            // The encrypted and the decrypted copy exist at the same time, so twice the backup's size is needed.
+            let space_needed = ByteSize::from_bytes(backup.size.saturating_mul(2));
+            let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed)?;
+            remote.verify(backup, &scratch.path().join("snapshot.db"), &tool, deadline)
+        };
+        chosen
+            .into_iter()
+            .map(|one| (one.name.clone(), verify_one(one)))
+            .collect::<Vec<_>>()
+    } else {
+        let available: Vec<BackupInfo> = backup::list(dir)?;
+        let location = dir.display().to_string();
+        let chosen = select_backups(arguments, &available, |it| &it.name, &location)?;
+        let verify_one = |name: &str| backup::verify(dir, name, &tool, deadline);
+        chosen
+            .into_iter()
+            .map(|one| (one.name.clone(), verify_one(&one.name)))
+            .collect()
+    };
+    report_verification(results, output)
+}
+
+/// Selects the named backups. Without names, selects either all backups or the newest one.
+fn select_backups<'a, B>(
+    arguments: &VerifyArguments,
+    available: &'a [B],
+    name: impl Fn(&B) -> &String,
+    location: &str,
+) -> Result<Vec<&'a B>, CommandError> {
+    if arguments.all {
+        return Ok(available.iter().collect());
+    }
+    if arguments.names.is_empty() {
+        return Ok(available.last().into_iter().collect());
+    }
+    let find = |wanted: &String| {
+        available.iter().find(|one| name(one) == wanted).ok_or_else(|| {
+            CommandError::Usage(format!(
+                "there is no backup {wanted:?} in {location}; see: provision backup list"
+            ))
+        })
+    };
+    arguments.names.iter().map(find).collect()
+}
+
+fn report_verification(
+    results: Vec<(String, Result<BackupMeta, MaintenanceError>)>,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let (mut intact, mut damaged) = (0, Vec::new());
+    for (name, verdict) in results {
+        let (status, text) = match verdict {
+            Ok(meta) => {
+                intact += 1;
+                let text = format!("{name} is intact, revision {}", meta.revision);
+                (StepStatus::Ok, text)
+            }
+            Err(error @ MaintenanceError::Damaged { .. }) => {
+                damaged.push(name.clone());
+                (StepStatus::Failed, error.to_string())
+            }
+            Err(error) => return Err(error.into()),
+        };
+        output.log(status, PHASE, &text, json!({ "name": name }));
+    }
+    output.result(json!({ "verified": intact, "damaged": damaged }));
+    Ok(if damaged.is_empty() {
+        Exit::Done
+    } else {
+        Exit::VerificationFailed
+    })
+}

@@ -1,0 +1,264 @@
+//! The restore drill: restores a backup into a test member on loopback, and compares its content with what was
+//! recorded when the backup was made.
+
+use std::fmt::Debug;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use proto::etcdserverpb::ResponseHeader;
+use serde::{Deserialize, Serialize};
+
+use super::MaintenanceError;
+use super::snapshot::{BackupMeta, check_free_space, remove_tree, write_private};
+use super::source::connect;
+use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
+use crate::client::{MemberAddress, MemberClient};
+use crate::clock::{self, Deadline};
+use crate::config::ByteSize;
+use crate::host::maintenance::runs::{read_history, write_history};
+use crate::host::{CheckSummary, KeyHash, RestoreOptions, ServerTool, chown_like, file_error};
+
+/// The name and cluster token of the test member, which never contacts other members.
+const NAME: &str = "drill";
+/// How long the test member may take to start. A single member normally elects itself within two election timeouts, but
+/// may need a hundred times as long on a slow disk.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The result of a completed drill.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastDrill {
+    pub(crate) unix_seconds: u64,
+    /// Name of the backup.
+    pub(crate) backup: String,
+    /// Whether a member started from the backup and had the expected content.
+    pub(crate) passed: bool,
+    /// Why the drill failed; empty if the drill passed.
+    pub(crate) why: String,
+    /// Where the backup was stored: `this host`, or the URL of the remote.
+    #[serde(default)]
+    pub(crate) origin: String,
+    /// The restored member's revision. `keys` and `hash` also describe the restored member.
+    #[serde(default)]
+    pub(crate) revision: u64,
+    #[serde(default)]
+    pub(crate) keys: u64,
+    #[serde(default)]
+    pub(crate) hash: u32,
+    #[serde(default)]
+    pub(crate) took_ms: u64,
+    /// The point in time that was restored from the log archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) second: Option<u64>,
+}
+
+/// Reads the result of the last drill; `None` if no drill has run yet.
+pub(crate) fn last_drill(path: &Path) -> Result<Option<LastDrill>, MaintenanceError> {
+    read_history(path)
+}
+
+/// Records a drill.
+pub(crate) fn record_drill(path: &Path, drill: &LastDrill) -> Result<(), MaintenanceError> {
+    write_history(path, drill)
+}
+
+/// The content of a restored member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RestoredContent {
+    pub(crate) revision: u64,
+    pub(crate) keys: u64,
+    pub(crate) key_hash: KeyHash,
+}
+
+/// A directory for the test member. It is emptied before and after the drill.
+#[derive(Debug)]
+pub(crate) struct ScratchDir(PathBuf);
+
+impl ScratchDir {
+    /// Creates the directory and checks that `size` fits into it.
+    ///
+    /// # Errors
+    /// When the directory cannot be created, or there is not enough space.
+    pub(crate) fn create(path: PathBuf, size: ByteSize) -> Result<ScratchDir, MaintenanceError> {
+        ScratchDir::clear(&path)?;
+        std::fs::create_dir(&path).map_err(file_error("create", path.display()))?;
+        chown_like(&path, crate::host::parent_dir(&path))?;
+        let scratch = ScratchDir(path);
+        check_free_space(&scratch.0, size)?;
+        Ok(scratch)
+    }
+
+    /// Removes the files of an interrupted drill.
+    pub(crate) fn clear(path: &Path) -> Result<(), MaintenanceError> {
+        remove_tree(path)
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for ScratchDir {
+    fn drop(&mut self) {
+        // If the removal fails, the next drill or backup removes the remaining files.
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Restores `snapshot` into `scratch`, starts a member on the restored data, and compares the member's content with
+/// `meta`. The inner result says whether the backup passed the drill.
+///
+/// # Errors
+/// When the drill could not be run.
+pub(crate) fn drill(
+    scratch: &ScratchDir,
+    snapshot: &Path,
+    meta: &BackupMeta,
+    tool: &ServerTool,
+    deadline: Deadline,
+) -> Result<Result<RestoredContent, String>, MaintenanceError> {
+    let data_dir = scratch.path().join("data");
+    let peer = "http://127.0.0.1:1";
+    let rebuild = RestoreOptions {
+        snapshot,
+        data_dir: &data_dir,
+        wal_dir: None,
+        name: NAME,
+        initial_cluster: &format!("{NAME}={peer}"),
+        advertised: peer,
+        token: NAME,
+        bump: None,
+    };
+    let made = tool
+        .rebuild(&rebuild, deadline.remaining())
+        .and_then(|()| tool.check(&data_dir, None, deadline.remaining()));
+    let checked = match made {
+        Err(error) if error.is_corruption() => return Ok(Err(error.to_string())),
+        other => other?,
+    };
+    if checked.revision != meta.revision {
+        return Ok(mismatch("the revision", checked.revision, meta.revision));
+    }
+    let log = scratch.path().join("log");
+    write_private(&log, "")?;
+    let mut member = ScratchMember::start(&ScratchOptions {
+        tool,
+        data_dir: &data_dir,
+        wal_dir: None,
+        name: NAME,
+        log: &log,
+        ids: None,
+        peer_port: None,
+        force_new_cluster: false,
+    })?;
+    let timeout = STARTUP_TIMEOUT.min(deadline.remaining());
+    let (mut client, header, _) = match wait_for_leadership(&mut member, timeout) {
+        Ok(ready) => ready,
+        Err(why) => return Ok(Err(why)),
+    };
+    let served = client.count_keys()?;
+    drop(client);
+    if let Err(why) = compare_served(&checked, header.revision, served) {
+        return Ok(Err(why));
+    }
+    if !member.stop() {
+        return Ok(Err("the restored member did not exit cleanly".to_owned()));
+    }
+    // Leases may have expired since the backup, so hash only the history up to the backup's revision, which is
+    // unchanged.
+    let database = data_dir.join("member/snap/db");
+    let upto = Some(meta.key_hash.revision);
+    let key_hash = match tool.key_hash(&database, upto, deadline.remaining()) {
+        Err(error) if error.is_corruption() => return Ok(Err(error.to_string())),
+        other => other?,
+    };
+    if key_hash != meta.key_hash {
+        return Ok(mismatch("the hash over all keys", key_hash, meta.key_hash));
+    }
+    Ok(Ok(RestoredContent {
+        revision: checked.revision,
+        keys: checked.keys,
+        key_hash,
+    }))
+}
+
+fn mismatch<T>(what: &str, found: impl Debug, expected: impl Debug) -> Result<T, String> {
+    Err(format!(
+        "{what} is {found:?} after the restore; it should be {expected:?}"
+    ))
+}
+
+/// Checks that the running member serves at least the data that it was restored from.
+fn compare_served(checked: &CheckSummary, revision: i64, served: Option<u64>) -> Result<(), String> {
+    let revision = u64::try_from(revision).unwrap_or(0);
+    if revision < checked.revision {
+        return mismatch("the revision served", revision, checked.revision);
+    }
+    match served {
+        // The key count changes when a lease expires, so compare it only at the same revision.
+        Some(served) if revision == checked.revision && served != checked.keys => {
+            mismatch("the number of keys served", served, checked.keys)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Waits until a test member has elected itself leader. Returns a client without a user, a response header, and whether
+/// authentication is enabled. The error says why the member did not become leader.
+pub(crate) fn wait_for_leadership(
+    member: &mut ScratchMember,
+    timeout: Duration,
+) -> Result<(MemberClient, ResponseHeader, bool), String> {
+    // Loopback connections do not need TLS.
+    let address = MemberAddress {
+        url: member.client().clone(),
+        tls: None,
+    };
+    let result = clock::wait_for(timeout, || {
+        if let Some(why) = member.exit_reason() {
+            return Some(Err(why));
+        }
+        let mut client = connect(&address).ok()?;
+        let (header, has_auth) = client.auth_status().ok()?;
+        Some(Ok((client, header, has_auth)))
+    });
+    result.unwrap_or_else(|| {
+        Err(format!(
+            "the member did not respond within {} s; {}",
+            timeout.as_secs(),
+            member.log_tail()
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drill_detects_lost_data_but_tolerates_lease_expiry() {
+        let checked = CheckSummary { keys: 5, revision: 12 };
+        let compare = |revision, served| compare_served(&checked, revision, served);
+        assert_eq!(compare(12, Some(5)), Ok(()));
+        assert_eq!(compare(12, None), Ok(()));
+        assert_eq!(compare(13, Some(4)), Ok(()));
+        assert!(compare(12, Some(4)).is_err());
+        assert!(compare(11, Some(5)).is_err());
+    }
+
+    #[test]
+    fn drill_record_reads_old_format_and_round_trips() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("last_drill.json");
+        assert_eq!(last_drill(&path).expect("none yet"), None);
+        std::fs::write(
+            &path,
+            r#"{"unix_seconds": 7, "backup": "x", "passed": false, "why": "hash"}"#,
+        )
+        .expect("an old one");
+        let old = last_drill(&path).expect("read").expect("a drill");
+        assert!(!old.passed && old.why == "hash" && old.keys == 0);
+        let drill = LastDrill { keys: 5, ..old };
+        record_drill(&path, &drill).expect("written");
+        assert_eq!(last_drill(&path).expect("read"), Some(drill));
+    }
+}

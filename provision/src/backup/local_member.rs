@@ -1,0 +1,227 @@
+//! The member of this host, for commands that replace its data: its directories, its service, its addresses.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::backup::{self, MaintenanceError};
+use crate::client::{MemberAddress, MemberClient, MemberStatus};
+use crate::command::CommandError;
+use crate::config::{AdvertisedUrl, NodeName, Spec};
+use crate::host::arguments::GlobalArguments;
+use crate::host::facts::recorded_state;
+use crate::host::prepare::lock_host;
+use crate::host::{self, Host, RealHost, ServerTool, UnitAction};
+use crate::paths::SERVER_UNIT;
+
+/// How long the server may take to read its new data.
+const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout for inspecting the database, which reads only a few pages.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The path of the database, relative to the data directory.
+const DATABASE: &str = "member/snap/db";
+
+#[derive(Debug, Args)]
+pub(crate) struct ServiceArguments {
+    /// Neither stop nor start holdfast.service, as the server was stopped manually
+    #[arg(long)]
+    no_service: bool,
+    /// The member's data; for tests
+    #[arg(long, value_name = "DIR", hide = true)]
+    data_dir: Option<PathBuf>,
+    /// The member's log, if it is in another directory; for tests
+    #[arg(long, value_name = "DIR", hide = true)]
+    wal_dir: Option<PathBuf>,
+}
+
+pub(crate) struct LocalMember<'a> {
+    spec: &'a Spec,
+    arguments: &'a ServiceArguments,
+    host: Option<RealHost>,
+    active: bool,
+}
+
+impl<'a> LocalMember<'a> {
+    pub(crate) fn new(spec: &'a Spec, arguments: &'a ServiceArguments) -> Result<LocalMember<'a>, CommandError> {
+        let host = if arguments.no_service {
+            None
+        } else {
+            Some(RealHost::open(None)?)
+        };
+        let active = match &host {
+            Some(host) => host.unit(SERVER_UNIT)?.active,
+            None => false,
+        };
+        Ok(LocalMember {
+            spec,
+            arguments,
+            host,
+            active,
+        })
+    }
+
+    /// Locks the host against other commands that change it. From here on this command completes its work even if its
+    /// terminal is lost.
+    ///
+    /// # Errors
+    /// When another command is changing the host.
+    pub(crate) fn lock(&self, global: &GlobalArguments) -> Result<Option<host::lock::FileLock>, CommandError> {
+        if self.has_service() {
+            return lock_host(global).map(Some);
+        }
+        host::ignore_hangup().map_err(host::file_error("handle", "signals"))?;
+        Ok(None)
+    }
+
+    pub(crate) fn data_dir(&self) -> &Path {
+        self.arguments
+            .data_dir
+            .as_deref()
+            .unwrap_or(self.spec.data_dir.as_path())
+    }
+
+    pub(crate) fn wal_dir(&self) -> Option<&Path> {
+        match (&self.arguments.wal_dir, &self.arguments.data_dir) {
+            (None, None) => self.spec.wal_dir.as_ref().map(|dir| dir.as_path()),
+            (given, _) => given.as_deref(),
+        }
+    }
+
+    /// Whether the unit is active or starting.
+    pub(crate) fn is_active(&self) -> bool {
+        self.active
+    }
+
+    pub(crate) fn has_service(&self) -> bool {
+        self.host.is_some()
+    }
+
+    /// All peer URLs known on this host: from the configuration, from earlier runs, and from the member's own data.
+    /// Only the member's data reflects every membership change.
+    ///
+    /// # Errors
+    /// When the member's data cannot be read.
+    pub(crate) fn known_peers(&self, tool: &ServerTool) -> Result<Vec<String>, CommandError> {
+        let mut peers: Vec<String> = self
+            .spec
+            .cluster
+            .listed()
+            .iter()
+            .map(|member| member.peer.to_string())
+            .collect();
+        if let Some(host) = &self.host {
+            let record = recorded_state(host)?.cluster;
+            let recorded = record.into_iter().flat_map(|it| it.members);
+            peers.extend(recorded.map(|it| it.peer));
+        }
+        let listed_members = MemberClient::connect(&MemberAddress::local(self.spec)).and_then(|mut own| own.members());
+        match listed_members {
+            Ok(members) => peers.extend(members.into_iter().flat_map(|member| member.peer_urls)),
+            Err(_) if !self.data_dir().join(DATABASE).exists() => {}
+            Err(_) => {
+                let known = tool.peers(self.data_dir(), INSPECT_TIMEOUT);
+                peers.extend(known.map_err(MaintenanceError::Tool)?);
+            }
+        }
+        Ok(peers)
+    }
+
+    pub(crate) fn status(&self) -> Option<MemberStatus> {
+        let mut client = backup::connect(&MemberAddress::local(self.spec)).ok()?;
+        client.status().ok()
+    }
+
+    /// A description of the member's status, if it responds and has a leader.
+    pub(crate) fn describe_if_has_leader(&self) -> Option<String> {
+        let status = self.status()?;
+        let leader = status.leader_id?;
+        Some(format!(
+            "member {:x} of cluster {:x}, revision {}, led by {leader:x}",
+            status.member_id, status.cluster_id, status.revision
+        ))
+    }
+
+    /// Stops the server. If no systemd unit manages the server, the server must already be stopped.
+    pub(crate) fn stop(&self) -> Result<(), CommandError> {
+        match RealHost::open(None) {
+            Ok(mut host) if self.has_service() => {
+                host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
+            }
+            _ if self.status().is_some() => {
+                return Err(CommandError::Usage(format!(
+                    "a server responds at {}; stop it first",
+                    self.spec.local_client()
+                )));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Starts the server. If `alone` is set, the server needs no other member, so this also waits until it is healthy.
+    pub(crate) fn start(&self, alone: bool) -> Result<(), CommandError> {
+        if !self.has_service() {
+            return Ok(());
+        }
+        let mut host = RealHost::open(None)?;
+        // The operator may have disabled the unit to keep the server from starting on the old data, so enable the unit
+        // again.
+        if !host.unit(SERVER_UNIT)?.enabled {
+            host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;
+            host.reload_manager()?;
+        }
+        host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
+        if alone {
+            host.wait_until_serving(&MemberAddress::local(self.spec), SERVE_TIMEOUT)?;
+        }
+        Ok(())
+    }
+}
+
+/// The name and peer URLs of this member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OwnUrls {
+    pub(crate) name: String,
+    /// The advertised peer URLs, as `URL,...`.
+    pub(crate) advertised: String,
+}
+
+impl OwnUrls {
+    pub(crate) fn from_spec(spec: &Spec) -> Result<OwnUrls, CommandError> {
+        let host_name = || {
+            let name = nix::unistd::gethostname().ok()?;
+            name.into_string().ok()
+        };
+        let unknown = || CommandError::Usage("this host has no name; set node.name".to_owned());
+        let name = match &spec.name {
+            NodeName::Fixed(name) => name.to_string(),
+            NodeName::HostName => host_name().ok_or_else(unknown)?,
+        };
+        let mut urls = Vec::new();
+        for url in &spec.listen.advertise_peer {
+            urls.push(match url {
+                AdvertisedUrl::Fixed(url) => url.to_string(),
+                AdvertisedUrl::HostName { port, secure } => {
+                    let host = host_name().ok_or_else(unknown)?;
+                    let scheme = if *secure { "https" } else { "http" };
+                    format!("{scheme}://{host}:{port}")
+                }
+            });
+        }
+        Ok(OwnUrls {
+            name,
+            advertised: urls.join(","),
+        })
+    }
+
+    /// The initial cluster list that contains only this member.
+    pub(crate) fn initial_cluster(&self) -> String {
+        let members: Vec<String> = self
+            .advertised
+            .split(',')
+            .map(|url| format!("{}={url}", self.name))
+            .collect();
+        members.join(",")
+    }
+}

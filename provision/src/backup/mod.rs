@@ -1,0 +1,27 @@
+//! Backups and recovery: snapshots, the log archive, object stores, restores and restore drills.
+
+mod archive;
+pub(crate) mod catalog;
+pub(crate) mod commands;
+mod drill;
+pub(crate) mod encryption;
+mod error;
+pub(crate) mod local_member;
+mod name;
+mod recovery;
+mod remote;
+mod retention;
+pub(crate) mod scratch_member;
+mod snapshot;
+pub(crate) mod source;
+mod split_brain_check;
+mod store;
+
+pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
+pub(crate) use error::MaintenanceError;
+pub(crate) use recovery::{MemberDirs, NewMember, copy_aside, force_new_cluster, restore_from_backup};
+pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
+pub(crate) use snapshot::{
+    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, cluster_of_newest, create, list, prune, verify,
+};
+pub(crate) use source::{SnapshotSource, choose_source, connect};

@@ -1,0 +1,271 @@
+//! Two ways to recover after a loss of data: replacing a member's data with a backup, and continuing with a single
+//! member without the other members. Both operations keep a copy of the data that they replace.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use proto::etcdserverpb::ResponseHeader;
+
+use super::MaintenanceError;
+use super::drill::wait_for_leadership;
+use super::name::format_compact;
+use super::snapshot::{check_free_space, remove_tree};
+use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
+use crate::clock::{self, Deadline};
+use crate::config::ByteSize;
+use crate::host::{
+    CheckSummary, RestoreOptions, ServerTool, chown_like, copy_tree, exchange, file_error, sync_parent, tree_bytes,
+};
+
+/// Directory of the member's data, inside the data directory.
+const MEMBER: &str = "member";
+/// The directory into which a backup is restored. It is on the same file system as the member's data.
+const RESTORED: &str = "restored";
+/// Suffixes of directories that the server's tool is still writing.
+const UNFINISHED_SUFFIXES: [&str; 2] = ["restoring", "restoring.tmp"];
+/// Suffix of copies that we are still writing.
+const PART: &str = "part";
+const COPY_PREFIX: &str = "before-recovery-";
+/// Pause before another attempt to find a free name.
+const NAME_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The free space required in addition to the database's size. This is more than enough for the first WAL segment, that
+/// segment's copy in the database, and the membership data.
+const FREE_SPACE_MARGIN: ByteSize = ByteSize::from_mib(128);
+
+/// The directories of a member.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemberDirs<'a> {
+    pub(crate) data: &'a Path,
+    pub(crate) wal: Option<&'a Path>,
+}
+
+/// The member to create from a backup.
+#[derive(Clone, Debug)]
+pub(crate) struct NewMember<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) initial_cluster: &'a str,
+    pub(crate) advertised: &'a str,
+    pub(crate) token: &'a str,
+    pub(crate) bump: Option<u64>,
+}
+
+/// The result of a restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RestoreOutcome {
+    pub(crate) revision: u64,
+    pub(crate) keys: u64,
+    /// Where the previous data was moved; empty if there was none.
+    pub(crate) kept: Vec<PathBuf>,
+}
+
+/// Restores the backup next to the data of the stopped member, checks the restored data, and exchanges the old and the
+/// restored data in one step. An interrupted restore can be run again.
+///
+/// # Errors
+/// When a step fails. Until the last step, the member's data is unchanged.
+pub(crate) fn restore_from_backup(
+    dirs: MemberDirs<'_>,
+    snapshot: &Path,
+    new: &NewMember<'_>,
+    tool: &ServerTool,
+    deadline: Deadline,
+) -> Result<RestoreOutcome, MaintenanceError> {
+    let MemberDirs { data, wal } = dirs;
+    // 1. Restore next to the present data.
+    let restored = data.join(RESTORED);
+    let restored_wal = wal.map(|wal| wal.join(RESTORED));
+    for leftover in std::iter::once(&restored).chain(&restored_wal) {
+        remove_tree(leftover)?;
+        for end in UNFINISHED_SUFFIXES {
+            remove_tree(&leftover.with_added_extension(end))?;
+        }
+    }
+    let size = std::fs::metadata(snapshot).map_err(file_error("examine", snapshot.display()))?;
+    check_free_space(data, ByteSize::from_bytes(size.len()).plus(FREE_SPACE_MARGIN))?;
+    tool.rebuild(
+        &RestoreOptions {
+            snapshot,
+            data_dir: &restored,
+            wal_dir: restored_wal.as_deref(),
+            name: new.name,
+            initial_cluster: new.initial_cluster,
+            advertised: new.advertised,
+            token: new.token,
+            bump: new.bump,
+        },
+        deadline.remaining(),
+    )?;
+    // 2. Check the restored data, and change its owner to the member's user.
+    let checked = tool.check(&restored, restored_wal.as_deref(), deadline.remaining())?;
+    chown_like(&restored, data)?;
+    if let (Some(restored_wal), Some(wal)) = (&restored_wal, wal) {
+        chown_like(restored_wal, wal)?;
+    }
+    // 3. Exchange the old and the restored data. If the old log is in a separate directory, it is moved away first,
+    // starting with its oldest segment: no server starts on a database without its log. The restored data is first
+    // renamed to the path under which the old data will be kept, so that the exchange puts both at their final paths.
+    let (archive, stamp) = unique_timestamped_path(|stamp| data.join(format!("{MEMBER}.removed-{stamp}")));
+    std::fs::rename(restored.join(MEMBER), &archive).map_err(file_error("rename to", archive.display()))?;
+    let mut kept = Vec::new();
+    if let (Some(restored_wal), Some(wal)) = (&restored_wal, wal) {
+        kept.extend(archive_log(wal, &stamp)?);
+        exchange(&archive, &data.join(MEMBER))?;
+        for segment in segments(restored_wal)? {
+            move_into(&segment, wal)?;
+        }
+        remove_tree(restored_wal)?;
+    } else {
+        exchange(&archive, &data.join(MEMBER))?;
+    }
+    if archive.exists() {
+        kept.push(archive);
+    }
+    remove_tree(&restored)?;
+    sync_parent(&restored)?;
+    Ok(RestoreOutcome {
+        revision: checked.revision,
+        keys: checked.keys,
+        kept,
+    })
+}
+
+/// Returns an unused path that contains the current timestamp, and that timestamp. Retries if the path exists, because
+/// two runs may start within the same second.
+fn unique_timestamped_path(path: impl Fn(&str) -> PathBuf) -> (PathBuf, String) {
+    loop {
+        let stamp = format_compact(clock::unix_seconds());
+        let path = path(&stamp);
+        if !path.exists() {
+            return (path, stamp);
+        }
+        std::thread::sleep(NAME_RETRY_DELAY);
+    }
+}
+
+/// The WAL's segment files, oldest first: their names start with their sequence number.
+fn segments(wal: &Path) -> Result<Vec<PathBuf>, MaintenanceError> {
+    let entries = std::fs::read_dir(wal).map_err(file_error("read", wal.display()))?;
+    let mut files: Vec<PathBuf> = entries
+        .filter_map(|entry| Some(entry.ok()?.path()))
+        .filter(|path| path.is_file())
+        .collect();
+    files.sort();
+    Ok(files)
+}
+
+fn archive_log(wal: &Path, stamp: &str) -> Result<Option<PathBuf>, MaintenanceError> {
+    let files = segments(wal)?;
+    if files.is_empty() {
+        return Ok(None);
+    }
+    let archive = wal.join(format!("removed-{stamp}"));
+    std::fs::create_dir(&archive).map_err(file_error("create", archive.display()))?;
+    for file in files {
+        move_into(&file, &archive)?;
+    }
+    Ok(Some(archive))
+}
+
+fn move_into(file: &Path, dir: &Path) -> Result<(), MaintenanceError> {
+    let target = dir.join(file.file_name().unwrap_or_default());
+    std::fs::rename(file, &target).map_err(file_error("rename to", target.display()))?;
+    Ok(sync_parent(&target)?)
+}
+
+/// Copies all data of a stopped member to a directory in `to`, and checks the copy.
+///
+/// # Errors
+/// When there is not enough space, or the copy is damaged. A damaged copy means that the original data is damaged too,
+/// and this member cannot be used.
+pub(crate) fn copy_aside(
+    dirs: MemberDirs<'_>,
+    to: &Path,
+    tool: &ServerTool,
+    deadline: Deadline,
+) -> Result<(PathBuf, CheckSummary), MaintenanceError> {
+    let member = dirs.data.join(MEMBER);
+    let mut bytes = tree_bytes(&member)?;
+    if let Some(wal) = dirs.wal {
+        bytes += tree_bytes(wal)?;
+    }
+    remove_part_copies(to)?;
+    check_free_space(to, ByteSize::from_bytes(bytes))?;
+    let (copy, _) = unique_timestamped_path(|stamp| to.join(format!("{COPY_PREFIX}{stamp}")));
+    let part = copy.with_added_extension(PART);
+    std::fs::create_dir(&part).map_err(file_error("create", part.display()))?;
+    copy_tree(&member, &part.join(MEMBER))?;
+    let wal = dirs.wal.map(|wal| (wal, part.join("wal")));
+    if let Some((wal, to)) = &wal {
+        copy_tree(wal, to)?;
+    }
+    let wal_copy = wal.as_ref().map(|(_, to)| &**to);
+    let checked = tool.check(&part, wal_copy, deadline.remaining())?;
+    std::fs::rename(&part, &copy).map_err(file_error("rename to", copy.display()))?;
+    sync_parent(&copy)?;
+    Ok((copy, checked))
+}
+
+/// Removes interrupted copies.
+fn remove_part_copies(dir: &Path) -> Result<(), MaintenanceError> {
+    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
+    for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if name.starts_with(COPY_PREFIX) && path.extension().is_some_and(|end| end == PART) {
+            remove_tree(&path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Starts the stopped member once, on loopback where clients cannot reach it, to remove the other members from its
+/// data. Returns the member's IDs and revision.
+///
+/// # Errors
+/// When the member does not start, has less data than `before`, or still lists other members.
+pub(crate) fn force_new_cluster(
+    dirs: MemberDirs<'_>,
+    name: &str,
+    before: CheckSummary,
+    log: &Path,
+    tool: &ServerTool,
+    deadline: Deadline,
+) -> Result<ResponseHeader, MaintenanceError> {
+    let ids = owner(dirs.data)?;
+    let mut member = ScratchMember::start(&ScratchOptions {
+        tool,
+        data_dir: dirs.data,
+        wal_dir: dirs.wal,
+        name,
+        log,
+        ids,
+        peer_port: None,
+        force_new_cluster: true,
+    })?;
+    let failed = |why: String| MaintenanceError::Refused(format!("the member could not continue alone: {why}"));
+    let (mut client, status, has_auth) = wait_for_leadership(&mut member, deadline.remaining()).map_err(failed)?;
+    // With authentication, listing the members needs a user; the member has completed a linearizable read alone.
+    let members = if has_auth { 1 } else { client.members()?.len() };
+    if members != 1 {
+        return Err(failed(format!("it still lists {members} members")));
+    }
+    if u64::try_from(status.revision).unwrap_or(0) < before.revision {
+        return Err(failed(format!(
+            "it is at revision {}, but was at {}",
+            status.revision, before.revision
+        )));
+    }
+    drop(client);
+    if member.stop() {
+        Ok(status)
+    } else {
+        Err(failed("it did not exit cleanly".to_owned()))
+    }
+}
+
+/// The user and group that own a directory, if they differ from this process's.
+fn owner(dir: &Path) -> Result<Option<(u32, u32)>, MaintenanceError> {
+    use std::os::unix::fs::MetadataExt;
+    let metadata = std::fs::metadata(dir).map_err(file_error("examine", dir.display()))?;
+    let ours = nix::unistd::geteuid().as_raw();
+    Ok((metadata.uid() != ours).then(|| (metadata.uid(), metadata.gid())))
+}

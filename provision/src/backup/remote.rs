@@ -1,0 +1,517 @@
+//! Backups in a bucket: `PREFIX/CLUSTER-INCARNATION/NAME/{snapshot.db, provision.toml, meta.json, SHA256SUMS}`; an encrypted
+//! snapshot is compressed first and named `snapshot.db.gz.age`.
+//!
+//! A backup counts only if it has a `SHA256SUMS`. An upload writes that file last, after all other files were read back
+//! and their hashes matched; a removal deletes that file first. The hosts of a cluster share one directory. A backup
+//! that another host is still writing has no `SHA256SUMS` yet, and is too recent to be pruned.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{ErrorKind, Read, Write};
+use std::path::Path;
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+
+use super::MaintenanceError;
+use super::name::BackupName;
+use super::retention::to_prune;
+use super::snapshot::{
+    BackupMeta, CONFIG, DAMAGED, META, SNAPSHOT, SUMS, StoredSnapshot, hash_file, new_file, sums_text, verify_snapshot,
+};
+use crate::backup::encryption::{self, EncryptionError};
+use crate::backup::store::{Object, Store, StoreError};
+use crate::clock::{self, Deadline};
+use crate::config::{KeySource, Remote, Retention};
+use crate::host::state::Sha256Hex;
+use crate::host::{ServerTool, file_error, read_secret};
+use crate::progress::ProgressLine;
+
+/// Size of the read buffer.
+const READ_BYTES: usize = 1 << 20;
+/// The suffix of a compressed and encrypted snapshot. Earlier versions did not compress encrypted snapshots.
+const ENCRYPTED_SUFFIX: &str = ".gz.age";
+
+/// The backups in a bucket.
+#[derive(Debug)]
+pub(crate) struct RemoteBackups<'a> {
+    store: Store,
+    remote: &'a Remote,
+    /// Shows the progress of transfers.
+    bar: ProgressLine,
+}
+
+/// A backup in a bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct RemoteBackupInfo {
+    pub(crate) cluster: String,
+    /// The backup's storage prefix: the cluster ID, followed by the incarnation if the member had one.
+    pub(crate) directory: String,
+    pub(crate) name: String,
+    /// The time of the backup, in RFC 3339 format and UTC.
+    pub(crate) time: String,
+    /// Size of the snapshot as stored.
+    pub(crate) size: u64,
+    /// Whether the backup was read back after the upload, and still has the same size.
+    pub(crate) verified: bool,
+    pub(crate) meta: Option<BackupMeta>,
+}
+
+/// Opens the store of a remote.
+///
+/// # Errors
+/// When the credentials cannot be read.
+pub(super) fn open_store(remote: &Remote) -> Result<Store, MaintenanceError> {
+    let keys = match &remote.credentials {
+        KeySource::Instance => None,
+        KeySource::Secret(source) => Some(read_secret(source)?),
+    };
+    Ok(Store::open(remote, keys.as_deref())?)
+}
+
+impl<'a> RemoteBackups<'a> {
+    /// Reads the credentials of the remote. No request is sent yet.
+    ///
+    /// # Errors
+    /// When the credentials cannot be read.
+    pub(crate) fn open(remote: &'a Remote, bar: ProgressLine) -> Result<RemoteBackups<'a>, MaintenanceError> {
+        Ok(RemoteBackups {
+            store: open_store(remote)?,
+            remote,
+            bar,
+        })
+    }
+
+    /// The URL to show to the operator.
+    pub(crate) fn display_url(&self) -> String {
+        format!("{}/{}", self.store.display_url(), self.remote.prefix)
+    }
+
+    fn key(&self, cluster: &str, name: &str, file: &str) -> String {
+        format!("{}{cluster}/{name}/{file}", self.remote.prefix)
+    }
+
+    /// Uploads a backup from the directory `local`, and reads it back.
+    ///
+    /// # Errors
+    /// When the stored copy differs or the upload fails. An incomplete copy does not count as a backup.
+    pub(crate) fn upload(
+        &self,
+        local: &Path,
+        meta: &BackupMeta,
+        deadline: Deadline,
+    ) -> Result<StoredSnapshot, MaintenanceError> {
+        let key = |file: &str| self.key(&meta.storage_key(), &meta.name, file);
+        if !self.store.list(&key(""))?.is_empty() {
+            return Err(MaintenanceError::Refused(format!(
+                "{} already has objects at {}, from another host of this cluster; run the command again",
+                self.store.display_url(),
+                key("")
+            )));
+        }
+        // 1. Upload the snapshot.
+        let encrypted = !self.remote.encrypt_to.is_empty();
+        let file = if encrypted {
+            format!("{SNAPSHOT}{ENCRYPTED_SUFFIX}")
+        } else {
+            SNAPSHOT.to_owned()
+        };
+        let snapshot = key(&file);
+        let (size, sha256) = self.upload_snapshot(&local.join(SNAPSHOT), &snapshot, deadline)?;
+        let stored = StoredSnapshot {
+            file,
+            size,
+            sha256,
+            encrypted,
+        };
+        // 2. Upload the metadata and the configuration.
+        let config = std::fs::read(local.join(CONFIG)).map_err(file_error("read", local.join(CONFIG).display()))?;
+        let meta = BackupMeta {
+            stored: Some(stored.clone()),
+            ..meta.clone()
+        };
+        let mut text = serde_json::to_vec_pretty(&meta).expect("strings and numbers serialize");
+        text.push(b'\n');
+        let sums = sums_text(&[
+            (&stored.file, &stored.sha256),
+            (META, &Sha256Hex::of(&text)),
+            (CONFIG, &Sha256Hex::of(&config)),
+        ]);
+        for (file, content) in [(CONFIG, config), (META, text)] {
+            self.store.put(&key(file), Bytes::from(content.clone()))?;
+            if self.store.read_small(&key(file))? != content {
+                return Err(self.mismatch_error(&key(file)));
+            }
+        }
+        // 3. Read the stored copy back, and compare it with what was uploaded.
+        self.read_back(&snapshot, &stored, deadline)?;
+        // 4. Write `SHA256SUMS`, which marks the backup as complete.
+        self.store.put(&key(SUMS), Bytes::from(sums))?;
+        self.bar.clear();
+        Ok(stored)
+    }
+
+    fn upload_snapshot(
+        &self,
+        path: &Path,
+        key: &str,
+        deadline: Deadline,
+    ) -> Result<(u64, Sha256Hex), MaintenanceError> {
+        let file = File::open(path).map_err(file_error("read", path.display()))?;
+        let total = file.metadata().map_or(0, |metadata| metadata.len());
+        let on_progress = |done| self.bar.bytes("sending", done, total);
+        let mut upload = self.store.upload(key);
+        let copied = match &self.remote.encrypt_to[..] {
+            [] => copy(file, &mut upload, deadline, on_progress),
+            // Compress first: encrypted data does not compress.
+            recipients => encryption::encrypt(recipients, &mut upload).and_then(|writer| {
+                let mut writer = GzEncoder::new(writer, Compression::fast());
+                copy(file, &mut writer, deadline, on_progress)?;
+                writer.finish()?.finish()?;
+                Ok(())
+            }),
+        };
+        if let Err(error) = copied {
+            return Err(match upload.into_failure() {
+                Some(failure) => failure.into(),
+                None if error.kind() == ErrorKind::TimedOut => timeout_error("the upload"),
+                None => file_error("read", path.display())(error).into(),
+            });
+        }
+        let sent = upload.finish()?;
+        Ok((sent.size, sent.sha256))
+    }
+
+    fn read_back(&self, key: &str, stored: &StoredSnapshot, deadline: Deadline) -> Result<(), MaintenanceError> {
+        if self.store.size(key)? != Some(stored.size) {
+            return Err(self.mismatch_error(key));
+        }
+        let mut hasher = Sha256::new();
+        let mut done = 0;
+        let read = self.store.read(key, |chunk| {
+            hasher.update(chunk);
+            done += chunk.len() as u64;
+            self.bar.bytes("reading the upload back", done, stored.size);
+            check_deadline(deadline)
+        });
+        read.map_err(|error| map_store_error("reading the upload back", error))?;
+        if Sha256Hex::from_digest(&hasher.finalize()) == stored.sha256 {
+            Ok(())
+        } else {
+            Err(self.mismatch_error(key))
+        }
+    }
+
+    fn mismatch_error(&self, key: &str) -> MaintenanceError {
+        MaintenanceError::Damaged {
+            backup: format!("{}/{key}", self.store.display_url()),
+            damage: "the stored copy differs from what was uploaded".to_owned(),
+        }
+    }
+
+    /// The storage prefixes of all clusters with backups in the bucket.
+    pub(crate) fn clusters(&self) -> Result<Vec<String>, MaintenanceError> {
+        Ok(self.store.hex_named_dirs(&self.remote.prefix)?)
+    }
+
+    /// The backups of one cluster or of all clusters, newest last.
+    pub(crate) fn list(&self, cluster: Option<&str>) -> Result<Vec<RemoteBackupInfo>, MaintenanceError> {
+        let prefix = &self.remote.prefix;
+        let clusters = match cluster {
+            Some(cluster) => vec![cluster.to_owned()],
+            None => self.clusters()?,
+        };
+        let mut objects = Vec::new();
+        for cluster in clusters {
+            objects.extend(self.store.list(&format!("{prefix}{cluster}/"))?);
+        }
+        let mut groups: Vec<_> = group_by_backup(&objects, &self.remote.prefix).into_iter().collect();
+        let now = clock::unix_seconds();
+        groups.sort_by_key(|((name, _), _)| name.sort_key(now));
+        let mut backups = Vec::new();
+        for ((name, cluster), files) in groups {
+            backups.push(self.info(name, cluster, &files)?);
+        }
+        Ok(backups)
+    }
+
+    fn info(
+        &self,
+        name: BackupName,
+        cluster: String,
+        files: &BTreeMap<String, u64>,
+    ) -> Result<RemoteBackupInfo, MaintenanceError> {
+        let meta = if files.contains_key(META) {
+            let content = self.store.read_small(&self.key(&cluster, &name.to_string(), META))?;
+            serde_json::from_slice::<BackupMeta>(&content).ok()
+        } else {
+            None
+        };
+        let stored = meta.as_ref().and_then(|meta| meta.stored.as_ref());
+        let size = stored.and_then(|stored| files.get(&stored.file).copied());
+        let verified = stored.is_some_and(|stored| size == Some(stored.size))
+            && files.contains_key(SUMS)
+            && !files.contains_key(DAMAGED);
+        Ok(RemoteBackupInfo {
+            cluster: cluster.split('-').next().unwrap_or_default().to_owned(),
+            directory: cluster,
+            name: name.to_string(),
+            time: timespec::format_utc(name.unix_seconds),
+            size: size.unwrap_or(0),
+            verified,
+            meta,
+        })
+    }
+
+    /// Downloads and decrypts a snapshot to the new file `to`, and compares its hashes.
+    ///
+    /// # Errors
+    /// When the stored copy is damaged, or this host cannot decrypt it.
+    pub(crate) fn fetch(
+        &self,
+        backup: &RemoteBackupInfo,
+        to: &Path,
+        deadline: Deadline,
+    ) -> Result<BackupMeta, MaintenanceError> {
+        let damaged = |damage: String| MaintenanceError::Damaged {
+            backup: format!("{}{}/{}", self.display_url(), backup.directory, backup.name),
+            damage,
+        };
+        let known = backup.meta.as_ref();
+        let Some((meta, stored)) = known.and_then(|meta| Some((meta, meta.stored.as_ref()?))) else {
+            return Err(damaged(format!("{META} is missing or damaged")));
+        };
+        let identity = match (stored.encrypted, &self.remote.identity) {
+            (false, _) => None,
+            (true, Some(identity)) => Some(read_secret(identity)?),
+            (true, None) => return Err(EncryptionError::IdentityMissing.into()),
+        };
+        let key = |file: &str| self.key(&backup.directory, &backup.name, file);
+        let sums = String::from_utf8_lossy(&self.store.read_small(&key(SUMS))?).into_owned();
+        let line = format!("{}  {}", stored.sha256.as_str(), stored.file);
+        if !sums.lines().any(|other| other == line) {
+            return Err(damaged(format!("{SUMS} and {META} do not match")));
+        }
+        let encrypted_path = match identity {
+            Some(_) => to.with_extension("sealed"),
+            None => to.to_owned(),
+        };
+        let found = self.download(&key(&stored.file), stored.size, &encrypted_path, deadline)?;
+        self.bar.message("verifying the snapshot");
+        if found != stored.sha256 {
+            return Err(damaged(format!(
+                "the SHA-256 of {} is {}, but {SUMS} has another",
+                stored.file,
+                found.as_str()
+            )));
+        }
+        if let Some(identity) = identity {
+            let is_compressed = stored.file.ends_with(ENCRYPTED_SUFFIX);
+            decrypt(&encrypted_path, to, &identity, is_compressed, deadline)?;
+            std::fs::remove_file(&encrypted_path).map_err(file_error("remove", encrypted_path.display()))?;
+        }
+        let plain = hash_file(to).map_err(file_error("read", to.display()))?;
+        if plain == meta.sha256 {
+            self.bar.clear();
+            Ok(meta.clone())
+        } else {
+            Err(damaged(
+                "the decrypted snapshot has a different SHA-256 than recorded".to_owned(),
+            ))
+        }
+    }
+
+    fn download(&self, key: &str, size: u64, to: &Path, deadline: Deadline) -> Result<Sha256Hex, MaintenanceError> {
+        let mut file = new_file(to)?;
+        let mut hasher = Sha256::new();
+        let mut done = 0;
+        let read = self.store.read(key, |chunk| {
+            done += chunk.len() as u64;
+            if done > size {
+                return Err(std::io::Error::other(format!(
+                    "the store sends more than the {size} bytes that were uploaded"
+                )));
+            }
+            hasher.update(chunk);
+            file.write_all(chunk)?;
+            self.bar.bytes("fetching", done, size);
+            check_deadline(deadline)
+        });
+        read.map_err(|error| match error {
+            StoreError::Sink(error) if error.kind() != ErrorKind::TimedOut => {
+                file_error("write", to.display())(error).into()
+            }
+            error => map_store_error("the download", error),
+        })?;
+        Ok(Sha256Hex::from_digest(&hasher.finalize()))
+    }
+
+    /// Downloads a backup to the new file `to`, and opens it as a restore would. A damaged backup is marked and no
+    /// longer counts as verified.
+    ///
+    /// # Errors
+    /// When the backup is damaged, or could not be examined.
+    pub(crate) fn verify(
+        &self,
+        backup: &RemoteBackupInfo,
+        to: &Path,
+        tool: &ServerTool,
+        deadline: Deadline,
+    ) -> Result<BackupMeta, MaintenanceError> {
+        let result = self.fetch(backup, to, deadline).and_then(|meta| {
+            verify_snapshot(to, meta, tool, deadline)?.map_err(|damage| MaintenanceError::Damaged {
+                backup: format!("{}{}/{}", self.display_url(), backup.directory, backup.name),
+                damage,
+            })
+        });
+        self.bar.clear();
+        if let Err(MaintenanceError::Damaged { damage, .. }) = &result {
+            let key = self.key(&backup.directory, &backup.name, DAMAGED);
+            self.store.put(&key, Bytes::from(format!("{damage}\n")))?;
+        }
+        result
+    }
+
+    /// Removes the backups of `cluster` that `retention` does not keep, oldest first. Always keeps the last verified
+    /// backup, and the backups in `needed`, which the log archive depends on. With `dry_run`, removes nothing and only
+    /// returns the names.
+    pub(crate) fn prune(
+        &self,
+        cluster: &str,
+        retention: Retention,
+        needed: &BTreeSet<String>,
+        dry_run: bool,
+    ) -> Result<Vec<String>, MaintenanceError> {
+        let backups: BTreeMap<BackupName, bool> = self
+            .list(Some(cluster))?
+            .iter()
+            .filter_map(|backup| Some((BackupName::parse(&backup.name)?, backup.verified)))
+            .collect();
+        let mut removed = Vec::new();
+        for name in to_prune(&backups, retention, clock::unix_seconds()) {
+            if needed.contains(&name.to_string()) {
+                continue;
+            }
+            if !dry_run {
+                self.remove(cluster, &name.to_string())?;
+            }
+            removed.push(name.to_string());
+        }
+        Ok(removed)
+    }
+
+    fn remove(&self, cluster: &str, name: &str) -> Result<(), MaintenanceError> {
+        self.store.remove(&self.key(cluster, name, SUMS))?;
+        for object in self.store.list(&self.key(cluster, name, ""))? {
+            self.store.remove(&object.key)?;
+        }
+        Ok(())
+    }
+}
+
+/// Groups the objects by backup, with the size of each file. Objects with other names are ignored.
+fn group_by_backup(objects: &[Object], prefix: &str) -> BTreeMap<(BackupName, String), BTreeMap<String, u64>> {
+    let mut backups: BTreeMap<_, BTreeMap<String, u64>> = BTreeMap::new();
+    for object in objects {
+        let parts: Option<Vec<&str>> = object.key.strip_prefix(prefix).map(|rest| rest.split('/').collect());
+        if let Some([cluster, name, file]) = parts.as_deref()
+            && let Some(name) = BackupName::parse(name)
+        {
+            let files = backups.entry((name, (*cluster).to_owned())).or_default();
+            files.insert((*file).to_owned(), object.size);
+        }
+    }
+    backups
+}
+
+/// Copies in chunks; fails with `TimedOut` at the deadline. `on_progress` is called with the number of bytes copied so
+/// far.
+fn copy(mut from: impl Read, mut to: impl Write, deadline: Deadline, on_progress: impl Fn(u64)) -> std::io::Result<()> {
+    let mut chunk = vec![0; READ_BYTES];
+    let mut done = 0;
+    loop {
+        match from.read(&mut chunk)? {
+            0 => return to.flush(),
+            read => {
+                to.write_all(&chunk[..read])?;
+                done += read as u64;
+                on_progress(done);
+            }
+        }
+        check_deadline(deadline)?;
+    }
+}
+
+fn check_deadline(deadline: Deadline) -> std::io::Result<()> {
+    if deadline.remaining().is_zero() {
+        Err(ErrorKind::TimedOut.into())
+    } else {
+        Ok(())
+    }
+}
+
+fn timeout_error(what: &str) -> MaintenanceError {
+    MaintenanceError::TimedOut {
+        what: what.to_owned(),
+        key: "backup.timeout",
+    }
+}
+
+fn map_store_error(what: &str, error: StoreError) -> MaintenanceError {
+    match error {
+        StoreError::Sink(error) if error.kind() == ErrorKind::TimedOut => timeout_error(what),
+        other => other.into(),
+    }
+}
+
+fn decrypt(
+    encrypted_path: &Path,
+    to: &Path,
+    identity: &str,
+    is_compressed: bool,
+    deadline: Deadline,
+) -> Result<(), MaintenanceError> {
+    let input = File::open(encrypted_path).map_err(file_error("read", encrypted_path.display()))?;
+    let reader = encryption::decrypt(std::io::BufReader::new(input), identity)?;
+    let mut output = new_file(to)?;
+    let copied = if is_compressed {
+        copy(GzDecoder::new(reader), &mut output, deadline, |_| {})
+    } else {
+        copy(reader, &mut output, deadline, |_| {})
+    };
+    match copied {
+        Err(error) if error.kind() == ErrorKind::TimedOut => Err(timeout_error("decrypting")),
+        other => Ok(other.map_err(file_error("decrypt to", to.display()))?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_are_grouped_by_backup_ignoring_others() {
+        let object = |key: &str| Object {
+            key: key.to_owned(),
+            size: 1,
+        };
+        let objects = [
+            object("p/c1/holdfast-20260131T020000Z-r1/meta.json"),
+            object("p/c1/holdfast-20260131T020000Z-r1/snapshot.db"),
+            object("p/c2/holdfast-20260131T020000Z-r1/snapshot.db"),
+            object("p/c1/holdfast-20260131T020000Z-r1/deeper/snapshot.db"),
+            object("p/c1/notes/snapshot.db"),
+            object("p2/c1/holdfast-20260131T020000Z-r1/snapshot.db"),
+        ];
+        let groups = group_by_backup(&objects, "p/");
+        let counts: Vec<(&str, usize)> = groups
+            .iter()
+            .map(|((_, cluster), files)| (&**cluster, files.len()))
+            .collect();
+        assert_eq!(counts, [("c1", 2), ("c2", 1)]);
+    }
+}

@@ -1,0 +1,173 @@
+//! Decides which backups to remove. Does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::name::BackupName;
+use crate::config::Retention;
+
+const HOUR: u64 = 3600;
+const DAY: u64 = 24 * HOUR;
+const WEEK: u64 = 7 * DAY;
+/// The offset that makes weeks start on a Monday, given that 1970 started on a Thursday.
+const MONDAY_SHIFT: u64 = 3 * DAY;
+
+/// The backups that `retention` does not keep, oldest first. The map's value says whether a backup is valid: verified,
+/// and not found damaged since.
+///
+/// For each of hours, days and weeks, the newest backup of each of the last N periods *that have one* is kept. So a
+/// host that was off for a month does not lose its old backups when it makes a new one. The newest valid backup is
+/// always kept. An invalid one uses no retention slot, and is removed once it is older than all kept backups.
+///
+/// Backups dated after `now` are ignored: the clock has been changed, and it is unknown which of the two times is
+/// correct. Such backups are kept and use no slot; otherwise the backup just made would be removed as the oldest.
+pub(super) fn to_prune(backups: &BTreeMap<BackupName, bool>, retention: Retention, now: u64) -> BTreeSet<BackupName> {
+    let mut backups = backups.clone();
+    backups.retain(|name, _| name.unix_seconds <= now);
+    let valid: BTreeSet<BackupName> = backups
+        .iter()
+        .filter_map(|(name, is_valid)| is_valid.then_some(*name))
+        .collect();
+    let mut kept: BTreeSet<BackupName> = valid.last().copied().into_iter().collect();
+    keep_newest_per_period(&valid, retention.hourly, |time| time / HOUR, &mut kept);
+    keep_newest_per_period(&valid, retention.daily, |time| time / DAY, &mut kept);
+    let week = |time| (time + MONDAY_SHIFT) / WEEK;
+    keep_newest_per_period(&valid, retention.weekly, week, &mut kept);
+    let Some(oldest) = kept.first() else {
+        return BTreeSet::new();
+    };
+    let should_prune = |name: &BackupName, is_valid: bool| {
+        if is_valid { !kept.contains(name) } else { name < oldest }
+    };
+    backups
+        .iter()
+        .filter_map(|(name, is_valid)| should_prune(name, *is_valid).then_some(*name))
+        .collect()
+}
+
+fn keep_newest_per_period(
+    backups: &BTreeSet<BackupName>,
+    count: u32,
+    period: impl Fn(u64) -> u64,
+    kept: &mut BTreeSet<BackupName>,
+) {
+    let mut left = count;
+    let mut last_period = None;
+    for name in backups.iter().rev() {
+        if left == 0 {
+            return;
+        }
+        if last_period != Some(period(name.unix_seconds)) {
+            last_period = Some(period(name.unix_seconds));
+            kept.insert(*name);
+            left -= 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    /// Later than all backups in the tests.
+    const NOW: u64 = 1000 * DAY;
+
+    fn at(unix_seconds: u64) -> BackupName {
+        BackupName {
+            unix_seconds,
+            revision: 1,
+        }
+    }
+
+    fn left(backups: &BTreeMap<BackupName, bool>, retention: Retention) -> BTreeMap<BackupName, bool> {
+        let pruned = to_prune(backups, retention, NOW);
+        let mut left = backups.clone();
+        left.retain(|name, _| !pruned.contains(name));
+        left
+    }
+
+    #[track_caller]
+    fn check(backups: &[u64], retention: (u32, u32, u32), kept: &[u64]) {
+        let valid: Vec<_> = backups.iter().map(|time| (*time, true)).collect();
+        check_some(&valid, retention, kept);
+    }
+
+    #[track_caller]
+    fn check_some(backups: &[(u64, bool)], retention: (u32, u32, u32), kept: &[u64]) {
+        let (hourly, daily, weekly) = retention;
+        let backups = backups.iter().map(|(time, is_valid)| (at(*time), *is_valid));
+        let retention = Retention { hourly, daily, weekly };
+        let left: Vec<u64> = left(&backups.collect(), retention)
+            .keys()
+            .map(|name| name.unix_seconds)
+            .collect();
+        assert_eq!(left, kept);
+    }
+
+    #[test]
+    fn invalid_backups_use_no_retention_slot() {
+        // The newest backup is damaged, so the previous backup is kept.
+        check_some(&[(1, true), (2, false)], (1, 0, 0), &[1, 2]);
+        // An invalid backup that is older than all kept backups is removed.
+        check_some(&[(1, false), (2, true), (DAY, true)], (1, 0, 0), &[DAY]);
+        check_some(&[(1, false), (2, true)], (1, 0, 0), &[2]);
+        // If no backup is valid, nothing is removed.
+        check_some(&[(1, false), (2, false)], (1, 0, 0), &[1, 2]);
+    }
+
+    #[test]
+    fn newest_backup_of_each_period_is_kept() {
+        let day = |day: u64, hour: u64| day * DAY + hour * HOUR;
+        let two_days = [day(0, 1), day(0, 2), day(1, 1), day(1, 2)];
+        check(&two_days, (0, 2, 0), &[day(0, 2), day(1, 2)]);
+        check(&two_days, (2, 0, 0), &[day(1, 1), day(1, 2)]);
+        // Day 3 is a Sunday, day 4 a Monday.
+        let two_weeks = [day(2, 0), day(3, 0), day(4, 0), day(5, 0)];
+        check(&two_weeks, (0, 0, 2), &[day(3, 0), day(5, 0)]);
+        check(&[], (1, 1, 1), &[]);
+    }
+
+    #[test]
+    fn clock_rollback_keeps_new_and_future_dated_backups() {
+        let daily = |daily| Retention {
+            hourly: 0,
+            daily,
+            weekly: 0,
+        };
+        let backups = [5, 6, 10, 11].map(|day| (at(day * DAY), true)).into();
+        let pruned = |retention, now| -> Vec<u64> {
+            let pruned = to_prune(&backups, retention, now);
+            pruned.iter().map(|name| name.unix_seconds / DAY).collect()
+        };
+        // The backup of day 6 was made just now.
+        assert_eq!(pruned(daily(1), 6 * DAY), [5]);
+        assert!(pruned(daily(2), 6 * DAY).is_empty());
+        assert!(pruned(daily(1), 4 * DAY).is_empty());
+        // The clock is right again.
+        assert_eq!(pruned(daily(1), 11 * DAY), [5, 6, 10]);
+    }
+
+    #[test]
+    fn long_downtime_does_not_expire_old_backups() {
+        check(&[0, DAY, 90 * DAY], (0, 3, 0), &[0, DAY, 90 * DAY]);
+    }
+
+    proptest! {
+        #[test]
+        fn pruning_keeps_newest_valid_and_is_idempotent(
+            backups in proptest::collection::btree_map(0..100 * DAY, proptest::bool::ANY, 0..60),
+            hourly in 0..30u32, daily in 0..10u32, weekly in 0..6u32,
+        ) {
+            let retention = Retention { hourly, daily, weekly };
+            let backups = backups.into_iter().map(|(time, is_valid)| (at(time), is_valid)).collect();
+            let left = left(&backups, retention);
+            let newest = |backups: &BTreeMap<BackupName, bool>| {
+                backups.iter().rfind(|(_, is_valid)| **is_valid).map(|(name, _)| *name)
+            };
+            prop_assert_eq!(newest(&left), newest(&backups));
+            let bound = usize::try_from((hourly + daily + weekly).max(1)).expect("small");
+            prop_assert!(left.values().filter(|is_valid| **is_valid).count() <= bound);
+            prop_assert_eq!(to_prune(&left, retention, NOW), BTreeSet::new());
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! A temporary server on loopback, which a provision command runs beside the host's own.
+
+use std::fs::File;
+use std::net::TcpListener;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child as Process, Command, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::clock;
+use crate::config::HttpUrl;
+use crate::host::child::hide_variables;
+use crate::host::server_tool::server_arguments;
+use crate::host::{HostError, ServerTool, file_error};
+
+/// Time limit for a clean shutdown; after that the server is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of log lines to include in an error message.
+const LOG_LINES_SHOWN: usize = 5;
+
+/// How to start the server.
+#[derive(Clone, Debug)]
+pub(crate) struct ScratchOptions<'a> {
+    pub(crate) tool: &'a ServerTool,
+    pub(crate) data_dir: &'a Path,
+    pub(crate) wal_dir: Option<&'a Path>,
+    pub(crate) name: &'a str,
+    /// The file to which the server's log is written.
+    pub(crate) log: &'a Path,
+    /// The user and group to run as; `None` for the user and group of this process.
+    pub(crate) ids: Option<(u32, u32)>,
+    /// The peer port on loopback; `None` for any free port.
+    pub(crate) peer_port: Option<u16>,
+    /// Whether to start a new single-member cluster from the member's existing data.
+    pub(crate) force_new_cluster: bool,
+}
+
+/// A running server; stopped when dropped.
+#[derive(Debug)]
+pub(crate) struct ScratchMember {
+    process: Process,
+    client: HttpUrl,
+    log: std::path::PathBuf,
+}
+
+impl ScratchMember {
+    /// Starts a server without waiting until it responds.
+    ///
+    /// # Errors
+    /// When the server cannot be started.
+    pub(crate) fn start(options: &ScratchOptions<'_>) -> Result<ScratchMember, HostError> {
+        let program = options.tool.program();
+        let shown = program.display();
+        let log = File::create(options.log).map_err(file_error("create", options.log.display()))?;
+        let errors = log.try_clone().map_err(file_error("reopen", options.log.display()))?;
+        let client = HttpUrl::on_loopback(free_port()?);
+        let peer = match options.peer_port {
+            Some(port) => HttpUrl::on_loopback(port),
+            None => HttpUrl::on_loopback(free_port()?),
+        };
+        let (client_url, peer_url) = (client.to_string(), peer.to_string());
+        let data_dir = options.data_dir.display().to_string();
+        let wal_dir = options.wal_dir.map(|dir| dir.display().to_string());
+        let members = format!("{}={peer_url}", options.name);
+        let mut flags = vec![
+            ("name", options.name),
+            ("data-dir", &data_dir),
+            ("listen-client-urls", &client_url),
+            ("advertise-client-urls", &client_url),
+            ("listen-peer-urls", &peer_url),
+            ("initial-advertise-peer-urls", &peer_url),
+            ("initial-cluster", &members),
+            // Keep the complete history of the backup.
+            ("auto-compaction-retention", "0"),
+            ("log-format", "text"),
+        ];
+        if let Some(wal_dir) = &wal_dir {
+            flags.push(("wal-dir", wal_dir));
+        }
+        if options.force_new_cluster {
+            flags.push(("force-new-cluster", "true"));
+        }
+        let mut command = if options.force_new_cluster {
+            // The server runs on the member's real data and must not outlive this process, so it gets SIGTERM if this
+            // process is killed.
+            let mut command = Command::new("setpriv");
+            command.args(["--pdeathsig", "TERM"]).arg(program);
+            command
+        } else {
+            Command::new(program)
+        };
+        hide_variables(&mut command, "ETCD");
+        // This process may be part of a systemd service. The temporary server must not report readiness on behalf of
+        // that service.
+        command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC");
+        if let Some((user, group)) = options.ids {
+            command.uid(user).gid(group);
+        }
+        let process = command
+            .args(server_arguments(&flags))
+            .stdin(Stdio::null())
+            .stdout(log)
+            .stderr(errors)
+            .spawn()
+            .map_err(file_error("run", shown))?;
+        Ok(ScratchMember {
+            process,
+            client,
+            log: options.log.to_owned(),
+        })
+    }
+
+    /// The server's client URL.
+    pub(crate) fn client(&self) -> &HttpUrl {
+        &self.client
+    }
+
+    /// Why the server exited unexpectedly; `None` if it is still running.
+    pub(crate) fn exit_reason(&mut self) -> Option<String> {
+        let status = self.process.try_wait().ok().flatten()?;
+        Some(format!("it exited with {status}; {}", self.log_tail()))
+    }
+
+    /// The last lines of the server's log.
+    pub(crate) fn log_tail(&self) -> String {
+        let text = std::fs::read(&self.log).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let lines: Vec<&str> = text.lines().collect();
+        let from = lines.len().saturating_sub(LOG_LINES_SHOWN);
+        format!("its last log lines: {}", lines[from..].join(" | "))
+    }
+
+    /// Stops the server and waits for it to exit. Returns whether the shutdown was clean.
+    pub(crate) fn stop(mut self) -> bool {
+        self.terminate().is_some_and(|status| status.success())
+    }
+
+    fn terminate(&mut self) -> Option<std::process::ExitStatus> {
+        if let Ok(pid) = i32::try_from(self.process.id())
+            && self.process.try_wait().ok().flatten().is_none()
+        {
+            // The server may have just exited, so an error is ignored.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+        }
+        let status = clock::wait_for(STOP_TIMEOUT, || self.process.try_wait().ok().flatten());
+        if status.is_none() {
+            let _ = self.process.kill();
+            let _ = self.process.wait();
+        }
+        status
+    }
+}
+
+impl Drop for ScratchMember {
+    fn drop(&mut self) {
+        self.terminate();
+    }
+}
+
+/// A free port on loopback. If another process takes it before the server does, the server exits with an error.
+fn free_port() -> Result<u16, HostError> {
+    let bound = TcpListener::bind(("127.0.0.1", 0)).and_then(|listener| listener.local_addr());
+    Ok(bound.map_err(file_error("listen on", "127.0.0.1"))?.port())
+}

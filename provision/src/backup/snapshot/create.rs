@@ -1,0 +1,237 @@
+//! Creates a backup from the snapshot stream of a member.
+
+use std::collections::BTreeSet;
+use std::fs::DirBuilder;
+use std::io::Write;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+
+use super::super::MaintenanceError;
+use super::super::name::BackupName;
+use super::meta::{BackupInfo, BackupMeta, META_SCHEMA};
+use super::prune::remove_leftovers;
+use super::verify::summarize_snapshot;
+use super::{CONFIG, META, PART, SNAPSHOT, SUMS, check_free_space, list, new_file, sums_text, write_private};
+use crate::client::MemberClient;
+use crate::clock::{self, Deadline};
+use crate::host::state::Sha256Hex;
+use crate::host::{ServerTool, chown_like, file_error, sync_parent};
+use crate::progress::ProgressLine;
+
+/// The length of the hash at the end of a snapshot.
+const TRAILER_BYTES: usize = 32;
+/// A database's size is a multiple of this value. A snapshot consists of the database and a 32-byte trailer, so its
+/// size is 32 bytes more than such a multiple.
+const PAGE_ALIGNMENT: u64 = 512;
+
+/// The options for a new backup.
+#[derive(Debug)]
+pub(crate) struct BackupOptions<'a> {
+    pub(crate) dir: &'a Path,
+    pub(crate) tool: &'a ServerTool,
+    /// The host's configuration.
+    pub(crate) config: &'a str,
+    /// The incarnations that the host has been part of, in addition to the ones recorded in its backups.
+    pub(crate) incarnations: &'a [String],
+    pub(crate) deadline: Deadline,
+    pub(crate) bar: &'a ProgressLine,
+}
+
+/// A new backup.
+#[derive(Clone, Debug)]
+pub(crate) struct CreatedBackup {
+    pub(crate) path: PathBuf,
+    pub(crate) meta: BackupMeta,
+    pub(crate) elapsed: Duration,
+}
+
+/// Saves a snapshot of the member.
+///
+/// # Errors
+/// When there is not enough space, the member does not send the snapshot, or the snapshot is damaged. Then the directory
+/// contains only the old backups.
+pub(crate) fn create(
+    client: &mut MemberClient,
+    options: &BackupOptions<'_>,
+) -> Result<CreatedBackup, MaintenanceError> {
+    let started = clock::now();
+    let dir = options.dir;
+    let before = client.position()?;
+    let status = client.status()?;
+    let mut predecessors: BTreeSet<String> = list(dir)?
+        .iter()
+        .filter_map(BackupInfo::verified_meta)
+        .map(BackupMeta::storage_key)
+        .collect();
+    predecessors.extend(options.incarnations.iter().cloned());
+    predecessors.remove(&before.storage_key());
+    remove_leftovers(dir)?;
+    check_free_space(dir, status.size)?;
+    let mut name = BackupName {
+        unix_seconds: clock::unix_seconds(),
+        revision: u64::try_from(status.revision).unwrap_or(0),
+    };
+    // Avoids a name collision between two backups of the same revision within a second.
+    while dir.join(name.to_string()).exists() {
+        name.unix_seconds += 1;
+    }
+    let path = dir.join(name.to_string());
+    let part = dir.join(format!("{name}{PART}"));
+    let filled = create_private_dir(&part).and_then(|()| {
+        // Change the owner before writing anything: if a run as root is interrupted, the timer's user must be able to
+        // remove the directory.
+        chown_like(&part, dir)?;
+        let snapshot = part.join(SNAPSHOT);
+        let (size, sha256) = download_snapshot(client, &snapshot, options)?;
+        let after = client.position()?;
+        if after.storage_key() != before.storage_key() {
+            let why = "the cluster was replaced while the snapshot was being saved".to_owned();
+            return Err(MaintenanceError::InvalidSnapshot(why));
+        }
+        options.bar.message("verifying the snapshot");
+        let summary = summarize_snapshot(options.tool, &snapshot, options.deadline)?;
+        if summary.revision < name.revision {
+            return Err(MaintenanceError::InvalidSnapshot(format!(
+                "it ends at revision {}, but the member was at {}",
+                summary.revision, name.revision
+            )));
+        }
+        let meta = BackupMeta {
+            schema: META_SCHEMA,
+            name: name.to_string(),
+            time: timespec::format_utc(name.unix_seconds),
+            cluster_id: format!("{:x}", status.cluster_id),
+            incarnation: before.incarnation.map(|it| format!("{it:016x}")),
+            predecessors: Vec::from_iter(predecessors),
+            completed: Some(after.now),
+            member_id: format!("{:x}", status.member_id),
+            server_version: status.version.clone(),
+            size,
+            sha256,
+            revision: summary.revision,
+            log_index: Some(status.applied_index),
+            pairs: summary.pairs,
+            content_hash: summary.content_hash,
+            key_hash: summary.key_hash,
+            provision_version: env!("CARGO_PKG_VERSION").to_owned(),
+            config_sha256: Sha256Hex::of(options.config.as_bytes()),
+            stored: None,
+        };
+        write_sidecar_files(&part, &meta, options.config)?;
+        // The timer must be able to prune a backup that root created.
+        chown_like(&part, dir)?;
+        Ok(meta)
+    });
+    let meta = match filled {
+        Ok(meta) => meta,
+        Err(error) => {
+            // A failed cleanup is ignored in favour of the original error. The next run removes any leftover files.
+            let _ = std::fs::remove_dir_all(&part);
+            return Err(error);
+        }
+    };
+    std::fs::rename(&part, &path).map_err(file_error("rename to", path.display()))?;
+    sync_parent(&path)?;
+    Ok(CreatedBackup {
+        path,
+        meta,
+        elapsed: started.elapsed(),
+    })
+}
+
+fn create_private_dir(path: &Path) -> Result<(), MaintenanceError> {
+    let made = DirBuilder::new().mode(0o700).create(path);
+    Ok(made.map_err(file_error("create", path.display()))?)
+}
+
+/// Writes a snapshot's accompanying files into the snapshot's directory.
+pub(super) fn write_sidecar_files(dir: &Path, meta: &BackupMeta, config: &str) -> Result<(), MaintenanceError> {
+    let mut meta_text = serde_json::to_string_pretty(meta).expect("strings and numbers serialize");
+    meta_text.push('\n');
+    let sums = sums_text(&[
+        (SNAPSHOT, &meta.sha256),
+        (META, &Sha256Hex::of(meta_text.as_bytes())),
+        (CONFIG, &meta.config_sha256),
+    ]);
+    for (name, text) in [(META, &meta_text[..]), (CONFIG, config), (SUMS, &sums)] {
+        write_private(&dir.join(name), text)?;
+    }
+    Ok(())
+}
+
+/// Writes the stream to `path` and syncs it; returns the size and hash of the file.
+fn download_snapshot(
+    client: &mut MemberClient,
+    path: &Path,
+    options: &BackupOptions<'_>,
+) -> Result<(u64, Sha256Hex), MaintenanceError> {
+    let mut file = new_file(path)?;
+    let mut check = TrailerCheck::default();
+    let mut remaining = None;
+    let mut whole = None;
+    client.snapshot(options.deadline.remaining(), |chunk, left| {
+        check.update(chunk);
+        // Free space was checked only for the size that the member announced first, so a longer stream is rejected. The
+        // limit allows for the trailing hash, which the announced size may not include.
+        let announced = check.size.saturating_add(left);
+        let whole = *whole.get_or_insert(announced.saturating_add(TRAILER_BYTES as u64));
+        if check.size > whole {
+            return Err(std::io::Error::other(format!(
+                "the member sends more than the announced {whole} bytes"
+            )));
+        }
+        options.bar.bytes("saving", check.size, whole);
+        remaining = Some(left);
+        file.write_all(chunk)
+    })?;
+    if let Some(left @ 1..) = remaining {
+        return Err(MaintenanceError::InvalidSnapshot(format!(
+            "{left} bytes are missing at the end of the stream"
+        )));
+    }
+    let whole = check.finish().map_err(MaintenanceError::InvalidSnapshot)?;
+    file.sync_all().map_err(file_error("sync", path.display()))?;
+    Ok(whole)
+}
+
+/// Hashes a stream except for its last 32 bytes (the trailer), and compares the trailer with that hash.
+#[derive(Default)]
+struct TrailerCheck {
+    hasher: Sha256,
+    /// The last bytes received, at most `TRAILER_BYTES`. They are the trailer if the stream ends here.
+    tail: Vec<u8>,
+    size: u64,
+}
+
+impl TrailerCheck {
+    fn update(&mut self, chunk: &[u8]) {
+        self.size += u64::try_from(chunk.len()).expect("a piece is far below 2^64 bytes");
+        self.tail.extend_from_slice(chunk);
+        let ready = self.tail.len().saturating_sub(TRAILER_BYTES);
+        self.hasher.update(&self.tail[..ready]);
+        self.tail.drain(..ready);
+    }
+
+    /// Checks the trailer; returns the size and hash of the whole stream.
+    fn finish(self) -> Result<(u64, Sha256Hex), String> {
+        let trailer = u64::try_from(TRAILER_BYTES).expect("32 fits");
+        if self.size <= trailer || self.size % PAGE_ALIGNMENT != trailer {
+            return Err(format!(
+                "{} bytes are not a multiple of the page size plus a hash",
+                self.size
+            ));
+        }
+        let mut whole = self.hasher.clone();
+        let found = Sha256Hex::from_digest(&self.hasher.finalize());
+        let expected = Sha256Hex::from_digest(&self.tail);
+        if found != expected {
+            let (found, expected) = (found.as_str(), expected.as_str());
+            return Err(format!("its SHA-256 is {found}, but its trailer has {expected}"));
+        }
+        whole.update(&self.tail);
+        Ok((self.size, Sha256Hex::from_digest(&whole.finalize())))
+    }
+}

@@ -1,0 +1,109 @@
+//! The metadata of a backup: `meta.json`, and its entry in a listing.
+
+use serde::{Deserialize, Serialize};
+
+use super::super::name::BackupName;
+use crate::host::KeyHash;
+use crate::host::state::Sha256Hex;
+
+/// The format version of `meta.json`. It is increased when a key changes its meaning.
+pub(super) const META_SCHEMA: u32 = 1;
+/// A backup without a completion time may contain entries up to this many seconds after the time in its name.
+const ASSUMED_SAVE_SECONDS: u64 = 5;
+
+/// Metadata recorded when the backup was verified.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BackupMeta {
+    pub(crate) schema: u32,
+    pub(crate) name: String,
+    /// RFC 3339, UTC.
+    pub(crate) time: String,
+    pub(crate) cluster_id: String,
+    /// The member's incarnation as 16 hexadecimal digits; absent if the member had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) incarnation: Option<String>,
+    /// The storage prefixes of this host's earlier incarnations.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) predecessors: Vec<String>,
+    /// Completion time, in Unix seconds on the cluster's clock. The snapshot contains no entry with a later timestamp.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) completed: Option<u64>,
+    pub(crate) member_id: String,
+    pub(crate) server_version: String,
+    /// Size of the snapshot file, including its trailer.
+    pub(crate) size: u64,
+    /// Hash of the snapshot file.
+    pub(crate) sha256: Sha256Hex,
+    pub(crate) revision: u64,
+    /// The index of a log entry that the snapshot includes. The snapshot may include later entries too. Not all backups
+    /// record this index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) log_index: Option<u64>,
+    /// Number of key-value pairs in all database buckets, and their hash, as reported by `holdfast snapshot status`.
+    pub(crate) pairs: u64,
+    pub(crate) content_hash: u32,
+    /// The hash reported by `etcdctl endpoint hashkv`.
+    pub(crate) key_hash: KeyHash,
+    pub(crate) provision_version: String,
+    pub(crate) config_sha256: Sha256Hex,
+    /// How the snapshot is stored in a remote. Only the remote copy of `meta.json` has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stored: Option<StoredSnapshot>,
+}
+
+impl BackupMeta {
+    /// The storage prefix, which names the backup's parent directory in a bucket and the directory of its log archive.
+    pub(crate) fn storage_key(&self) -> String {
+        match &self.incarnation {
+            Some(incarnation) => format!("{}-{incarnation}", self.cluster_id),
+            None => self.cluster_id.clone(),
+        }
+    }
+
+    /// The earliest Unix time that can be restored from this backup plus the log archive.
+    pub(crate) fn usable_from(&self) -> u64 {
+        self.completed
+            .map_or(self.unix_seconds() + ASSUMED_SAVE_SECONDS, |second| second + 1)
+    }
+
+    /// When the backup was started, in seconds since 1970, according to its name.
+    pub(crate) fn unix_seconds(&self) -> u64 {
+        BackupName::parse(&self.name).map_or(0, |name| name.unix_seconds)
+    }
+}
+
+/// The snapshot as stored in a remote.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredSnapshot {
+    /// The object's name within the backup.
+    pub(crate) file: String,
+    pub(crate) size: u64,
+    pub(crate) sha256: Sha256Hex,
+    pub(crate) encrypted: bool,
+}
+
+/// A backup in the directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct BackupInfo {
+    pub(crate) name: String,
+    /// RFC 3339, UTC.
+    pub(crate) time: String,
+    pub(crate) size: u64,
+    /// The backup's revision, which is at least the member's revision when the snapshot was taken.
+    pub(crate) revision: u64,
+    /// Whether the backup was verified, still has the same size, and has not failed a later check.
+    pub(crate) verified: bool,
+    pub(crate) meta: Option<BackupMeta>,
+}
+
+impl BackupInfo {
+    /// When the backup was started, in Unix seconds, according to its name.
+    pub(crate) fn unix_seconds(&self) -> u64 {
+        BackupName::parse(&self.name).map_or(0, |name| name.unix_seconds)
+    }
+
+    /// `meta` of a verified backup; otherwise `None`.
+    pub(crate) fn verified_meta(&self) -> Option<&BackupMeta> {
+        self.meta.as_ref().filter(|_| self.verified)
+    }
+}

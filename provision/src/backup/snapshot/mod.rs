@@ -1,0 +1,134 @@
+//! Snapshots of the database, each in its own directory.
+//!
+//! ```text
+//! holdfast-20260131T020000Z-r123/
+//!     snapshot.db      the database and the SHA-256 of it (32 bytes), as etcd streams it
+//!     meta.json        metadata of the snapshot
+//!     provision.toml   the host's configuration at that time
+//!     SHA256SUMS       of these three files, for sha256sum -c
+//! ```
+//!
+//! A backup is created as `NAME.part`, opened and hashed by the server's own tool, synced, and only then renamed. A
+//! directory without `.part` was therefore once a complete and verified backup. If the directory contains a file
+//! `DAMAGED`, a later check failed, and the backup no longer counts as verified.
+
+pub(crate) mod create;
+mod meta;
+pub(crate) mod prune;
+#[cfg(test)]
+pub(crate) mod tests;
+pub(crate) mod verify;
+
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use super::MaintenanceError;
+use super::name::BackupName;
+use crate::clock;
+use crate::config::ByteSize;
+use crate::host::state::Sha256Hex;
+use crate::host::{Ownership, file_error, replace_file};
+pub(crate) use create::{BackupOptions, CreatedBackup, create};
+pub(crate) use meta::{BackupInfo, BackupMeta, StoredSnapshot};
+pub(crate) use prune::prune;
+pub(crate) use verify::verify;
+pub(super) use verify::{hash_file, verify_snapshot};
+
+/// Space that must be free in addition to the database's size.
+const FREE_SPACE_MARGIN: ByteSize = ByteSize::from_mib(16);
+
+pub(super) const SNAPSHOT: &str = "snapshot.db";
+pub(super) const META: &str = "meta.json";
+pub(super) const CONFIG: &str = "provision.toml";
+pub(super) const SUMS: &str = "SHA256SUMS";
+/// Name of the marker file in a damaged backup. It contains the reason why verification failed.
+pub(super) const DAMAGED: &str = "DAMAGED";
+/// Suffix of a backup that is being created or removed.
+const PART: &str = ".part";
+
+/// The backups in `dir`, the newest last.
+pub(crate) fn list(dir: &Path) -> Result<Vec<BackupInfo>, MaintenanceError> {
+    let mut names: Vec<BackupName> = file_names(dir)?
+        .iter()
+        .filter_map(|name| BackupName::parse(name))
+        .filter(|name| dir.join(name.to_string()).is_dir())
+        .collect();
+    let now = clock::unix_seconds();
+    names.sort_by_key(|name| name.sort_key(now));
+    Ok(names.into_iter().map(|name| info(dir, name)).collect())
+}
+
+/// The storage prefix of the newest verified backup in `dir`.
+pub(crate) fn cluster_of_newest(dir: &Path) -> Result<Option<String>, MaintenanceError> {
+    let backups = list(dir)?;
+    let newest = backups.iter().rev().find_map(BackupInfo::verified_meta);
+    Ok(newest.map(BackupMeta::storage_key))
+}
+
+fn info(dir: &Path, name: BackupName) -> BackupInfo {
+    let path = dir.join(name.to_string());
+    let size = std::fs::metadata(path.join(SNAPSHOT)).map_or(0, |metadata| metadata.len());
+    let meta = std::fs::read(path.join(META))
+        .ok()
+        .and_then(|bytes| serde_json::from_slice::<BackupMeta>(&bytes).ok());
+    let verified = meta.as_ref().is_some_and(|meta| meta.size == size)
+        && path.join(SUMS).is_file()
+        && !path.join(DAMAGED).exists();
+    BackupInfo {
+        name: name.to_string(),
+        time: timespec::format_utc(name.unix_seconds),
+        size,
+        revision: meta.as_ref().map_or(name.revision, |meta| meta.revision),
+        verified,
+        meta,
+    }
+}
+
+fn file_names(dir: &Path) -> Result<Vec<String>, MaintenanceError> {
+    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
+    // Backup names are always UTF-8, so other names are skipped.
+    Ok(entries
+        .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+        .collect())
+}
+
+/// Checks that `size` plus a margin fits into the directory.
+pub(super) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), MaintenanceError> {
+    let found = nix::sys::statvfs::statvfs(dir).map_err(|errno| file_error("examine", dir.display())(errno.into()))?;
+    let available = ByteSize::from_bytes(found.blocks_available().saturating_mul(found.fragment_size()));
+    let needed = size.plus(FREE_SPACE_MARGIN);
+    if available < needed {
+        return Err(MaintenanceError::InsufficientSpace {
+            dir: dir.display().to_string(),
+            available: available.rounded(),
+            needed: needed.rounded(),
+        });
+    }
+    Ok(())
+}
+
+/// Removes a directory with its content; does nothing if it does not exist.
+pub(super) fn remove_tree(path: &Path) -> Result<(), MaintenanceError> {
+    match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        removed => Ok(removed.map_err(file_error("remove", path.display()))?),
+    }
+}
+
+pub(super) fn new_file(path: &Path) -> Result<File, MaintenanceError> {
+    let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    Ok(made.map_err(file_error("create", path.display()))?)
+}
+
+pub(super) fn write_private(path: &Path, text: &str) -> Result<(), MaintenanceError> {
+    let ownership = Ownership { ids: None, mode: 0o600 };
+    Ok(replace_file(path, text.as_bytes(), ownership)?)
+}
+
+/// Formats checksums like `sha256sum`.
+pub(super) fn sums_text(sums: &[(&str, &Sha256Hex)]) -> String {
+    sums.iter()
+        .map(|(name, sum)| format!("{}  {name}\n", sum.as_str()))
+        .collect()
+}

@@ -1,0 +1,155 @@
+//! Verifies the files of a backup and the content of its snapshot.
+
+use std::fs::File;
+use std::io::{ErrorKind, Read};
+use std::path::Path;
+
+use sha2::{Digest, Sha256};
+
+use super::super::MaintenanceError;
+use super::meta::BackupMeta;
+use super::{CONFIG, DAMAGED, META, SNAPSHOT, SUMS, write_private};
+use crate::clock::Deadline;
+use crate::host::state::Sha256Hex;
+use crate::host::{KeyHash, ServerTool, ToolError, file_error};
+
+/// Size of the read buffer.
+const READ_BYTES: usize = 1 << 20;
+
+/// Reads a backup completely, compares every hash, and opens it as a restore would. A damaged backup is marked and no
+/// longer counts as verified.
+///
+/// # Errors
+/// When the backup is damaged, or could not be examined.
+pub(crate) fn verify(
+    dir: &Path,
+    name: &str,
+    tool: &ServerTool,
+    deadline: Deadline,
+) -> Result<BackupMeta, MaintenanceError> {
+    let path = dir.join(name);
+    let damage = match verify_files(&path, tool, deadline)? {
+        Ok(meta) => return Ok(meta),
+        Err(damage) => damage,
+    };
+    write_private(&path.join(DAMAGED), &format!("{damage}\n"))?;
+    Err(MaintenanceError::Damaged {
+        backup: path.display().to_string(),
+        damage,
+    })
+}
+
+/// Verifies the files of a backup. The inner result holds the backup's metadata if the backup is intact, or else a
+/// description of the damage.
+fn verify_files(
+    path: &Path,
+    tool: &ServerTool,
+    deadline: Deadline,
+) -> Result<Result<BackupMeta, String>, MaintenanceError> {
+    let read = |name: &str| match std::fs::read_to_string(path.join(name)) {
+        Ok(text) => Ok(Ok(text)),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
+            Ok(Err(format!("{name}: {error}")))
+        }
+        Err(error) => Err(file_error("read", path.join(name).display())(error)),
+    };
+    let (sums, meta) = match (read(SUMS)?, read(META)?) {
+        (Ok(sums), Ok(meta)) => (sums, meta),
+        (Err(damage), _) | (_, Err(damage)) => return Ok(Err(damage)),
+    };
+    let meta: BackupMeta = match serde_json::from_str(&meta) {
+        Ok(meta) => meta,
+        Err(error) => return Ok(Err(format!("{META}: {error}"))),
+    };
+    for name in [SNAPSHOT, META, CONFIG] {
+        let found = match hash_file(&path.join(name)) {
+            Ok(found) => found,
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Ok(Err(format!("{name} is missing")));
+            }
+            Err(error) => return Err(file_error("read", path.join(name).display())(error).into()),
+        };
+        let line = format!("{}  {name}", found.as_str());
+        if !sums.lines().any(|other| other == line) {
+            return Ok(Err(format!(
+                "the SHA-256 of {name} is {}, but {SUMS} has another",
+                found.as_str()
+            )));
+        }
+    }
+    verify_snapshot(&path.join(SNAPSHOT), meta, tool, deadline)
+}
+
+/// Opens a snapshot and compares its content with the backup's metadata.
+pub(in crate::backup) fn verify_snapshot(
+    snapshot: &Path,
+    meta: BackupMeta,
+    tool: &ServerTool,
+    deadline: Deadline,
+) -> Result<Result<BackupMeta, String>, MaintenanceError> {
+    let summary = match summarize_snapshot(tool, snapshot, deadline) {
+        Ok(summary) => summary,
+        Err(MaintenanceError::InvalidSnapshot(damage)) => return Ok(Err(damage)),
+        Err(error) => return Err(error),
+    };
+    let found = (summary.revision, summary.pairs, summary.content_hash);
+    let recorded = (meta.revision, meta.pairs, meta.content_hash);
+    if found != recorded || summary.key_hash != meta.key_hash {
+        return Ok(Err(format!(
+            "revision, pairs and hash are {found:?}, but {META} has {recorded:?}"
+        )));
+    }
+    Ok(Ok(meta))
+}
+
+/// The SHA-256 of a file, read in chunks.
+pub(in crate::backup) fn hash_file(path: &Path) -> std::io::Result<Sha256Hex> {
+    let mut file = File::open(path)?;
+    let mut hasher = Sha256::new();
+    let mut chunk = vec![0; READ_BYTES];
+    loop {
+        match file.read(&mut chunk)? {
+            0 => return Ok(Sha256Hex::from_digest(&hasher.finalize())),
+            read => hasher.update(&chunk[..read]),
+        }
+    }
+}
+
+/// The content of a snapshot, as determined by the server's tool.
+#[derive(Debug)]
+pub(super) struct SnapshotSummary {
+    pub(super) revision: u64,
+    pub(super) pairs: u64,
+    pub(super) content_hash: u32,
+    pub(super) key_hash: KeyHash,
+}
+
+/// Opens the snapshot as a restore would, and hashes its content.
+pub(super) fn summarize_snapshot(
+    tool: &ServerTool,
+    snapshot: &Path,
+    deadline: Deadline,
+) -> Result<SnapshotSummary, MaintenanceError> {
+    let status = tool
+        .snapshot_status(snapshot, deadline.remaining())
+        .map_err(classify_tool_error)?;
+    let key_hash = tool
+        .key_hash(snapshot, None, deadline.remaining())
+        .map_err(classify_tool_error)?;
+    Ok(SnapshotSummary {
+        // Use the revision from the key hash. The newest record's revision may be lower, if the last change was a
+        // deletion that has been compacted.
+        revision: key_hash.revision,
+        pairs: status.pairs,
+        content_hash: status.hash,
+        key_hash,
+    })
+}
+
+fn classify_tool_error(error: ToolError) -> MaintenanceError {
+    if error.is_corruption() {
+        MaintenanceError::InvalidSnapshot(error.to_string())
+    } else {
+        MaintenanceError::Tool(error)
+    }
+}

@@ -1,0 +1,183 @@
+//! Checks whether the cluster is still running without this host. Creating another cluster next to it would cause split
+//! brain: both clusters would accept writes, and the members of one cluster would tell the members of the other that
+//! they were removed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::backup::MaintenanceError;
+use crate::client::{MemberAddress, MemberClient, PeerMember, ProbeResult, parallel_map, peer_address, probe_peer};
+use crate::command::CommandError;
+use crate::config::{HttpUrl, MEMBERS_MAX, Spec};
+use crate::output::Output;
+
+/// Timeout for probing a member. A member that has just started on a slow host needs a while to respond, whereas a
+/// member that is down is detected at once.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum number of peer URLs to probe. A member may have several peer URLs, and may have moved once or twice.
+const ADDRESSES_MAX: usize = 4 * MEMBERS_MAX;
+
+/// The state of the member at a peer URL.
+enum PeerState {
+    /// Nothing responds at the URL.
+    Unreachable,
+    /// The member runs, but has no leader.
+    NoLeader,
+    /// The member runs and has a leader.
+    HasLeader { cluster: u64, leader: u64 },
+    /// The member runs, but has not read its log yet.
+    Starting { cluster: u64 },
+    /// The member runs, but its state cannot be determined.
+    Unknown(String),
+}
+
+/// The cluster that a restore is about to create. Other hosts may have created it already, because restoring the same
+/// backup gives the same cluster on every host.
+pub(crate) struct NewCluster<'a> {
+    pub(crate) id: u64,
+    /// This host's peer URLs in the new cluster, as `URL,...`.
+    pub(crate) own: &'a str,
+}
+
+/// Queries the members at `peers` and all members that they know, and refuses to continue if any member has a leader. A
+/// leader in the cluster `allowed` is accepted, but only if this host has never served in that cluster. Otherwise,
+/// replacing the data would make this host's member forget its votes.
+///
+/// # Errors
+/// When a member has a leader, or runs and its state cannot be determined.
+pub(crate) fn refuse_if_cluster_is_running(
+    spec: &Spec,
+    peers: Vec<String>,
+    allowed: Option<&NewCluster<'_>>,
+    output: &Output,
+) -> Result<(), CommandError> {
+    output.progress("Checking whether the cluster is running without this host");
+    let mut queried = BTreeSet::new();
+    let mut pending: BTreeSet<String> = peers.into_iter().collect();
+    while !pending.is_empty() {
+        let results = parallel_map(&pending, |peer| (peer.clone(), probe(spec, peer)));
+        queried.append(&mut pending);
+        for (peer, (state, members)) in results {
+            if let Some(why) = blocking_reason(&peer, &state, &members, allowed) {
+                return Err(MaintenanceError::Refused(why).into());
+            }
+            let known = members.into_iter().flat_map(|member| member.peer_urls);
+            pending.extend(known.filter(|peer| !queried.contains(peer)));
+        }
+        if queried.len() + pending.len() > ADDRESSES_MAX {
+            let why = format!(
+                "the members report more than {ADDRESSES_MAX} peer URLs, which no cluster has; list the right members in cluster.members, and check which servers respond there"
+            );
+            return Err(MaintenanceError::Refused(why).into());
+        }
+    }
+    Ok(())
+}
+
+/// Why the state of the member at `peer` prevents continuing, if it does.
+fn blocking_reason(
+    peer: &str,
+    state: &PeerState,
+    members: &[PeerMember],
+    allowed: Option<&NewCluster<'_>>,
+) -> Option<String> {
+    let is_new = |cluster: &u64| allowed.is_some_and(|new| new.id == *cluster);
+    let own = allowed.map_or("", |new| new.own);
+    let is_own = |url: &String| own.split(',').any(|own| own == url);
+    let has_served = |it: &PeerMember| !it.client_urls.is_empty() && it.peer_urls.iter().any(is_own);
+    Some(match state {
+        PeerState::Unreachable | PeerState::NoLeader => return None,
+        PeerState::HasLeader { cluster, .. } if is_new(cluster) && members.iter().any(has_served) => {
+            format!(
+                "according to the member at {peer}, this host already serves in cluster {cluster:x}, which is the one that this restore would create; to start it again: systemctl start holdfast.service"
+            )
+        }
+        PeerState::HasLeader { cluster, .. } | PeerState::Starting { cluster } if is_new(cluster) => {
+            return None;
+        }
+        PeerState::Starting { cluster } => format!(
+            "the member at {peer} of cluster {cluster:x} is starting; run this again when it has started. To abandon that cluster, first run on all of its hosts: systemctl disable --now holdfast.service"
+        ),
+        PeerState::HasLeader { cluster, leader } => format!(
+            "the member at {peer} has a leader, {leader:x} of cluster {cluster:x}: the cluster is running without this host. To bring this host back: provision bootstrap, or if its data is lost: provision replace NAME. To abandon that cluster, first run on all of its hosts: systemctl disable --now holdfast.service"
+        ),
+        PeerState::Unknown(why) => format!(
+            "a server responds at {peer}, but it is unknown whether it is a member with a leader ({why}). If this host's certificates have expired: provision pki renew. Otherwise make that server reachable, or stop it if its cluster is to be abandoned"
+        ),
+    })
+}
+
+/// The state of the member at `peer`, and the members that it knows.
+fn probe(spec: &Spec, peer: &str) -> (PeerState, Vec<PeerMember>) {
+    // No server can listen on an invalid URL, so the peer counts as unreachable.
+    let Ok(url) = peer.parse::<HttpUrl>() else {
+        return (PeerState::Unreachable, Vec::new());
+    };
+    match probe_peer(&peer_address(spec, url), PROBE_TIMEOUT) {
+        ProbeResult::Member {
+            cluster_id: cluster,
+            members,
+        } if members.is_empty() => (PeerState::Starting { cluster }, members),
+        ProbeResult::Member { members, .. } => (leader(spec, peer, &members), members),
+        ProbeResult::Unreachable(_) | ProbeResult::Ready(_) => (PeerState::Unreachable, Vec::new()),
+        ProbeResult::Unrecognized(why) => (PeerState::Unknown(why), Vec::new()),
+    }
+}
+
+fn leader(spec: &Spec, peer: &str, members: &[PeerMember]) -> PeerState {
+    let own = members
+        .iter()
+        .filter(|member| member.peer_urls.iter().any(|url| url == peer));
+    // A member that has never served has no client URL, so it counts as having no leader. A leader is still found,
+    // because the members that it knows are queried too.
+    let mut state = PeerState::NoLeader;
+    for url in own.flat_map(|member| &member.client_urls) {
+        let Ok(client) = url.parse::<HttpUrl>() else {
+            continue;
+        };
+        match MemberClient::status_at(&MemberAddress::new(spec, client)) {
+            Ok(status) => {
+                return match status.leader_id {
+                    None => PeerState::NoLeader,
+                    Some(leader) => PeerState::HasLeader {
+                        cluster: status.cluster_id,
+                        leader,
+                    },
+                };
+            }
+            Err(error) => state = PeerState::Unknown(error.to_string()),
+        }
+    }
+    state
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_restore_is_refused_once_member_has_served() {
+        let member = |peer: &str, clients: &[&str]| PeerMember {
+            id: 1,
+            peer_urls: vec![peer.to_owned()],
+            client_urls: clients.iter().map(|&url| url.to_owned()).collect(),
+            ..PeerMember::default()
+        };
+        let new = NewCluster {
+            id: 5,
+            own: "http://a:2380,http://a:3380",
+        };
+        let refused = |cluster, members: &[PeerMember]| {
+            let state = PeerState::HasLeader { cluster, leader: 2 };
+            blocking_reason("http://b:2380", &state, members, Some(&new)).is_some()
+        };
+        let other = member("http://b:2380", &["http://b:2379"]);
+        assert!(!refused(5, &[other.clone(), member("http://a:3380", &[])]));
+        assert!(refused(
+            5,
+            &[other.clone(), member("http://a:3380", &["http://a:2379"])]
+        ));
+        assert!(refused(6, &[other]), "another cluster has a leader");
+    }
+}

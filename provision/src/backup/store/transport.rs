@@ -1,0 +1,275 @@
+//! The HTTP transport for `object_store`. It sends each request on a new connection, and records the cause when a
+//! request fails.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use http_body_util::{BodyExt, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::{Method, Response, StatusCode, Uri, header};
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::time::timeout;
+use tokio_stream::StreamExt as _;
+use url::Url;
+
+use super::StoreError;
+use super::error::{RequestFailure, is_error, is_transient, parse_error_body};
+use super::signer::Md5Signer;
+use crate::client::net::{HttpEndpoint, root_cause, send};
+use crate::config::{AbsolutePath, Remote};
+
+/// Timeout for name resolution, TCP and TLS together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Connect timeout for the instance metadata service. Short, because the service may not exist.
+const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout from the start of a request until its response begins. It is long because uploading a part may take a while.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// Longest pause in the middle of a download.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum size of a response that is read into memory as a whole. It is enough for a listing of a thousand names.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+/// The HTTP transport to a store.
+#[derive(Clone, Debug)]
+pub(super) struct HttpTransport(Arc<TransportState>);
+
+#[derive(Debug)]
+struct TransportState {
+    /// The `Content-MD5` signer; set only for S3.
+    signer: OnceLock<Md5Signer>,
+    /// The base URL of requests for the bucket, without a trailing `/`.
+    base: String,
+    /// Host and port of the base.
+    authority: String,
+    tls: Option<Arc<ClientConfig>>,
+    proxy: Option<Url>,
+    failure: Mutex<Option<RequestFailure>>,
+}
+
+impl HttpTransport {
+    /// Creates the transport and reads the CA certificates. No request is sent yet.
+    pub(super) fn new(remote: &Remote) -> Result<HttpTransport, StoreError> {
+        let mut base = remote.endpoint.clone();
+        if remote.virtual_host {
+            let host = base.host_str().unwrap_or_default();
+            let host = format!("{}.{host}", remote.bucket);
+            base.set_host(Some(&host))
+                .map_err(|error| StoreError::Setup(format!("{host}: {error}")))?;
+        }
+        let ca_file = remote.ca_file.as_ref().map(AbsolutePath::as_path);
+        Ok(HttpTransport(Arc::new(TransportState {
+            signer: OnceLock::new(),
+            base: base.as_str().trim_end_matches('/').to_owned(),
+            authority: base.authority().to_owned(),
+            tls: match base.scheme() {
+                "https" => Some(client_config(ca_file)?),
+                _ => None,
+            },
+            proxy: remote.proxy.clone(),
+            failure: Mutex::new(None),
+        })))
+    }
+
+    pub(super) fn base(&self) -> &str {
+        &self.0.base
+    }
+
+    /// Makes `signer` add a checksum to every upload.
+    pub(super) fn sign_with(&self, signer: Md5Signer) {
+        self.0.signer.get_or_init(|| signer);
+    }
+
+    /// Why the last request failed, if it did.
+    pub(super) fn last_failure(&self) -> Option<RequestFailure> {
+        self.failure().take()
+    }
+
+    fn record_failure(&self, failure: Option<RequestFailure>) {
+        *self.failure() = failure;
+    }
+
+    fn failure(&self) -> MutexGuard<'_, Option<RequestFailure>> {
+        let locked = self.0.failure.lock();
+        locked.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The endpoint of a request: the store, or a credential service.
+    fn endpoint(&self, uri: &Uri) -> Result<HttpEndpoint, String> {
+        let authority = uri.authority().map_or("", |authority| authority.as_str());
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let is_store = authority == self.0.authority;
+        let is_secure = uri.scheme_str() == Some("https");
+        let tls = if is_secure {
+            let config = match &self.0.tls {
+                Some(config) if is_store => config.clone(),
+                _ => client_config(None).map_err(|error| error.to_string())?,
+            };
+            let name = ServerName::try_from(host.to_owned());
+            Some((config, name.map_err(|error| error.to_string())?))
+        } else {
+            None
+        };
+        let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
+        let endpoint = HttpEndpoint::new((host, port), authority.to_owned(), tls);
+        Ok(match &self.0.proxy {
+            // The metadata service is reachable only from this machine, so it bypasses the proxy.
+            Some(proxy) if is_store || is_secure => endpoint.with_proxy(proxy),
+            _ => endpoint,
+        })
+    }
+
+    async fn exchange(&self, request: HttpRequest) -> Result<Response<Incoming>, (HttpErrorKind, String)> {
+        let (head, body) = request.into_parts();
+        let endpoint = self.endpoint(&head.uri).map_err(|why| (HttpErrorKind::Unknown, why))?;
+        let server = head.uri.authority();
+        let is_store = server.is_some_and(|it| it.as_str() == self.0.authority);
+        let limit = if !is_store && head.uri.scheme_str() == Some("http") {
+            METADATA_CONNECT_TIMEOUT
+        } else {
+            CONNECT_TIMEOUT
+        };
+        let connect_error = |why: String| (HttpErrorKind::Connect, why);
+        let stream = endpoint
+            .connect(limit)
+            .await
+            .map_err(|error| connect_error(root_cause(&error)))?;
+        let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
+        let mut request = endpoint.request(&head.method, path);
+        let body = body
+            .collect()
+            .await
+            .map_err(|error| connect_error(error.to_string()))?
+            .to_bytes();
+        if let Some(headers) = request.headers_mut() {
+            headers.extend(head.headers);
+            if body.is_empty() && matches!(head.method, Method::POST | Method::PUT) {
+                // Google rejects a request that starts an upload without `Content-Length`.
+                headers.insert(header::CONTENT_LENGTH, 0.into());
+            }
+        }
+        let response = timeout(REQUEST_TIMEOUT, send(stream, request, body)).await;
+        response
+            .map_err(|_| (HttpErrorKind::Timeout, "no response in time".to_owned()))?
+            .map_err(|error| (HttpErrorKind::Interrupted, root_cause(&*error)))
+    }
+
+    /// Records an error response, and rewrites its status so that the library retries transient errors.
+    fn classify_response(&self, server: &str, mut head: hyper::http::response::Parts, body: Bytes) -> HttpResponse {
+        let text = String::from_utf8_lossy(&body);
+        let is_refused = !head.status.is_success();
+        if is_refused || is_error(&text) {
+            let (code, message) = parse_error_body(&text);
+            let status = head.status.as_u16();
+            if is_transient(&code) {
+                head.status = StatusCode::SERVICE_UNAVAILABLE;
+            } else if !is_refused {
+                head.status = StatusCode::BAD_REQUEST;
+            }
+            self.record_failure(Some(if server == self.0.authority {
+                RequestFailure::Refused { status, code, message }
+            } else {
+                RequestFailure::NoKeys {
+                    server: server.to_owned(),
+                    cause: format!("status {status}"),
+                }
+            }));
+        }
+        HttpResponse::from_parts(head, body.into())
+    }
+
+    fn interrupted(&self, cause: String) -> HttpError {
+        self.record_failure(Some(RequestFailure::Interrupted { cause: cause.clone() }));
+        HttpError::new(HttpErrorKind::Interrupted, std::io::Error::other(cause))
+    }
+}
+
+impl HttpConnector for HttpTransport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl HttpService for HttpTransport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        self.record_failure(None);
+        let request = match self.0.signer.get() {
+            Some(signer) => signer.with_content_md5(request).await?,
+            None => request,
+        };
+        let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        // Amazon may send status 200 and then report an error in the body.
+        let may_hide_errors = request.method() == Method::POST;
+        let response = self.exchange(request).await.map_err(|(kind, cause)| {
+            let error = HttpError::new(kind, std::io::Error::other(cause.clone()));
+            self.record_failure(Some(if server == self.0.authority {
+                RequestFailure::Unreachable { cause }
+            } else {
+                let server = server.clone();
+                RequestFailure::NoKeys { server, cause }
+            }));
+            error
+        })?;
+        let (head, body) = response.into_parts();
+        if !head.status.is_success() || may_hide_errors {
+            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect();
+            let body = timeout(IDLE_TIMEOUT, body)
+                .await
+                .map_err(|_| self.interrupted("no complete response in time".to_owned()))?
+                .map_err(|error| self.interrupted(root_cause(&*error)))?;
+            return Ok(self.classify_response(&server, head, body.to_bytes()));
+        }
+        let transport = self.clone();
+        let chunks = body.into_data_stream().timeout(IDLE_TIMEOUT);
+        let chunks = StreamExt::map(chunks, move |chunk| match chunk {
+            Ok(Ok(chunk)) => Ok(Frame::data(chunk)),
+            Ok(Err(error)) => Err(transport.interrupted(root_cause(&error))),
+            Err(_) => Err(transport.interrupted("the store stopped responding".to_owned())),
+        });
+        let body = HttpResponseBody::new(StreamBody::new(chunks));
+        Ok(HttpResponse::from_parts(head, body))
+    }
+}
+
+fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, StoreError> {
+    let mut roots = RootCertStore::empty();
+    match ca_file {
+        Some(path) => {
+            let setup = |error: &dyn std::fmt::Display| {
+                StoreError::Setup(format!("backup.remote.ca_file {}: {error}", path.display()))
+            };
+            let certificates = CertificateDer::pem_file_iter(path).map_err(|error| setup(&error))?;
+            for certificate in certificates {
+                let certificate = certificate.map_err(|error| setup(&error))?;
+                roots.add(certificate).map_err(|error| setup(&error))?;
+            }
+            if roots.is_empty() {
+                return Err(setup(&"it contains no certificate"));
+            }
+        }
+        None => {
+            let found = rustls_native_certs::load_native_certs();
+            // Certificates that rustls cannot parse are skipped.
+            roots.add_parsable_certificates(found.certs);
+            if roots.is_empty() {
+                let text = "this host has no system CA store; install the Debian package ca-certificates, or set backup.remote.ca_file";
+                return Err(StoreError::Setup(text.to_owned()));
+            }
+        }
+    }
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| StoreError::Setup(error.to_string()))?;
+    Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
+}

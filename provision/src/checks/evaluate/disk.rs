@@ -1,0 +1,296 @@
+//! Verdicts on the disk: device, file system, sync latency and free space.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::{micros, millis, unknown};
+use crate::checks::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
+use crate::checks::finding::{Finding, Verdict};
+use crate::checks::fsync::{self, FsyncRound};
+use crate::checks::measure::{DiskSpace, Measurements};
+use crate::config::{ByteSize, CheckId, Spec};
+
+/// Synced writes per second: what a busy member needs, and the minimum for any member.
+const FSYNC_IOPS_OK: f64 = 500.0;
+const FSYNC_IOPS_MIN: f64 = 50.0;
+/// No disk syncs faster than this; a shorter time means that a cache acknowledges the writes.
+const FSYNC_IMPLAUSIBLE: Duration = Duration::from_micros(10);
+/// Disk space for log segments and snapshots.
+pub(super) const DISK_SPARE: ByteSize = ByteSize::from_gib(1);
+/// How many times a full database should fit on the disk.
+pub(super) const DATABASE_COPIES: u64 = 3;
+/// Schedulers that do not delay requests to divide the disk between processes.
+pub(in crate::checks) const LOW_LATENCY_SCHEDULERS: [&str; 3] = ["none", "mq-deadline", "kyber"];
+
+/// The storage of a path, or why it is unknown.
+pub(super) type StorageResult = Result<PathStorage, String>;
+
+/// If the log has its own directory, evaluates both locations and returns the worse finding.
+pub(super) fn worst_storage(measured: &Measurements, evaluate: impl Fn(&StorageResult) -> Finding) -> Finding {
+    let rank = |finding: &Finding| match finding.verdict {
+        Verdict::Ok | Verdict::Skip => 0,
+        Verdict::Unknown => 1,
+        Verdict::Warn => 2,
+        Verdict::Fail => 3,
+    };
+    let wal_finding = evaluate(&measured.wal_storage);
+    match measured.data_storage.as_ref().map(evaluate) {
+        Some(mut data_finding) if rank(&data_finding) > rank(&wal_finding) => {
+            data_finding.value = format!("node.data_dir: {}", data_finding.value);
+            data_finding
+        }
+        _ => wal_finding,
+    }
+}
+
+pub(super) fn device(spec: &Spec, storage: &StorageResult) -> Finding {
+    const THRESHOLD: &str = "a local SSD";
+    let id = CheckId::DiskDevice;
+    let storage = match storage {
+        Ok(storage) => storage,
+        Err(error) => return unknown(id, THRESHOLD, error),
+    };
+    let Some(worst) = storage.leaves.iter().max_by_key(|leaf| leaf.kind) else {
+        let why = format!("{} has no block device", storage.filesystem);
+        return unknown(id, THRESHOLD, &why)
+            .advice("check the underlying disk yourself; disk.fsync_p99 shows how fast it is");
+    };
+    let (verdict, advice) = match worst.kind {
+        // An ephemeral disk passes this check, because disk.ephemeral separately checks whether the data survives a
+        // stop of the instance.
+        LeafKind::LocalSsd | LeafKind::LocalEphemeral => (Verdict::Ok, ""),
+        LeafKind::Unknown => (
+            Verdict::Unknown,
+            "rely on disk.fsync_p99; if this is a local SSD, override the check in preflight.skip",
+        ),
+        LeafKind::LocalRotational => (
+            Verdict::Warn,
+            "put the data on an SSD: every write waits for the rotating disk",
+        ),
+        LeafKind::Remote if spec.accepts_network_storage => (
+            Verdict::Skip,
+            "accepted by preflight.accept_network_storage; disk.fsync_p99 shows how fast it is",
+        ),
+        LeafKind::Remote => (
+            Verdict::Fail,
+            "put the data on a local disk: every write waits for the network. To accept that, set preflight.accept_network_storage = true",
+        ),
+        LeafKind::Memory => (
+            Verdict::Fail,
+            "put the data on a disk: data in memory is lost at a restart",
+        ),
+    };
+    Finding::new(id, verdict, describe(&storage.leaves), THRESHOLD).advice(advice)
+}
+
+fn describe(leaves: &[LeafDevice]) -> String {
+    let one = |leaf: &LeafDevice| format!("{}: {} ({})", leaf.name, leaf.kind.label(), leaf.evidence);
+    leaves.iter().map(one).collect::<Vec<_>>().join("; ")
+}
+
+pub(super) fn ephemeral(spec: &Spec, storage: &StorageResult) -> Finding {
+    const THRESHOLD: &str = "data that survives a stop of the machine";
+    let id = CheckId::DiskEphemeral;
+    let storage = match storage {
+        Ok(storage) => storage,
+        Err(error) => return unknown(id, THRESHOLD, error),
+    };
+    let is_ephemeral = |leaf: &&LeafDevice| leaf.kind == LeafKind::LocalEphemeral;
+    let Some(leaf) = storage.leaves.iter().find(is_ephemeral) else {
+        return Finding::new(id, Verdict::Ok, "not an ephemeral disk", THRESHOLD);
+    };
+    let value = format!("{}: {}", leaf.name, leaf.evidence);
+    if spec.backup.enabled {
+        Finding::new(id, Verdict::Warn, value, THRESHOLD)
+            .advice("the disk is erased when the instance stops: keep backups on another system and run three members")
+    } else {
+        Finding::new(id, Verdict::Fail, value, THRESHOLD)
+            .advice("set backup.enabled = true: the disk is erased when the instance stops")
+    }
+}
+
+pub(super) fn scheduler(storage: &StorageResult) -> Finding {
+    const THRESHOLD: &str = "none, mq-deadline or kyber";
+    let id = CheckId::DiskScheduler;
+    let leaves = storage.as_ref().map_or(&[][..], |storage| &storage.leaves);
+    let all: Vec<(&str, &str)> = leaves
+        .iter()
+        .filter_map(|leaf| Some((leaf.name.as_str(), leaf.scheduler.as_ref()?.active.as_str())))
+        .collect();
+    if all.is_empty() {
+        return unknown(id, THRESHOLD, "no disk reports its scheduler");
+    }
+    let text = |(name, word): &(&str, &str)| format!("{word} on {name}");
+    let value = all.iter().map(text).collect::<Vec<_>>().join(", ");
+    let is_plain = |(_, word): &(&str, &str)| LOW_LATENCY_SCHEDULERS.contains(word);
+    if all.iter().all(is_plain) {
+        return Finding::new(id, Verdict::Ok, value, THRESHOLD);
+    }
+    Finding::new(id, Verdict::Warn, value, THRESHOLD)
+        .advice("write mq-deadline to /sys/block/NAME/queue/scheduler, or run: provision check --fix")
+}
+
+pub(super) fn filesystem(storage: &StorageResult) -> Finding {
+    const THRESHOLD: &str = "ext4 or xfs";
+    let id = CheckId::DiskFilesystem;
+    let PathStorage { filesystem, mount, .. } = match storage {
+        Ok(storage) => storage,
+        Err(error) => return unknown(id, THRESHOLD, error),
+    };
+    let at = mount.as_ref().map(|mount| format!(" on {}", mount.dir.display()));
+    let value = format!("{filesystem}{}", at.unwrap_or_default());
+    let (verdict, advice) = match filesystem {
+        Filesystem::InPlace(_) => (Verdict::Ok, ""),
+        Filesystem::CopyOnWrite(_) => (Verdict::Warn, "use ext4 or xfs: copy-on-write makes every sync slower"),
+        Filesystem::Memory(_) => (
+            Verdict::Fail,
+            "put the data on a disk: data in memory is lost at a restart",
+        ),
+        Filesystem::Network(_) => (
+            Verdict::Fail,
+            "put the data on a local disk: every write waits for the network",
+        ),
+        Filesystem::Overlay => (
+            Verdict::Fail,
+            "put the data on a volume: container layers are slow and are deleted with the container",
+        ),
+        Filesystem::Fuse | Filesystem::Other(_) => (
+            Verdict::Unknown,
+            "use ext4 or xfs, whose behaviour at a power failure is known",
+        ),
+    };
+    Finding::new(id, verdict, value, THRESHOLD).advice(advice)
+}
+
+pub(super) fn fsync_p99(spec: &Spec, measured: &Measurements) -> Finding {
+    let id = CheckId::DiskFsyncP99;
+    let (warn, fail) = (spec.fsync_p99_warn, spec.fsync_p99_fail);
+    let threshold = format!("below {warn}, fails above {fail}");
+    let (rounds, median) = match usable(&measured.fsync_rounds) {
+        Ok(usable) => usable,
+        Err(why) => return unknown(id, &threshold, &why),
+    };
+    let p99 = median.p99;
+    let (verdict, advice) = if p99 > fail.as_duration() {
+        (
+            Verdict::Fail,
+            "use a faster disk, or move other write load off this one",
+        )
+    } else if p99 > warn.as_duration() {
+        (
+            Verdict::Warn,
+            "expect slow writes; look for other write load on this disk",
+        )
+    } else if p99 < FSYNC_IMPLAUSIBLE {
+        (
+            Verdict::Warn,
+            "no disk is that fast: a cache acknowledges the writes, and may lose data at a power failure",
+        )
+    } else {
+        (Verdict::Ok, "")
+    };
+    let each = rounds
+        .iter()
+        .map(|round| millis(round.p99))
+        .collect::<Vec<_>>()
+        .join(", ");
+    let value = format!(
+        "{} (rounds {each}; p50 {}, max {})",
+        millis(p99),
+        millis(median.p50),
+        millis(median.max)
+    );
+    let number = |round: &FsyncRound| {
+        json!({
+            "writes": round.writes,
+            "p50_us": micros(round.p50),
+            "p99_us": micros(round.p99),
+            "max_us": micros(round.max),
+        })
+    };
+    Finding::new(id, verdict, value, threshold)
+        .advice(advice)
+        .numbers(json!({
+            "p50_us": micros(median.p50),
+            "p99_us": micros(median.p99),
+            "rounds": rounds.iter().map(number).collect::<Vec<_>>(),
+        }))
+}
+
+pub(super) fn fsync_iops(measured: &Measurements) -> Finding {
+    const THRESHOLD: &str = "500/s, fails below 50/s";
+    let id = CheckId::DiskFsyncIops;
+    let (_, median) = match usable(&measured.fsync_rounds) {
+        Ok(usable) => usable,
+        Err(why) => return unknown(id, THRESHOLD, &why),
+    };
+    let rate = fsync_rate(&median);
+    let (verdict, advice) = if rate >= FSYNC_IOPS_OK {
+        (Verdict::Ok, "")
+    } else if rate >= FSYNC_IOPS_MIN {
+        (Verdict::Warn, "sufficient for a small load; a busy cluster needs 500/s")
+    } else {
+        (Verdict::Fail, "use a faster disk")
+    };
+    Finding::new(id, verdict, format!("{rate:.0}/s"), THRESHOLD)
+        .advice(advice)
+        .numbers(json!({ "per_second": rate }))
+}
+
+/// Synced writes per second.
+pub(super) fn fsync_rate(round: &FsyncRound) -> f64 {
+    let writes = u32::try_from(round.writes).unwrap_or(u32::MAX);
+    f64::from(writes) / round.total.as_secs_f64().max(f64::MIN_POSITIVE)
+}
+
+pub(super) fn usable(rounds: &Result<Vec<FsyncRound>, String>) -> Result<(&[FsyncRound], FsyncRound), String> {
+    let rounds = rounds.as_ref().map_err(Clone::clone)?;
+    let median = fsync::median(rounds).ok_or("no round was measured")?;
+    if median.writes == 0 {
+        return Err("no write finished within the time limit of a round".to_owned());
+    }
+    Ok((rounds, median))
+}
+
+pub(super) fn free(spec: &Spec, measured: &Measurements) -> Finding {
+    let id = CheckId::DiskFree;
+    let good = spec.quota.times(DATABASE_COPIES).plus(DISK_SPARE);
+    let least = spec.quota.times(2);
+    let threshold = format!(
+        "{} (3 times the quota plus 1 GiB), fails below 2 times the quota",
+        good.rounded()
+    );
+    let DiskSpace { available, .. } = match &measured.space {
+        Ok(space) => *space,
+        Err(error) => return unknown(id, &threshold, error),
+    };
+    let (verdict, advice) = if available >= good {
+        (Verdict::Ok, "")
+    } else if available >= least {
+        (
+            Verdict::Warn,
+            "free some space: a copy of the database, the log and snapshots need it",
+        )
+    } else {
+        (Verdict::Fail, "free some space, or lower storage.quota")
+    };
+    Finding::new(id, verdict, available.rounded(), threshold)
+        .advice(advice)
+        .numbers(json!({ "bytes": available.bytes() }))
+}
+
+pub(super) fn shared(measured: &Measurements) -> Finding {
+    const THRESHOLD: &str = "a dedicated file system";
+    let id = CheckId::DiskShared;
+    let storage = measured.wal_storage.as_ref().ok();
+    let Some(mount) = storage.and_then(|storage| storage.mount.as_ref()) else {
+        return unknown(id, THRESHOLD, "the mount point is unknown");
+    };
+    let value = format!("on {}", mount.dir.display());
+    if mount.dir.as_os_str() != "/" {
+        return Finding::new(id, Verdict::Ok, value, THRESHOLD);
+    }
+    Finding::new(id, Verdict::Warn, value, THRESHOLD)
+        .advice("put the data on a dedicated disk, so that logs and updates do not delay writes")
+}

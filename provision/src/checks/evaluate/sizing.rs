@@ -1,0 +1,194 @@
+//! Whether the machine is large enough: etcd's load classes and the machines they need.
+
+use serde_json::json;
+
+use super::disk::fsync_rate;
+use super::unknown;
+use crate::checks::finding::{Finding, Verdict};
+use crate::checks::fsync;
+use crate::checks::load::MemberLoad;
+use crate::checks::measure::Measurements;
+use crate::config::{ByteSize, CheckId, LoadClass, Spec};
+
+/// A load class: its limits, and the machine that it needs.
+struct SizingClass {
+    class: LoadClass,
+    clients_max: usize,
+    requests_max: f64,
+    data_max: ByteSize,
+    cpus: usize,
+    /// The required memory. It is below the nominal size, because a machine sold with 8 GB reports less.
+    memory: ByteSize,
+    /// The required synced writes per second: a tenth of the IOPS in etcd's hardware guide, which assumes many parallel
+    /// writers.
+    syncs: f64,
+}
+
+/// From small to large; the last one has no upper limit.
+const CLASSES: [SizingClass; 4] = [
+    SizingClass {
+        class: LoadClass::Small,
+        clients_max: 100,
+        requests_max: 200.0,
+        data_max: ByteSize::from_mib(100),
+        cpus: 2,
+        memory: ByteSize::from_gib(7),
+        syncs: 150.0,
+    },
+    SizingClass {
+        class: LoadClass::Medium,
+        clients_max: 500,
+        requests_max: 1_000.0,
+        data_max: ByteSize::from_mib(500),
+        cpus: 4,
+        memory: ByteSize::from_gib(14),
+        syncs: 450.0,
+    },
+    SizingClass {
+        class: LoadClass::Large,
+        clients_max: 1_500,
+        requests_max: 10_000.0,
+        data_max: ByteSize::from_gib(1),
+        cpus: 8,
+        memory: ByteSize::from_gib(28),
+        syncs: 750.0,
+    },
+    SizingClass {
+        class: LoadClass::Xlarge,
+        clients_max: usize::MAX,
+        requests_max: f64::INFINITY,
+        data_max: ByteSize::from_bytes(u64::MAX),
+        cpus: 16,
+        memory: ByteSize::from_gib(56),
+        syncs: 1_500.0,
+    },
+];
+
+pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
+    const THRESHOLD: &str = "the machine's class is at least the load's class";
+    let id = CheckId::SystemSizing;
+    let (Some(cpus), Some(memory)) = (measured.machine.cpus, measured.machine.memory) else {
+        return unknown(id, THRESHOLD, "the number of CPUs or the memory is unknown");
+    };
+    let rounds = measured.fsync_rounds.as_deref().unwrap_or_default();
+    let syncs = fsync::median(rounds).map(|round| fsync_rate(&round));
+    let supports = |class: &&SizingClass| {
+        cpus >= class.cpus && memory >= class.memory && syncs.is_none_or(|syncs| syncs >= class.syncs)
+    };
+    let supported = CLASSES.iter().rfind(supports).map(|class| class.class);
+    let seen = measured.load.map(|load| load_class(&load));
+    let wanted = spec.load.max(seen);
+    let machine = supported.map_or("the machine is below class small".to_owned(), |class| {
+        format!("the machine fits loads of class {class}")
+    });
+    let load = match (&measured.load, spec.load) {
+        (Some(load), _) => format!(
+            "; the load is {} ({} clients, {:.0} requests/s, {})",
+            load_class(load),
+            load.clients,
+            load.requests_per_second,
+            load.in_use.rounded()
+        ),
+        (None, Some(class)) => format!("; preflight.load is {class}"),
+        (None, None) => "; the load is unknown".to_owned(),
+    };
+    let is_small = wanted.is_some() && supported < wanted;
+    let verdict = if is_small { Verdict::Warn } else { Verdict::Ok };
+    let advice = wanted
+        .filter(|_| is_small)
+        .and_then(|wanted| CLASSES.iter().find(|class| class.class == wanted))
+        .map(|class| {
+            format!(
+                "a load of class {} needs {} CPUs, {} and {:.0} synced writes/s; this host has {cpus}, {}{}",
+                class.class,
+                class.cpus,
+                class.memory.rounded(),
+                class.syncs,
+                memory.rounded(),
+                syncs.map(|syncs| format!(" and {syncs:.0}")).unwrap_or_default()
+            )
+        });
+    Finding::new(id, verdict, format!("{machine}{load}"), THRESHOLD)
+        .advice(advice.unwrap_or_default())
+        .numbers(json!({
+            "machine": supported.map(|class| class.to_string()),
+            "load": wanted.map(|class| class.to_string()),
+        }))
+}
+
+fn load_class(load: &MemberLoad) -> LoadClass {
+    let fits = |class: &&SizingClass| {
+        load.clients <= class.clients_max
+            && load.requests_per_second <= class.requests_max
+            && load.in_use <= class.data_max
+    };
+    CLASSES.iter().find(fits).map_or(LoadClass::Xlarge, |class| class.class)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::tests::{check, check_with, finding_of};
+    use super::*;
+    use crate::checks::fsync::FsyncRound;
+
+    fn machine(cpus: usize, gib: u64, syncs: u32, load: Option<MemberLoad>) -> impl FnOnce(&mut Measurements) {
+        move |measured| {
+            measured.machine.cpus = Some(cpus);
+            measured.machine.memory = Some(ByteSize::from_gib(gib));
+            let each = Duration::from_secs(1) / syncs;
+            let round = FsyncRound {
+                writes: 1000,
+                p50: each,
+                p99: each,
+                max: each,
+                total: each * 1000,
+            };
+            measured.fsync_rounds = Ok(vec![round; 3]);
+            measured.load = load;
+        }
+    }
+
+    fn load(clients: usize, requests_per_second: f64, mib: u64) -> Option<MemberLoad> {
+        Some(MemberLoad {
+            clients,
+            requests_per_second,
+            in_use: ByteSize::from_mib(mib),
+        })
+    }
+
+    #[test]
+    fn load_class_is_the_highest_that_any_load_metric_reaches() {
+        let class = |load: Option<MemberLoad>| load_class(&load.expect("load"));
+        assert_eq!(class(load(100, 200.0, 100)), LoadClass::Small);
+        assert_eq!(class(load(101, 1.0, 1)), LoadClass::Medium);
+        assert_eq!(class(load(1, 1001.0, 1)), LoadClass::Large);
+        assert_eq!(class(load(1, 1.0, 1025)), LoadClass::Xlarge);
+    }
+
+    #[test]
+    fn undersized_machine_warns() {
+        let id = CheckId::SystemSizing;
+        check(id, Verdict::Ok, machine(1, 1, 100, None));
+        check(id, Verdict::Ok, machine(2, 8, 151, load(10, 10.0, 10)));
+        check(id, Verdict::Warn, machine(1, 8, 151, load(10, 10.0, 10)));
+        check(id, Verdict::Warn, machine(2, 8, 151, load(101, 10.0, 10)));
+        check(id, Verdict::Ok, machine(4, 16, 451, load(101, 10.0, 10)));
+        check(id, Verdict::Warn, machine(4, 16, 440, load(101, 10.0, 10)));
+        check(id, Verdict::Warn, machine(4, 12, 451, load(101, 10.0, 10)));
+        let xlarge = load(9000, 1e6, 1 << 14);
+        check(id, Verdict::Ok, machine(16, 64, 1600, xlarge));
+        check(id, Verdict::Unknown, |measured| {
+            measured.machine.memory = None;
+        });
+        let configured = "[preflight]\nload = \"large\"\n";
+        check_with(configured, id, Verdict::Warn, machine(4, 16, 451, None));
+        check_with(configured, id, Verdict::Ok, machine(8, 32, 760, None));
+        // The larger of the configured and the measured load counts.
+        let seen = machine(8, 32, 760, load(9000, 1.0, 1));
+        check_with(configured, id, Verdict::Warn, seen);
+        let finding = finding_of("", id, machine(2, 8, 151, load(101, 10.0, 10)));
+        assert!(finding.advice.contains("medium needs 4 CPUs"), "{finding:?}");
+    }
+}

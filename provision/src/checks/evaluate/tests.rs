@@ -1,0 +1,436 @@
+//! Tests of the verdicts, and the fixtures that the other checks share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::*;
+use crate::checks::clock_sync::ClockSync;
+use crate::checks::data::DataState;
+use crate::checks::device::{Filesystem, LeafDevice, LeafKind, PathStorage, Scheduler};
+use crate::checks::firewall::{Firewall, FirewallManager};
+use crate::checks::fsync::FsyncRound;
+use crate::checks::machine::{Machine, Virtualization};
+use crate::checks::measure::DiskSpace;
+use crate::checks::ports::{Port, PortUse};
+use crate::checks::updates::SecurityUpdates;
+use crate::config::ByteSize;
+
+const DEV: &str = "profile = \"dev\"\n";
+
+/// A host without any problem.
+pub(in crate::checks) fn healthy_host() -> Measurements {
+    Measurements {
+        unix_seconds: 1_800_000_000,
+        wal_storage: Ok(PathStorage {
+            filesystem: Filesystem::InPlace("ext4"),
+            mount: None,
+            leaves: vec![leaf(LeafKind::LocalSsd)],
+        }),
+        data_storage: None,
+        fsync_rounds: Ok(vec![round(2); 3]),
+        commits: Ok(vec![round(2); 3]),
+        baseline: None,
+        space: Ok(DiskSpace {
+            total: ByteSize::from_gib(100),
+            database: ByteSize::from_bytes(0),
+            available: ByteSize::from_gib(50),
+        }),
+        machine: Machine {
+            memory: Some(ByteSize::from_gib(8)),
+            swaps: Some(Vec::new()),
+            huge_pages: Some("madvise".to_owned()),
+            cpus: Some(4),
+            nofile_max: Some(1 << 20),
+            kernel: Some((6, 1)),
+            systemd: Some(252),
+            governors: BTreeMap::new(),
+            virtualization: Some(Virtualization::BareMetal),
+            memory_limit: None,
+            time_service: None,
+        },
+        clock: ClockSync::Synchronised,
+        ports: Some(vec![Port {
+            number: 2379,
+            usage: PortUse::Free,
+        }]),
+        firewall: Firewall::Absent,
+        data: DataState::Empty,
+        peers: Vec::new(),
+        names: Vec::new(),
+        own_addresses: BTreeSet::new(),
+        host_name: None,
+        srv: None,
+        certificates: None,
+        load: None,
+        updates: Ok(SecurityUpdates {
+            packages: Vec::new(),
+            lists_date: 1_800_000_000,
+        }),
+        reboot_reason: None,
+    }
+}
+
+fn leaf(kind: LeafKind) -> LeafDevice {
+    LeafDevice {
+        name: "sda".to_owned(),
+        kind,
+        evidence: "a test".to_owned(),
+        scheduler: Some(scheduled("none")),
+    }
+}
+
+fn scheduled(word: &str) -> Scheduler {
+    Scheduler {
+        active: word.to_owned(),
+        available: vec!["none".to_owned(), word.to_owned()],
+    }
+}
+
+fn round(p99_millis: u64) -> FsyncRound {
+    let p99 = Duration::from_millis(p99_millis);
+    FsyncRound {
+        writes: 1000,
+        p50: p99,
+        p99,
+        max: p99,
+        total: p99 * 1000,
+    }
+}
+
+#[track_caller]
+pub(in crate::checks) fn check(id: CheckId, expected: Verdict, change: impl FnOnce(&mut Measurements)) {
+    check_with("", id, expected, change);
+}
+
+#[track_caller]
+pub(in crate::checks) fn check_with(
+    config: &str,
+    id: CheckId,
+    expected: Verdict,
+    change: impl FnOnce(&mut Measurements),
+) {
+    let finding = finding_of(config, id, change);
+    assert_eq!(finding.verdict, expected, "{finding:?}");
+    // Every warning and failure has advice.
+    let needs_advice = matches!(finding.verdict, Verdict::Warn | Verdict::Fail);
+    assert!(!needs_advice || !finding.advice.is_empty(), "{finding:?}");
+}
+
+pub(in crate::checks) fn finding_of(config: &str, id: CheckId, change: impl FnOnce(&mut Measurements)) -> Finding {
+    let spec = crate::config::parse(config, None).expect("configuration");
+    let mut measured = healthy_host();
+    change(&mut measured);
+    evaluate(&spec, &measured)
+        .into_iter()
+        .find(|finding| finding.id == id)
+        .expect("every check")
+}
+
+fn storage_mut(measured: &mut Measurements) -> &mut PathStorage {
+    measured.wal_storage.as_mut().expect("known storage")
+}
+
+#[test]
+fn healthy_host_passes_all_checks() {
+    let findings = evaluate(&Spec::defaults(Profile::Prod), &healthy_host());
+    let bad = |finding: &&Finding| finding.verdict != Verdict::Ok && finding.id != CheckId::DiskShared;
+    assert_eq!(findings.iter().find(bad), None);
+}
+
+#[test]
+fn worst_device_in_the_stack_determines_the_verdict() {
+    let id = CheckId::DiskDevice;
+    let with = |kind| move |measured: &mut Measurements| storage_mut(measured).leaves.push(leaf(kind));
+    check(id, Verdict::Ok, with(LeafKind::LocalSsd));
+    check(id, Verdict::Unknown, with(LeafKind::Unknown));
+    check(id, Verdict::Warn, with(LeafKind::LocalRotational));
+    check(id, Verdict::Ok, with(LeafKind::LocalEphemeral));
+    check(id, Verdict::Fail, with(LeafKind::Remote));
+    check(id, Verdict::Fail, with(LeafKind::Memory));
+    let accepted = "[preflight]\naccept_network_storage = true\n";
+    check_with(accepted, id, Verdict::Skip, with(LeafKind::Remote));
+    check_with(accepted, id, Verdict::Fail, with(LeafKind::Memory));
+    check(id, Verdict::Unknown, |measured| {
+        storage_mut(measured).leaves.clear();
+    });
+    check(id, Verdict::Unknown, |measured| {
+        measured.wal_storage = Err("no".to_owned());
+    });
+}
+
+#[test]
+fn ephemeral_disk_fails_without_backups() {
+    let id = CheckId::DiskEphemeral;
+    let cloud = |measured: &mut Measurements| {
+        storage_mut(measured).leaves.push(leaf(LeafKind::LocalEphemeral));
+    };
+    check(id, Verdict::Ok, |_| {});
+    check(id, Verdict::Warn, cloud);
+    let without = "[backup]\nenabled = false\n";
+    check_with(without, id, Verdict::Fail, cloud);
+    check_with(without, id, Verdict::Ok, |_| {});
+    check(id, Verdict::Unknown, |m| {
+        m.wal_storage = Err("no".to_owned());
+    });
+}
+
+#[test]
+fn fair_queueing_scheduler_warns() {
+    let id = CheckId::DiskScheduler;
+    let with = |word| {
+        move |measured: &mut Measurements| {
+            let mut leaf = leaf(LeafKind::LocalSsd);
+            leaf.scheduler = Some(scheduled(word));
+            storage_mut(measured).leaves.push(leaf);
+        }
+    };
+    for word in ["none", "mq-deadline", "kyber"] {
+        check(id, Verdict::Ok, with(word));
+    }
+    check(id, Verdict::Warn, with("bfq"));
+    check(id, Verdict::Warn, with("cfq"));
+    check(id, Verdict::Unknown, |m| {
+        storage_mut(m).leaves[0].scheduler = None;
+    });
+}
+
+#[test]
+fn power_saving_governor_warns_on_bare_metal() {
+    let id = CheckId::CpuGovernor;
+    let with = |word: &'static str, virtualization: Virtualization| {
+        move |m: &mut Measurements| {
+            m.machine.governors = BTreeMap::from([("cpu0".to_owned(), word.to_owned())]);
+            m.machine.virtualization = Some(virtualization);
+        }
+    };
+    check(id, Verdict::Ok, |_| {});
+    for word in ["performance", "schedutil"] {
+        check(id, Verdict::Ok, with(word, Virtualization::BareMetal));
+    }
+    for word in ["powersave", "ondemand", "conservative"] {
+        check(id, Verdict::Warn, with(word, Virtualization::BareMetal));
+        let machine = Virtualization::Machine("kvm".to_owned());
+        check(id, Verdict::Ok, with(word, machine));
+    }
+}
+
+#[test]
+fn container_without_memory_limit_warns() {
+    let id = CheckId::SystemVirtual;
+    let with = |virtualization, limit: Option<u64>| {
+        move |m: &mut Measurements| {
+            m.machine.virtualization = virtualization;
+            m.machine.memory_limit = limit.map(ByteSize::from_gib);
+        }
+    };
+    let container = || Some(Virtualization::Container("docker".to_owned()));
+    check(id, Verdict::Ok, with(Some(Virtualization::BareMetal), None));
+    let machine = Virtualization::Machine("kvm".to_owned());
+    check(id, Verdict::Ok, with(Some(machine), None));
+    check(id, Verdict::Ok, with(container(), Some(4)));
+    check(id, Verdict::Warn, with(container(), None));
+    check(id, Verdict::Unknown, with(None, None));
+}
+
+#[test]
+fn skip_expires_after_its_until_date() {
+    let id = CheckId::DiskFilesystem;
+    let tmpfs = |m: &mut Measurements| {
+        storage_mut(m).filesystem = Filesystem::Memory("tmpfs");
+        // This timestamp is on 2027-01-15.
+        m.unix_seconds = 1_800_000_000;
+    };
+    let skip = |until: &str| {
+        format!("[preflight]\nskip = [{{ name = \"disk.filesystem\", reason = \"a toy\", until = {until} }}]\n")
+    };
+    check_with(&skip("2027-01-15"), id, Verdict::Skip, tmpfs);
+    check_with(&skip("2027-01-14"), id, Verdict::Fail, tmpfs);
+    let expired_in_dev = format!("{DEV}{}", skip("2027-01-14"));
+    check_with(&expired_in_dev, id, Verdict::Warn, tmpfs);
+    let finding = finding_of(&skip("2027-01-14"), id, tmpfs);
+    assert!(
+        finding.advice.ends_with("skipped until 2027-01-14: a toy"),
+        "{finding:?}"
+    );
+    let finding = finding_of(&skip("2027-01-15"), id, tmpfs);
+    assert_eq!(finding.advice, "skipped: a toy, until 2027-01-15");
+}
+
+#[test]
+fn skip_argument_needs_check_name_and_reason() {
+    use crate::config::SkippedCheck;
+    let skip = SkippedCheck::from_argument("disk.device= a local SSD = here").expect("skip");
+    assert_eq!(
+        (skip.id, skip.reason.as_str()),
+        (CheckId::DiskDevice, "a local SSD = here")
+    );
+    let error = |text| SkippedCheck::from_argument(text).expect_err("refused");
+    assert!(error("disk.devize=x").contains("\"disk.device\""));
+    assert!(error("disk.device").contains("reason"));
+    assert!(error("disk.device= ").contains("reason"));
+}
+
+#[test]
+fn file_system_type_determines_verdict() {
+    let id = CheckId::DiskFilesystem;
+    let with = |filesystem| move |measured: &mut Measurements| storage_mut(measured).filesystem = filesystem;
+    check(id, Verdict::Ok, with(Filesystem::InPlace("xfs")));
+    check(id, Verdict::Warn, with(Filesystem::CopyOnWrite("btrfs")));
+    check(id, Verdict::Fail, with(Filesystem::Memory("tmpfs")));
+    check(id, Verdict::Fail, with(Filesystem::Network("nfs")));
+    check(id, Verdict::Fail, with(Filesystem::Overlay));
+    check(id, Verdict::Unknown, with(Filesystem::Fuse));
+    // The log has its own disk, and the database is on network storage.
+    check(id, Verdict::Fail, |measured| {
+        let mut elsewhere = storage_mut(measured).clone();
+        elsewhere.filesystem = Filesystem::Network("nfs");
+        measured.data_storage = Some(Ok(elsewhere));
+    });
+}
+
+#[test]
+fn median_fsync_p99_has_warn_and_fail_thresholds() {
+    let id = CheckId::DiskFsyncP99;
+    let with = |p99: [u64; 3]| {
+        move |measured: &mut Measurements| {
+            measured.fsync_rounds = Ok(p99.into_iter().map(round).collect());
+        }
+    };
+    check(id, Verdict::Ok, with([9, 10, 400]));
+    check(id, Verdict::Warn, with([11, 11, 2]));
+    check(id, Verdict::Warn, with([150, 150, 150]));
+    check(id, Verdict::Fail, with([151, 151, 2]));
+    check(id, Verdict::Unknown, |measured| {
+        measured.fsync_rounds = Err("denied".to_owned());
+    });
+    let stricter = "[preflight]\nfsync_p99_warn = \"1ms\"\nfsync_p99_fail = \"5ms\"\n";
+    check_with(stricter, id, Verdict::Fail, with([6, 6, 6]));
+    // An instant sync suggests a volatile write cache.
+    check(id, Verdict::Warn, with([0, 0, 0]));
+}
+
+#[test]
+fn fsync_rate_has_warn_and_fail_thresholds() {
+    let id = CheckId::DiskFsyncIops;
+    let with = |millis| move |measured: &mut Measurements| measured.fsync_rounds = Ok(vec![round(millis); 3]);
+    check(id, Verdict::Ok, with(2));
+    check(id, Verdict::Warn, with(3));
+    check(id, Verdict::Warn, with(20));
+    check(id, Verdict::Fail, with(21));
+}
+
+#[test]
+fn space_and_memory_thresholds_scale_with_quota() {
+    let available = |gib| {
+        move |measured: &mut Measurements| {
+            measured.space = Ok(DiskSpace {
+                total: ByteSize::from_gib(100),
+                database: ByteSize::from_bytes(0),
+                available: ByteSize::from_gib(gib),
+            });
+        }
+    };
+    check(CheckId::DiskFree, Verdict::Ok, available(7));
+    check(CheckId::DiskFree, Verdict::Warn, available(6));
+    check(CheckId::DiskFree, Verdict::Warn, available(4));
+    check(CheckId::DiskFree, Verdict::Fail, available(3));
+    let memory = |mib| {
+        move |measured: &mut Measurements| {
+            measured.machine.memory = Some(ByteSize::from_mib(mib));
+        }
+    };
+    check(CheckId::MemoryTotal, Verdict::Ok, memory(3072));
+    check(CheckId::MemoryTotal, Verdict::Warn, memory(3071));
+    check(CheckId::MemoryTotal, Verdict::Warn, memory(1024));
+    check(CheckId::MemoryTotal, Verdict::Fail, memory(1023));
+}
+
+#[test]
+fn quota_warns_above_8_gib_and_fails_if_too_large_for_memory_or_disk() {
+    let id = CheckId::Quota;
+    let quota = |text: &str| format!("[storage]\nquota = \"{text}\"\n");
+    let with = |gib: u64| {
+        move |measured: &mut Measurements| {
+            measured.machine.memory = Some(ByteSize::from_gib(gib));
+        }
+    };
+    check_with(&quota("16GiB"), id, Verdict::Ok, with(64));
+    check_with(&quota("17GiB"), id, Verdict::Warn, with(64));
+    check_with(&quota("9GiB"), id, Verdict::Fail, with(8));
+    check_with(&quota("51GiB"), id, Verdict::Fail, with(64));
+    check_with(&quota("16GiB"), CheckId::MemoryTotal, Verdict::Warn, with(17));
+    check_with(&quota("16GiB"), CheckId::MemoryTotal, Verdict::Ok, with(18));
+}
+
+#[test]
+fn bad_machine_settings_are_reported() {
+    check(CheckId::CpuCount, Verdict::Warn, |m| {
+        m.machine.cpus = Some(1);
+    });
+    check(CheckId::MemorySwap, Verdict::Warn, |m| {
+        m.machine.swaps = Some(vec!["/swapfile".to_owned()]);
+    });
+    check(CheckId::MemorySwap, Verdict::Unknown, |m| {
+        m.machine.swaps = None;
+    });
+    check(CheckId::MemoryHugePages, Verdict::Warn, |m| {
+        m.machine.huge_pages = Some("always".to_owned());
+    });
+    check(CheckId::LimitNofile, Verdict::Warn, |m| {
+        m.machine.nofile_max = Some(65_535);
+    });
+    check(CheckId::LimitNofile, Verdict::Fail, |m| {
+        m.machine.nofile_max = Some(4_095);
+    });
+    check(CheckId::ClockSync, Verdict::Warn, |m| {
+        m.clock = ClockSync::NotSynchronised;
+    });
+    check(CheckId::ClockSync, Verdict::Unknown, |m| {
+        m.clock = ClockSync::Unknown;
+    });
+    check(CheckId::SystemSystemd, Verdict::Fail, |m| {
+        m.machine.systemd = None;
+    });
+    check(CheckId::SystemSystemd, Verdict::Warn, |m| {
+        m.machine.systemd = Some(248);
+    });
+    check(CheckId::SystemSystemd, Verdict::Warn, |m| {
+        m.machine.kernel = Some((4, 18));
+    });
+}
+
+#[test]
+fn taken_port_firewall_and_bad_data_dir_are_reported() {
+    let number = 2379;
+    let port = |usage| move |m: &mut Measurements| m.ports = Some(vec![Port { number, usage }]);
+    check(CheckId::NetPorts, Verdict::Ok, port(PortUse::Ours));
+    let taken = PortUse::Taken("etcd".to_owned());
+    check(CheckId::NetPorts, Verdict::Fail, port(taken));
+    check(CheckId::NetPorts, Verdict::Unknown, |m| m.ports = None);
+    let firewall = |found| move |m: &mut Measurements| m.firewall = found;
+    let ufw = FirewallManager::Ufw;
+    let id = CheckId::NetFirewall;
+    let closing = |ports| firewall(Firewall::Active(ufw, ports));
+    check(id, Verdict::Ok, closing(vec![]));
+    check(id, Verdict::Warn, closing(vec![2380]));
+    check(id, Verdict::Unknown, firewall(Firewall::Unreadable(ufw)));
+    for (state, expected) in [
+        (DataState::Member, Verdict::Ok),
+        (DataState::Incomplete("the log"), Verdict::Fail),
+        (DataState::NotADatabase, Verdict::Fail),
+        (DataState::Foreign("notes".to_owned()), Verdict::Warn),
+        (DataState::Unreadable, Verdict::Unknown),
+    ] {
+        check(CheckId::DataState, expected, |m| m.data = state);
+    }
+}
+
+#[test]
+fn dev_profile_and_skip_override_a_failure() {
+    let id = CheckId::DiskFilesystem;
+    let tmpfs = |m: &mut Measurements| storage_mut(m).filesystem = Filesystem::Memory("tmpfs");
+    check_with(DEV, id, Verdict::Warn, tmpfs);
+    let skip = "[preflight]\nskip = [{ name = \"disk.filesystem\", reason = \"a toy\" }]\n";
+    check_with(skip, id, Verdict::Skip, tmpfs);
+    // A check that passes is not reported as skipped.
+    check_with(skip, id, Verdict::Ok, |_| {});
+}

@@ -1,0 +1,207 @@
+//! Memory, CPUs and limits, from `/proc` and `/sys`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use crate::config::ByteSize;
+use crate::host::ChildCommand;
+
+/// The machine's resources and settings; `None` if `/proc` or `/sys` does not report them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Machine {
+    pub(crate) memory: Option<ByteSize>,
+    /// The active swap devices, except compressed memory.
+    pub(crate) swaps: Option<Vec<String>>,
+    /// The active mode in `transparent_hugepage/enabled`.
+    pub(crate) huge_pages: Option<String>,
+    pub(crate) cpus: Option<usize>,
+    /// The upper bound of any process's limit on open files.
+    pub(crate) nofile_max: Option<u64>,
+    /// The kernel's major and minor version.
+    pub(crate) kernel: Option<(u32, u32)>,
+    /// The systemd version; `None` if the host was not booted with systemd.
+    pub(crate) systemd: Option<u32>,
+    /// The frequency governor of each CPU, keyed by its sysfs file; empty if the governor is not configurable.
+    pub(crate) governors: BTreeMap<String, String>,
+    pub(crate) virtualization: Option<Virtualization>,
+    /// The memory limit of the cgroup, if there is one.
+    pub(crate) memory_limit: Option<ByteSize>,
+    /// The state of systemd's time service.
+    pub(crate) time_service: Option<TimeService>,
+}
+
+/// The kind of host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Virtualization {
+    BareMetal,
+    Machine(String),
+    Container(String),
+}
+
+/// The state of `timedatectl set-ntp`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TimeService {
+    /// A time service is installed.
+    pub(crate) is_installed: bool,
+    pub(crate) is_enabled: bool,
+}
+
+/// Reads the machine's state; `proc` and `sys` are `/proc` and `/sys`.
+pub(crate) fn machine(proc: &Path, sys: &Path) -> Machine {
+    let read = |path: std::path::PathBuf| std::fs::read_to_string(path).ok();
+    Machine {
+        memory: read(proc.join("meminfo")).and_then(|text| memory_total(&text)),
+        swaps: read(proc.join("swaps")).map(|text| swaps(&text)),
+        huge_pages: read(sys.join("kernel/mm/transparent_hugepage/enabled")).and_then(|text| bracketed_value(&text)),
+        cpus: std::thread::available_parallelism().ok().map(usize::from),
+        nofile_max: read(proc.join("sys/fs/nr_open")).and_then(|text| text.trim().parse().ok()),
+        kernel: read(proc.join("sys/kernel/osrelease")).and_then(|text| kernel(&text)),
+        systemd: systemd(),
+        governors: governors(sys),
+        virtualization: virtualization(),
+        memory_limit: read(sys.join("fs/cgroup/memory.max"))
+            .or_else(|| read(sys.join("fs/cgroup/memory/memory.limit_in_bytes")))
+            .and_then(|text| memory_limit(&text)),
+        time_service: time_service(),
+    }
+}
+
+fn governors(sys: &Path) -> BTreeMap<String, String> {
+    let dir = sys.join("devices/system/cpu");
+    let entries = std::fs::read_dir(dir).into_iter().flatten();
+    let governor = |entry: std::io::Result<std::fs::DirEntry>| {
+        let file = entry.ok()?.path().join("cpufreq/scaling_governor");
+        let word = std::fs::read_to_string(&file).ok()?;
+        Some((file.display().to_string(), word.trim().to_owned()))
+    };
+    entries.filter_map(governor).collect()
+}
+
+/// Parses a cgroup memory limit. No limit is written as `max` or, in cgroup v1, as a number larger than any memory.
+fn memory_limit(text: &str) -> Option<ByteSize> {
+    const NO_LIMIT: u64 = 1 << 60;
+    let bytes: u64 = text.trim().parse().ok()?;
+    (bytes < NO_LIMIT).then(|| ByteSize::from_bytes(bytes))
+}
+
+fn virtualization() -> Option<Virtualization> {
+    let detect = |kind: &str| {
+        // systemd-detect-virt exits with code 1 when it prints "none", so that code is not a failure.
+        let result = ChildCommand::new("systemd-detect-virt").arg(kind).run().ok()?;
+        Some(result.stdout.trim().to_owned())
+    };
+    let container = detect("--container")?;
+    if container != "none" {
+        return Some(Virtualization::Container(container));
+    }
+    Some(match detect("--vm")?.as_str() {
+        "none" => Virtualization::BareMetal,
+        machine => Virtualization::Machine(machine.to_owned()),
+    })
+}
+
+fn time_service() -> Option<TimeService> {
+    let query = ChildCommand::new("timedatectl").args(["show", "--property=CanNTP,NTP"]);
+    parse_time_service(&query.run_checked().ok()?.stdout)
+}
+
+fn parse_time_service(output: &str) -> Option<TimeService> {
+    let value = |key: &str| {
+        output
+            .lines()
+            .find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
+    };
+    Some(TimeService {
+        is_installed: value("CanNTP")? == "yes",
+        is_enabled: value("NTP")? == "yes",
+    })
+}
+
+fn memory_total(meminfo: &str) -> Option<ByteSize> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    Some(ByteSize::from_bytes(kibibytes.saturating_mul(1024)))
+}
+
+fn swaps(text: &str) -> Vec<String> {
+    text.lines()
+        .skip(1)
+        .filter_map(|line| line.split_whitespace().next())
+        .filter(|name| !name.starts_with("/dev/zram"))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Extracts the bracketed word from a text such as `always [madvise] never`.
+fn bracketed_value(text: &str) -> Option<String> {
+    let (_, rest) = text.split_once('[')?;
+    Some(rest.split_once(']')?.0.to_owned())
+}
+
+fn kernel(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release.split(|character: char| !character.is_ascii_digit());
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+fn systemd() -> Option<u32> {
+    if !Path::new("/run/systemd/system").is_dir() {
+        return None;
+    }
+    let result = ChildCommand::new("systemctl").arg("--version").run_checked().ok()?;
+    systemd_version(&result.stdout)
+}
+
+/// Parses the version number from a line such as `systemd 252 (252.38-1~deb12u1)`.
+fn systemd_version(output: &str) -> Option<u32> {
+    output
+        .strip_prefix("systemd ")?
+        .split(|c: char| !c.is_ascii_digit())
+        .next()?
+        .parse()
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_kernel_and_systemd_output() {
+        let memory = memory_total("MemTotal:       16384 kB\nMemFree: 1 kB\n");
+        assert_eq!(memory, Some(ByteSize::from_mib(16)));
+        assert_eq!(bracketed_value("always [madvise] never\n").as_deref(), Some("madvise"));
+        assert_eq!(kernel("6.1.0-28-cloud-amd64\n"), Some((6, 1)));
+        assert_eq!(systemd_version("systemd 252 (252.38-1~deb12u1)\n+PAM\n"), Some(252));
+        assert_eq!(memory_limit("max\n"), None);
+        assert_eq!(memory_limit("9223372036854771712\n"), None);
+        assert_eq!(memory_limit("1048576\n"), Some(ByteSize::from_mib(1)));
+        let service = parse_time_service("CanNTP=yes\nNTP=no\n").expect("both");
+        assert!(service.is_installed && !service.is_enabled);
+        assert_eq!(parse_time_service("Timezone=UTC\n"), None);
+        let text = "Filename Type Size\n/dev/zram0 partition 1\n/swapfile file 1\n";
+        assert_eq!(swaps(text), ["/swapfile"]);
+    }
+
+    #[test]
+    fn governor_is_read_for_each_cpu_that_has_one() {
+        let sys = tempfile::tempdir().expect("temporary directory");
+        for (cpu, word) in [("cpu0", Some("powersave")), ("cpuidle", None)] {
+            let dir = sys.path().join(format!("devices/system/cpu/{cpu}/cpufreq"));
+            std::fs::create_dir_all(&dir).expect("directory");
+            if let Some(word) = word {
+                std::fs::write(dir.join("scaling_governor"), format!("{word}\n")).expect("file");
+            }
+        }
+        let words: Vec<String> = governors(sys.path()).into_values().collect();
+        assert_eq!(words, ["powersave"]);
+    }
+
+    #[test]
+    fn missing_proc_files_give_unknown_values() {
+        let nothing = Path::new("/no/such/directory");
+        let machine = machine(nothing, nothing);
+        assert_eq!(machine.memory, None);
+        assert_eq!(machine.swaps, None);
+        assert_eq!(machine.kernel, None);
+    }
+}

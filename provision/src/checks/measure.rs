@@ -1,0 +1,208 @@
+//! Takes all measurements for the checks, once.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+
+use super::addresses::{ResolvedName, host_name, own_addresses, resolve_names};
+use super::baseline::{Baseline, baseline};
+use super::certificates::{Certificates, certificates};
+use super::clock_sync::{ClockSync, clock_sync};
+use super::data::{DataState, data_state};
+use super::device::{PathStorage, existing_ancestor, inspect_storage};
+use super::firewall::{Firewall, firewall};
+use super::fsync::{FsyncRound, probe, probe_commits};
+use super::load::{MemberLoad, load};
+use super::machine::{Machine, Virtualization, machine};
+use super::peers::{PeerLink, peers};
+use super::ports::{Port, PortUse, ports};
+use super::report::baseline_file;
+use super::updates::{SecurityUpdates, security_updates};
+use crate::client::peer_address;
+use crate::client::srv::{SrvTarget, srv_targets};
+use crate::clock;
+use crate::config::{AbsolutePath, ByteSize, HttpUrl, Spec};
+use crate::host::os_update::reboot_reason;
+
+/// All measurements. An `Err` says why a value could not be measured.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Measurements {
+    pub(crate) unix_seconds: u64,
+    /// The storage of the log, which is synced for every write.
+    pub(crate) wal_storage: Result<PathStorage, String>,
+    /// The storage of the database, if the log has its own directory.
+    pub(crate) data_storage: Option<Result<PathStorage, String>>,
+    pub(crate) fsync_rounds: Result<Vec<FsyncRound>, String>,
+    /// Commit latencies, measured in the database's directory.
+    pub(crate) commits: Result<Vec<FsyncRound>, String>,
+    /// The disk's baseline; `None` before the first report is stored.
+    pub(crate) baseline: Option<Baseline>,
+    pub(crate) space: Result<DiskSpace, String>,
+    pub(crate) machine: Machine,
+    pub(crate) clock: ClockSync,
+    pub(crate) ports: Option<Vec<Port>>,
+    pub(crate) firewall: Firewall,
+    pub(crate) data: DataState,
+    pub(crate) peers: Vec<PeerLink>,
+    pub(crate) names: Vec<ResolvedName>,
+    pub(crate) own_addresses: BTreeSet<IpAddr>,
+    pub(crate) host_name: Option<String>,
+    /// The SRV records of the members; `None` without DNS discovery.
+    pub(crate) srv: Option<Result<Vec<SrvTarget>, String>>,
+    /// The state of the certificates; `None` if TLS is off.
+    pub(crate) certificates: Option<Result<Certificates, String>>,
+    /// The load of the member; `None` if no member runs on this host.
+    pub(crate) load: Option<MemberLoad>,
+    pub(crate) updates: Result<SecurityUpdates, String>,
+    /// Why the host needs a reboot, if it does.
+    pub(crate) reboot_reason: Option<String>,
+}
+
+impl Measurements {
+    /// Whether the kernel, and so its settings, belong to another host.
+    pub(crate) fn is_container(&self) -> bool {
+        matches!(self.machine.virtualization, Some(Virtualization::Container(_)))
+    }
+}
+
+/// The other members of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct OtherMembers {
+    /// The other members' peer addresses.
+    pub(crate) peers: Vec<HttpUrl>,
+    /// The domain whose SRV records list the members.
+    pub(crate) srv_domain: Option<String>,
+}
+
+/// Space on the file system of the data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DiskSpace {
+    pub(crate) total: ByteSize,
+    /// The space available to the service user, plus the size of the existing database.
+    pub(crate) available: ByteSize,
+    /// The size of the existing database.
+    pub(crate) database: ByteSize,
+}
+
+/// Measures this host for `spec`. The disk probes take up to ten seconds and leave no file. `progress` is called before
+/// each slow step.
+pub(crate) fn measure(spec: &Spec, others: &OtherMembers, mut progress: impl FnMut(&str)) -> Measurements {
+    let proc = Path::new("/proc");
+    let log = spec.wal_path().as_path();
+    progress("measuring synced writes to the log's disk");
+    let fsync_rounds = probe(log).map_err(|error| error.to_string());
+    progress("measuring commits to the database's disk");
+    let commits = probe_commits(spec.data_dir.as_path()).map_err(|error| error.to_string());
+    if !others.peers.is_empty() {
+        progress("measuring the network to the other members");
+    }
+    let members: Vec<_> = others.peers.iter().map(|url| peer_address(spec, url.clone())).collect();
+    let peers = peers(&members);
+    progress("checking the remaining settings");
+    let ports = ports(&listen_ports(spec), proc);
+    Measurements {
+        fsync_rounds,
+        commits,
+        baseline: baseline(&baseline_file()),
+        clock: clock_sync(),
+        load: own_server_load(spec, ports.as_deref(), proc),
+        ports,
+        firewall: firewall(spec),
+        peers,
+        names: resolve_names(spec, &others.peers),
+        own_addresses: own_addresses(),
+        host_name: host_name(),
+        certificates: spec.tls.is_on().then(|| certificates(spec)),
+        srv: others.srv_domain.as_deref().map(srv_targets),
+        updates: security_updates(),
+        reboot_reason: reboot_reason::find(),
+        ..measure_machine(spec)
+    }
+}
+
+/// Reads only the sizes and kernel settings of the machine and its disks, which needs no probe and no network.
+pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
+    let not_measured = || Err("not measured".to_owned());
+    Measurements {
+        unix_seconds: clock::unix_seconds(),
+        wal_storage: storage_of(spec.wal_path()),
+        data_storage: data_storage(spec),
+        fsync_rounds: not_measured(),
+        commits: not_measured(),
+        baseline: None,
+        space: space(spec.data_dir.as_path()).map_err(|error| error.to_string()),
+        machine: machine(Path::new("/proc"), Path::new("/sys")),
+        clock: ClockSync::Unknown,
+        load: None,
+        ports: None,
+        firewall: Firewall::Absent,
+        data: data_state(spec.data_dir.as_path(), spec.wal_dir.as_ref().map(|dir| dir.as_path())),
+        peers: Vec::new(),
+        names: Vec::new(),
+        own_addresses: BTreeSet::new(),
+        host_name: None,
+        certificates: None,
+        srv: None,
+        updates: Err("not measured".to_owned()),
+        reboot_reason: None,
+    }
+}
+
+/// Describes a port of the server that another process uses, if there is one.
+pub(crate) fn taken_port(spec: &Spec) -> Option<String> {
+    let ports = ports(&listen_ports(spec), Path::new("/proc"))?;
+    ports.into_iter().find_map(|port| match port.usage {
+        PortUse::Taken(by) => Some(format!("port {} is taken by {by}", port.number)),
+        PortUse::Free | PortUse::Ours => None,
+    })
+}
+
+/// The load of the server on this host. If another process holds the server's port, that process is not queried.
+fn own_server_load(spec: &Spec, ports: Option<&[Port]>, proc: &Path) -> Option<MemberLoad> {
+    let endpoint = spec
+        .listen
+        .metrics
+        .iter()
+        .map(HttpUrl::for_local_connect)
+        .chain([spec.local_client()])
+        .find(|url| !url.is_https())?;
+    let is_ours = |port: &Port| port.number == endpoint.port() && port.usage == PortUse::Ours;
+    ports?.iter().any(is_ours).then_some(())?;
+    load(&endpoint, spec.local_client().port(), proc)
+}
+
+/// Repeats the measurements that `check --fix` can change.
+pub(crate) fn measure_again(spec: &Spec, measured: &mut Measurements) {
+    measured.wal_storage = storage_of(spec.wal_path());
+    measured.data_storage = data_storage(spec);
+    measured.machine = machine(Path::new("/proc"), Path::new("/sys"));
+    measured.clock = clock_sync();
+}
+
+fn storage_of(dir: &AbsolutePath) -> Result<PathStorage, String> {
+    let [proc, sys, dev] = ["/proc", "/sys", "/dev"].map(Path::new);
+    inspect_storage(dir.as_path(), proc, sys, dev).map_err(|error| error.to_string())
+}
+
+fn data_storage(spec: &Spec) -> Option<Result<PathStorage, String>> {
+    let has_own_log = spec.wal_dir.is_some();
+    has_own_log.then(|| storage_of(&spec.data_dir))
+}
+
+fn listen_ports(spec: &Spec) -> BTreeSet<u16> {
+    let urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
+    urls.into_iter().flatten().map(HttpUrl::port).collect()
+}
+
+/// Space on the file system of `path`.
+pub(crate) fn space(path: &Path) -> std::io::Result<DiskSpace> {
+    let found = nix::sys::statvfs::statvfs(&existing_ancestor(path))?;
+    let unit = found.fragment_size();
+    let database = std::fs::metadata(path.join("member/snap/db")).map_or(0, |file| file.len());
+    Ok(DiskSpace {
+        total: ByteSize::from_bytes(found.blocks().saturating_mul(unit)),
+        available: ByteSize::from_bytes(found.blocks_available().saturating_mul(unit))
+            .plus(ByteSize::from_bytes(database)),
+        database: ByteSize::from_bytes(database),
+    })
+}

@@ -1,0 +1,33 @@
+//! Checks a host: measures, compares with thresholds, gives advice. A value that could not be measured is reported as
+//! unknown, never guessed.
+
+mod addresses;
+mod baseline;
+mod certificates;
+pub(crate) mod clock_sync;
+pub(crate) mod command;
+mod data;
+mod device;
+pub(crate) mod evaluate;
+mod finding;
+mod firewall;
+mod fix;
+mod fsync;
+mod load;
+mod machine;
+mod measure;
+mod peers;
+mod ports;
+pub(crate) mod preflight;
+mod report;
+mod updates;
+
+pub(crate) use addresses::own_addresses;
+pub(crate) use clock_sync::{ClockSync, clock_offset, clock_sync};
+pub(crate) use data::{DataState, data_state};
+pub(crate) use device::{existing_ancestor, instance_disks};
+pub(crate) use evaluate::{evaluate, fitting_quota};
+pub(crate) use finding::{Finding, Verdict};
+pub(crate) use fix::{Fix, apply_fixes, fixes, recorded_fixes, undo_fixes};
+pub(crate) use measure::{OtherMembers, measure, measure_again, measure_machine, taken_port};
+pub(crate) use report::{BaselineChoice, newest_report, print, save_report};

@@ -1,0 +1,152 @@
+//! Runs the checks of this host, and their fixes.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::checks::{self, BaselineChoice, Finding, Fix, OtherMembers, Verdict};
+use crate::client::listed_by_dns;
+use crate::command::CommandError;
+use crate::config::{Cluster, Spec};
+use crate::host::HostError;
+use crate::output::{Output, StepLine, StepStatus};
+
+/// Options for a run of the checks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CheckOptions {
+    pub(crate) others: OtherMembers,
+    pub(crate) new_baseline: bool,
+    pub(crate) fix: FixMode,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum FixMode {
+    #[default]
+    No,
+    Plan,
+    Apply,
+}
+
+/// The other members, from the configuration or from DNS.
+pub(crate) fn other_members(spec: &Spec) -> OtherMembers {
+    let srv_domain = match &spec.cluster {
+        Cluster::Srv { domain, .. } => Some(domain.as_str().to_owned()),
+        _ => None,
+    };
+    // A lookup error is ignored, because a separate check reports errors in the DNS records.
+    let by_dns = srv_domain
+        .as_deref()
+        .map(|domain| listed_by_dns(spec, domain))
+        .and_then(Result::ok)
+        .unwrap_or_default();
+    OtherMembers {
+        peers: spec
+            .cluster
+            .listed()
+            .iter()
+            .chain(&by_dns)
+            .filter(|member| Some(member.name.as_str()) != spec.fixed_name())
+            .map(|member| member.peer.clone())
+            .collect(),
+        srv_domain,
+    }
+}
+
+/// Runs the checks, prints the findings, and saves the report if run as root.
+pub(crate) fn findings(spec: &Spec, output: &Output) -> Result<Vec<Finding>, CommandError> {
+    let options = CheckOptions {
+        others: other_members(spec),
+        ..CheckOptions::default()
+    };
+    Ok(findings_and_fixes(spec, &options, output)?.0)
+}
+
+/// Runs the checks before a server's first start, and prints the error if one fails.
+pub(crate) fn passes(spec: &Spec, output: &Output) -> Result<bool, CommandError> {
+    output.progress("Checking this host (the disk probe takes up to ten seconds)");
+    if !has_failed(&findings(spec, output)?) {
+        return Ok(true);
+    }
+    output.error(
+        "a check failed, so nothing was changed; fix what is named above, or override the check in [preflight] skip, or use --profile dev on a test machine",
+    );
+    output.result(json!({ "failed": "check" }));
+    Ok(false)
+}
+
+pub(crate) fn findings_and_fixes(
+    spec: &Spec,
+    options: &CheckOptions,
+    output: &Output,
+) -> Result<(Vec<Finding>, Vec<Fix>), CommandError> {
+    let bar = output.bar("check");
+    let mut measured = checks::measure(spec, &options.others, |what| bar.message(what));
+    bar.clear();
+    let mut findings = checks::evaluate(spec, &measured);
+    let fixes = checks::fixes(spec, &measured, &findings);
+    if options.fix != FixMode::No {
+        run_fixes(&fixes, options.fix, output)?;
+    }
+    if options.fix == FixMode::Apply && !fixes.is_empty() {
+        checks::measure_again(spec, &mut measured);
+        findings = checks::evaluate(spec, &measured);
+    }
+    checks::print(&findings, spec.profile, output);
+    if options.fix == FixMode::No && !fixes.is_empty() {
+        output.line(&format!(
+            "{} of these can be fixed automatically, and undone. Next: provision check --fix --plan",
+            fixes.len()
+        ));
+    }
+    if nix::unistd::geteuid().is_root() {
+        let keep_baseline = if options.new_baseline {
+            BaselineChoice::Replace
+        } else {
+            BaselineChoice::Keep
+        };
+        match checks::save_report(&findings, spec.profile, keep_baseline) {
+            Ok(path) => output.line(&format!("Report saved as {}", path.display())),
+            // A failure to save the report is not fatal. The findings were printed, and they already report a full or
+            // read-only disk.
+            Err(error) => output.progress(&format!("The report could not be saved: {error}")),
+        }
+    }
+    Ok((findings, fixes))
+}
+
+/// Prints the fixes, and applies them unless only the plan is wanted.
+pub(crate) fn run_fixes(fixes: &[Fix], mode: FixMode, output: &Output) -> Result<(), HostError> {
+    let status = match mode {
+        FixMode::Apply => StepStatus::Changed,
+        FixMode::No | FixMode::Plan => StepStatus::Pending,
+    };
+    if fixes.is_empty() {
+        output.line("There is nothing that --fix can fix.");
+        return Ok(());
+    }
+    if mode == FixMode::Apply {
+        checks::apply_fixes(Path::new("/"), fixes)?;
+    }
+    for fix in fixes {
+        show_fix(output, status, &fix.to_string(), fix);
+    }
+    if mode == FixMode::Apply {
+        output.line("The previous values are recorded; provision check --fix=undo restores them.");
+    }
+    Ok(())
+}
+
+pub(crate) fn show_fix(output: &Output, status: StepStatus, detail: &str, fix: &Fix) {
+    output.step(&StepLine {
+        status,
+        phase: "fix",
+        detail,
+        elapsed: None,
+        facts: json!({ "check": fix.check(), "fix": fix }),
+    });
+}
+
+/// Whether a finding blocks further steps.
+pub(crate) fn has_failed(findings: &[Finding]) -> bool {
+    findings.iter().any(|finding| finding.verdict == Verdict::Fail)
+}

@@ -1,0 +1,27 @@
+//! The security updates that apt's present package lists offer.
+
+use std::time::Duration;
+
+use crate::host::os_update::apt;
+
+/// apt needs about a second, and several without its cache.
+const APT_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SecurityUpdates {
+    pub(crate) packages: Vec<String>,
+    /// When the list of the security suite was published, in Unix seconds.
+    pub(crate) lists_date: u64,
+}
+
+pub(super) fn security_updates() -> Result<SecurityUpdates, String> {
+    if !apt::is_installed() {
+        return Err("this host has no apt".to_owned());
+    }
+    let lists_date = apt::security_lists_date()
+        .ok_or("apt has no list of security updates; provision update-os --plan downloads it")?;
+    // apt's messages have several lines, which do not fit into the report.
+    let packages =
+        apt::pending(APT_TIMEOUT).map_err(|_| "apt failed or was too slow; see: provision update-os --plan")?;
+    Ok(SecurityUpdates { packages, lists_date })
+}

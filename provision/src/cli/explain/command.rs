@@ -1,0 +1,56 @@
+//! `provision explain NAME`.
+
+use clap::Args;
+use serde_json::{Map, Value, json};
+
+use crate::cli::explain::{self, ExplainError};
+use crate::command::CommandError;
+use crate::exit_code::Exit;
+use crate::output::{Output, wrap_text};
+
+/// Line width of an explanation.
+const WIDTH: usize = 88;
+
+#[derive(Debug, Args)]
+pub(crate) struct ExplainArguments {
+    /// A check (disk.fsync_p99), a setting (storage.quota) or an exit code (2); lists all if left out
+    name: Option<String>,
+}
+
+pub(crate) fn run(arguments: &ExplainArguments, output: &Output) -> Result<Exit, CommandError> {
+    let Some(name) = &arguments.name else {
+        for (name, words) in explain::names()? {
+            output.event(json!({ "name": name, "about": words }));
+            let mut words = wrap_text(&words, WIDTH - 30).into_iter();
+            let first = words.next().unwrap_or_default();
+            let more = if words.next().is_some() { " …" } else { "" };
+            output.line(&format!("{name:<28}  {first}{more}"));
+        }
+        return Ok(Exit::Done);
+    };
+    let explanation = explain::explain(name)?;
+    let parts: Map<String, Value> = explanation
+        .parts
+        .iter()
+        .map(|(heading, text)| ((*heading).to_owned(), json!(text)))
+        .collect();
+    output.result(json!({ "name": explanation.name, "kind": explanation.kind, "parts": parts }));
+    let title = output.paint("1", &explanation.name);
+    output.line(&format!("{title} ({})", explanation.kind));
+    for (heading, text) in &explanation.parts {
+        output.line(&format!("\n{}:", output.paint("1", heading)));
+        for line in wrap_text(text, WIDTH - 2) {
+            output.line(&format!("  {line}"));
+        }
+    }
+    Ok(Exit::Done)
+}
+
+impl From<ExplainError> for CommandError {
+    fn from(error: ExplainError) -> CommandError {
+        match error {
+            ExplainError::Render(error) => CommandError::Render(error),
+            unknown @ ExplainError::Unknown { .. } => CommandError::Usage(unknown.to_string()),
+        }
+    }
+}

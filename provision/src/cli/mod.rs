@@ -1,0 +1,206 @@
+//! The command line: parses the arguments and runs the command.
+
+mod explain;
+mod manual;
+
+use std::ffi::OsString;
+
+use clap::{CommandFactory, Parser, Subcommand};
+use nix::sys::stat::{Mode, umask};
+
+use crate::backup::commands as backup;
+use crate::backup::commands::{recover_quorum, restore};
+use crate::checks::command as check;
+use crate::cluster::commands::{defrag, lock, members, restart, update_os, upgrade};
+use crate::deploy::commands::{deploy, init_config, inspect, starter};
+use crate::exit_code::Exit;
+use crate::host::arguments::{
+    ApplyArguments, BootstrapArguments, GlobalArguments, JoinArguments, MembersArguments, PlanArguments,
+    RenderArguments, ReplaceArguments,
+};
+use crate::image::commands::{grow_data, image, package, seeds};
+use crate::image::first_boot;
+use crate::output::{Output, print_clap_error};
+use crate::pki::commands as pki;
+use crate::pki::commands::token;
+use crate::setup::commands::{adopt, apply, bootstrap, join, plan, remove, render};
+use crate::status::commands::{greet, metrics, report, status};
+
+/// Appended to the help.
+const EXIT_CODES: &str = "\
+Exit codes:
+  0 done, or nothing to do          5 deferred, or a lock is held
+  1 failed                          6 the member is not healthy
+  2 a check of the host failed      7 partly done; run again to resume
+  3 bad configuration or usage      8 refused, data could be lost
+  4 changes pending, or drift       9 verification failed";
+
+/// Sets up machines and bakes images that run holdfast
+#[derive(Debug, Parser)]
+#[command(name = "provision", version, after_help = EXIT_CODES, max_term_width = 100)]
+struct CommandLine {
+    #[command(flatten)]
+    global: GlobalArguments,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Print a commented configuration with the defaults of a profile, or the file of a whole cluster
+    InitConfig(starter::StarterArguments),
+    /// Set up or change a whole cluster over ssh, from one file
+    Deploy(deploy::DeployArguments),
+    /// Print this host's state for provision deploy
+    #[command(hide = true)]
+    Inspect,
+    /// Write all files into a directory, laid out as on the target, and change nothing else
+    Render(RenderArguments),
+    /// Print what apply would do
+    Plan(PlanArguments),
+    /// Install files, user, directories and units; restart a running server if necessary
+    Apply(ApplyArguments),
+    /// Check this host: disk, memory, clock, limits, ports, network to the other members
+    Check(check::CheckArguments),
+    /// Turn a fresh host into a running member: check, apply, start, wait, enable timers
+    Bootstrap(BootstrapArguments),
+    /// Join a running cluster: as a learner first, then as a voting member
+    Join(JoinArguments),
+    /// Replace a member that lost its data with this host; on another host, only remove it
+    Replace(ReplaceArguments),
+    /// Remove a healthy member, provided the cluster keeps its quorum
+    Remove(remove::RemoveArguments),
+    /// Take over an etcd that runs on this host, with its data and settings
+    Adopt(adopt::AdoptArguments),
+    /// List the members of the cluster
+    Members(MembersArguments),
+    /// Write for each host of a cluster file the seed with which an image forms the cluster at its first boot
+    Seeds(seeds::SeedsArguments),
+    /// Determine this host's identity and make it a member; run by a unit of the image
+    FirstBoot,
+    /// Extend the partition and file system of the data to the size of the disk; run by a unit
+    GrowData,
+    /// Show configuration, units, member, backups and maintenance at a glance
+    Status(status::StatusArguments),
+    /// Print the member's state and the most useful commands; run at login on a host from an image
+    Greet,
+    /// Write status, checks, settings, logs and more into one file, to read or send when something is wrong
+    Report(report::ReportArguments),
+    /// Return free space of the database to the disk, if it is worth it
+    Defrag(defrag::DefragArguments),
+    /// Restart this host's member in a rolling restart: wait for the other members, hand over leadership
+    Restart(restart::RestartArguments),
+    /// Upgrade the server when it is this host's turn; roll back if the new version does not become healthy
+    Upgrade(upgrade::UpgradeArguments),
+    /// Install the operating system's security updates when it is this host's turn, and reboot if necessary
+    UpdateOs(update_os::UpdateOsArguments),
+    /// Show or break the cluster's lock, which is held while a member is restarted, changed or removed
+    #[command(subcommand)]
+    Lock(lock::LockCommand),
+    /// Save, list, verify and prune snapshots of the database, and test that one can be restored
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
+    /// Replace this member's data with a backup; the old data is kept
+    Restore(restore::RestoreArguments),
+    /// Continue with this member alone after a majority of the members is lost for good
+    RecoverQuorum(recover_quorum::RecoverArguments),
+    /// Export host metrics for node exporter: backups, certificates, drift, checks
+    Metrics(metrics::MetricsArguments),
+    /// Create, renew and show the cluster's own certificates
+    #[command(subcommand)]
+    Pki(pki::PkiCommand),
+    /// Create, list and revoke the tokens with which other hosts get certificates
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+    /// Bake bootable images and test them (package holdfast-image)
+    #[command(subcommand)]
+    Image(image::ImageCommand),
+    /// Build the Debian packages, a tarball or a container image
+    Package(package::PackageArguments),
+    /// Explain a check, a setting or an exit code, and what to do about it
+    Explain(explain::command::ExplainArguments),
+    /// Print the completion script for a shell
+    Completion(manual::CompletionArguments),
+    /// Print the manual page, or write the pages of all commands into a directory
+    Man(manual::ManArguments),
+}
+
+impl Command {
+    /// Whether the command's files belong to the caller rather than to the host, so that the caller's umask applies.
+    fn writes_for_caller(&self) -> bool {
+        matches!(
+            self,
+            Command::InitConfig(_)
+                | Command::Deploy(_)
+                | Command::Seeds(_)
+                | Command::Report(_)
+                | Command::Pki(pki::PkiCommand::Issue(_))
+                | Command::Image(_)
+                | Command::Package(_)
+                | Command::Man(_)
+        )
+    }
+}
+
+/// The whole command line, for completions and manual pages.
+pub(crate) fn definition() -> clap::Command {
+    CommandLine::command()
+}
+
+/// Runs the command in `arguments`; the first argument is the program's name.
+pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let line = match CommandLine::try_parse_from(&arguments) {
+        Ok(line) => line,
+        Err(error) => return print_clap_error(&error),
+    };
+    if nix::unistd::geteuid().is_root() && !line.command.writes_for_caller() {
+        // The service user must be able to use what root and its child processes create, also on a host with umask 027.
+        // Private files get their mode explicitly.
+        umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    }
+    let output = Output::from_process(line.global.json);
+    let global = &line.global;
+    let result = match &line.command {
+        Command::InitConfig(arguments) => init_config::run(global, arguments, &output),
+        Command::Deploy(arguments) => deploy::run(global, arguments, &output),
+        Command::Inspect => inspect::run(global, &output),
+        Command::Render(arguments) => render::run(global, arguments, &output),
+        Command::Plan(arguments) => plan::run(global, arguments, &output),
+        Command::Apply(arguments) => apply::run(global, arguments, &output),
+        Command::Check(arguments) => check::run(global, arguments, &output),
+        Command::Bootstrap(arguments) => bootstrap::run(global, arguments, &output),
+        Command::Join(arguments) => join::run_join(global, arguments, &output),
+        Command::Replace(arguments) => join::run_replace(global, arguments, &output),
+        Command::Remove(arguments) => remove::run(global, arguments, &output),
+        Command::Adopt(arguments) => adopt::run(global, arguments, &output),
+        Command::Members(arguments) => members::run(global, arguments, &output),
+        Command::Seeds(arguments) => seeds::run(arguments, &output),
+        Command::FirstBoot => first_boot::run(global, &output),
+        Command::GrowData => grow_data::run(global, &output),
+        Command::Status(arguments) => status::run(global, arguments, &output),
+        Command::Greet => greet::run(global, &output),
+        Command::Report(arguments) => report::run(global, arguments, &output),
+        Command::Defrag(arguments) => defrag::run(global, arguments, &output),
+        Command::Restart(arguments) => restart::run(global, arguments, &output),
+        Command::Upgrade(arguments) => upgrade::run(global, arguments, &output),
+        Command::UpdateOs(arguments) => update_os::run(global, arguments, &output),
+        Command::Lock(command) => lock::run(global, command, &output),
+        Command::Backup(command) => backup::run(global, command, &output),
+        Command::Restore(arguments) => restore::run(global, arguments, &output),
+        Command::RecoverQuorum(arguments) => recover_quorum::run(global, arguments, &output),
+        Command::Metrics(arguments) => metrics::run(global, arguments, &output),
+        Command::Pki(command) => pki::run(global, command, &output),
+        Command::Token(command) => token::run(global, command, &output),
+        Command::Image(command) => image::run(command, &arguments, &output),
+        Command::Package(arguments) => package::run(arguments, &definition(), &output),
+        Command::Explain(arguments) => explain::command::run(arguments, &output),
+        Command::Completion(arguments) => manual::completion(arguments, &definition(), &output),
+        Command::Man(arguments) => manual::man(arguments, &definition(), &output),
+    };
+    let exit = result.unwrap_or_else(|error| {
+        output.error(&error.to_string());
+        error.exit()
+    });
+    output.final_exit(exit)
+}

@@ -1,0 +1,309 @@
+//! Blocking versions of the gRPC calls for maintenance.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dialer::Connector;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::{
+    AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, SnapshotRequest, StatusRequest, alarm_request,
+};
+use tonic::transport::{Channel, Endpoint};
+
+use super::{MemberAddress, TlsError};
+use crate::client::net::root_cause;
+use crate::config::ByteSize;
+
+mod log;
+mod queries;
+
+pub(crate) use log::LogPosition;
+
+/// The connection timeout. It can be short, because a host on the same network accepts a connection quickly or not at
+/// all.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for read-only calls; the server responds from memory.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A connection to one member.
+#[derive(Debug)]
+pub(crate) struct MemberClient {
+    runtime: tokio::runtime::Runtime,
+    channel: Channel,
+    maintenance: MaintenanceClient<Channel>,
+    url: String,
+    /// Timeout for read-only calls.
+    read_timeout: Duration,
+}
+
+/// The status that a member reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MemberStatus {
+    pub(crate) version: String,
+    pub(crate) cluster_id: u64,
+    pub(crate) member_id: u64,
+    pub(crate) revision: i64,
+    /// Size of the database file.
+    pub(crate) size: ByteSize,
+    /// Size of the used part of the file.
+    pub(crate) in_use: ByteSize,
+    /// The storage quota; absent if the member does not report it (etcd before 3.6).
+    pub(crate) quota: Option<ByteSize>,
+    /// The leader's ID; absent if there is no leader.
+    pub(crate) leader_id: Option<u64>,
+    pub(crate) is_learner: bool,
+    pub(crate) term: u64,
+    pub(crate) applied_index: u64,
+    pub(crate) errors: Vec<String>,
+}
+
+/// An alarm that is raised in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Alarm {
+    NoSpace,
+    Corrupt,
+    Unknown(i32),
+}
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MemberError {
+    #[error("cannot start the client: {0}")]
+    Runtime(std::io::Error),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error("no member responds at {url}: {cause}")]
+    Unreachable { url: String, cause: String },
+    #[error("{call} at {url} was rejected: {message} ({code})")]
+    Refused {
+        call: &'static str,
+        url: String,
+        code: tonic::Code,
+        message: String,
+    },
+    #[error("{call} at {url} timed out after {} s", .timeout.as_secs())]
+    TimedOut {
+        call: &'static str,
+        url: String,
+        timeout: Duration,
+    },
+    /// The response contains a value that no real member would send.
+    #[error("{url} reported {what}, which is implausible")]
+    Implausible { url: String, what: String },
+    #[error("{0}")]
+    Sink(#[from] std::io::Error),
+}
+
+impl MemberStatus {
+    /// The alarms of the cluster. A member reports them among the errors in its status, in the form `memberID:1
+    /// alarm:NOSPACE `.
+    pub(crate) fn alarms(&self) -> Vec<Alarm> {
+        let alarm = |error: &String| match error.trim().split_once("alarm:")?.1 {
+            "NOSPACE" => Some(Alarm::NoSpace),
+            "CORRUPT" => Some(Alarm::Corrupt),
+            _ => None,
+        };
+        self.errors.iter().filter_map(alarm).collect()
+    }
+}
+
+impl Alarm {
+    /// Converts the protobuf enum value.
+    pub(super) fn from_proto(alarm: i32) -> Alarm {
+        match AlarmType::try_from(alarm) {
+            Ok(AlarmType::Nospace) => Alarm::NoSpace,
+            Ok(AlarmType::Corrupt) => Alarm::Corrupt,
+            _ => Alarm::Unknown(alarm),
+        }
+    }
+}
+
+impl MemberClient {
+    /// Connects to a member.
+    ///
+    /// # Errors
+    /// When the member does not respond, or a certificate file is invalid.
+    pub(crate) fn connect(address: &MemberAddress) -> Result<MemberClient, MemberError> {
+        MemberClient::connect_with_timeout(address, CONNECT_TIMEOUT)
+    }
+
+    /// Connects to a member that may hang: `timeout` applies to the connection and to each read-only call.
+    ///
+    /// # Errors
+    /// When the member does not respond, or a certificate file is invalid.
+    pub(crate) fn connect_for_probe(address: &MemberAddress, timeout: Duration) -> Result<MemberClient, MemberError> {
+        let client = MemberClient::connect_with_timeout(address, timeout)?;
+        Ok(MemberClient {
+            read_timeout: timeout,
+            ..client
+        })
+    }
+
+    /// Connects to a member within `timeout`.
+    ///
+    /// # Errors
+    /// When the member does not respond, or a certificate file is invalid.
+    pub(crate) fn connect_with_timeout(
+        address: &MemberAddress,
+        timeout: Duration,
+    ) -> Result<MemberClient, MemberError> {
+        let url = address.to_string();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(MemberError::Runtime)?;
+        let unreachable = |cause: String| MemberError::Unreachable {
+            url: url.clone(),
+            cause,
+        };
+        let endpoint = Endpoint::from_shared(url.clone()).map_err(|error| unreachable(root_cause(&error)))?;
+        let connector = Connector::new(address.client_config()?, timeout);
+        let channel = runtime
+            .block_on(endpoint.connect_with_connector(connector))
+            .map_err(|error| unreachable(root_cause(&error)))?;
+        Ok(MemberClient {
+            runtime,
+            maintenance: MaintenanceClient::new(channel.clone()),
+            channel,
+            url,
+            read_timeout: READ_TIMEOUT,
+        })
+    }
+
+    /// Connects to a member and requests its status.
+    pub(crate) fn status_at(address: &MemberAddress) -> Result<MemberStatus, MemberError> {
+        MemberClient::connect(address)?.status()
+    }
+
+    /// Requests the member's status.
+    pub(crate) fn status(&mut self) -> Result<MemberStatus, MemberError> {
+        let mut maintenance = self.maintenance();
+        let call = maintenance.status(StatusRequest {});
+        let response = self.call("Maintenance.Status", self.read_timeout, call)?;
+        let header = response.header.unwrap_or_default();
+        Ok(MemberStatus {
+            version: response.version,
+            cluster_id: header.cluster_id,
+            member_id: header.member_id,
+            revision: header.revision,
+            size: size(response.db_size),
+            in_use: size(response.db_size_in_use),
+            quota: (response.db_size_quota > 0).then(|| size(response.db_size_quota)),
+            leader_id: (response.leader != 0).then_some(response.leader),
+            is_learner: response.is_learner,
+            term: response.raft_term,
+            applied_index: response.raft_applied_index,
+            errors: response.errors,
+        })
+    }
+
+    /// Requests the alarms of the cluster.
+    ///
+    /// # Errors
+    /// When the call fails. Not every server implements this call.
+    pub(crate) fn alarms(&mut self) -> Result<Vec<Alarm>, MemberError> {
+        let mut maintenance = self.maintenance();
+        let request = AlarmRequest {
+            action: alarm_request::AlarmAction::Get.into(),
+            member_id: 0,
+            alarm: AlarmType::None.into(),
+        };
+        let call = maintenance.alarm(request);
+        let response = self.call("Maintenance.Alarm", self.read_timeout, call)?;
+        let alarms = response.alarms.iter();
+        Ok(alarms.map(|it| Alarm::from_proto(it.alarm)).collect())
+    }
+
+    /// Returns the hash of the key history up to a revision, and the revision of the last compaction (-1 if nothing was
+    /// compacted).
+    ///
+    /// # Errors
+    /// When the revision is compacted, or the call fails otherwise or exceeds `timeout`.
+    pub(crate) fn hash_kv(&mut self, revision: i64, timeout: Duration) -> Result<(u32, i64), MemberError> {
+        let mut maintenance = self.maintenance();
+        let call = maintenance.hash_kv(HashKvRequest { revision });
+        let response = self.call("Maintenance.HashKV", timeout, call)?;
+        Ok((response.hash, response.compact_revision))
+    }
+
+    /// Defragments the member, and waits until the defragmentation is complete.
+    pub(crate) fn defragment(&mut self, timeout: Duration) -> Result<(), MemberError> {
+        let mut maintenance = self.maintenance();
+        let call = maintenance.defragment(DefragmentRequest {});
+        self.call("Maintenance.Defragment", timeout, call)?;
+        Ok(())
+    }
+
+    /// Streams the database; `sink` gets each chunk and the number of remaining bytes.
+    ///
+    /// # Errors
+    /// When the call or the sink fails, or `timeout` elapses.
+    pub(crate) fn snapshot(
+        &mut self,
+        timeout: Duration,
+        mut sink: impl FnMut(&Bytes, u64) -> std::io::Result<()>,
+    ) -> Result<(), MemberError> {
+        const CALL: &str = "Maintenance.Snapshot";
+        let mut maintenance = self.maintenance();
+        let refused = |status: tonic::Status| status_error(CALL, &self.url, &status);
+        let streaming = async {
+            let response = maintenance.snapshot(SnapshotRequest {}).await.map_err(refused)?;
+            let mut chunks = response.into_inner();
+            while let Some(chunk) = chunks.message().await.map_err(refused)? {
+                sink(&chunk.blob, chunk.remaining_bytes)?;
+            }
+            Ok(())
+        };
+        self.block_on(CALL, timeout, streaming)?
+    }
+
+    /// The connection, for clients of the other gRPC services.
+    pub(super) fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
+    pub(super) fn maintenance(&self) -> MaintenanceClient<Channel> {
+        self.maintenance.clone()
+    }
+
+    pub(super) fn call<T>(
+        &self,
+        call: &'static str,
+        timeout: Duration,
+        future: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    ) -> Result<T, MemberError> {
+        let response = self.block_on(call, timeout, future)?;
+        response
+            .map(tonic::Response::into_inner)
+            .map_err(|status| status_error(call, &self.url, &status))
+    }
+
+    /// Runs `future` for at most `timeout`. `call` names it in the error.
+    fn block_on<T>(
+        &self,
+        call: &'static str,
+        timeout: Duration,
+        future: impl Future<Output = T>,
+    ) -> Result<T, MemberError> {
+        let limited = async { tokio::time::timeout(timeout, future).await };
+        self.runtime.block_on(limited).map_err(|_| MemberError::TimedOut {
+            call,
+            url: self.url.clone(),
+            timeout,
+        })
+    }
+}
+
+fn status_error(call: &'static str, url: &str, status: &tonic::Status) -> MemberError {
+    MemberError::Refused {
+        call,
+        url: url.to_owned(),
+        code: status.code(),
+        message: status.message().to_owned(),
+    }
+}
+
+/// Converts a size from the protocol, in which sizes have a signed type but are never negative.
+fn size(bytes: i64) -> ByteSize {
+    ByteSize::from_bytes(u64::try_from(bytes).unwrap_or(0))
+}

@@ -1,0 +1,65 @@
+//! Calls that read the keys and the list of members.
+
+use proto::etcdserverpb::auth_client::AuthClient;
+use proto::etcdserverpb::cluster_client::ClusterClient;
+use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::{AuthStatusRequest, Member, MemberListRequest, RangeRequest, ResponseHeader};
+
+use super::{MemberClient, MemberError, READ_TIMEOUT};
+use crate::client::PeerMember;
+use crate::config::MEMBERS_MAX;
+
+impl MemberClient {
+    /// This member's local view of the member list. The call works without a leader.
+    pub(crate) fn members(&mut self) -> Result<Vec<PeerMember>, MemberError> {
+        let mut cluster = ClusterClient::new(self.channel.clone());
+        let request = MemberListRequest { linearizable: false };
+        let call = cluster.member_list(request);
+        let response = self.call("Cluster.MemberList", self.read_timeout, call)?;
+        self.convert_members(response.members)
+    }
+
+    /// # Errors
+    /// When there are more members than a cluster can have.
+    pub(in crate::client) fn convert_members(&self, members: Vec<Member>) -> Result<Vec<PeerMember>, MemberError> {
+        if members.len() > MEMBERS_MAX {
+            return Err(MemberError::Implausible {
+                url: self.url.clone(),
+                what: format!("{} members", members.len()),
+            });
+        }
+        let convert = |member: Member| PeerMember {
+            id: member.id,
+            name: member.name,
+            peer_urls: member.peer_urls,
+            client_urls: member.client_urls,
+            is_learner: member.is_learner,
+        };
+        Ok(members.into_iter().map(convert).collect())
+    }
+
+    /// The header of a linearizable read, and whether authentication is enabled. Unlike `Status`, the call needs no user.
+    pub(crate) fn auth_status(&mut self) -> Result<(ResponseHeader, bool), MemberError> {
+        let mut auth = AuthClient::new(self.channel.clone());
+        let call = auth.auth_status(AuthStatusRequest {});
+        let response = self.call("Auth.AuthStatus", self.read_timeout, call)?;
+        Ok((response.header.unwrap_or_default(), response.enabled))
+    }
+
+    /// The number of keys; `None` if authentication is enabled and this client has no user.
+    pub(crate) fn count_keys(&mut self) -> Result<Option<u64>, MemberError> {
+        let mut kv = KvClient::new(self.channel.clone());
+        let request = RangeRequest {
+            // This range covers all keys.
+            key: vec![0].into(),
+            range_end: vec![0].into(),
+            count_only: true,
+            ..Default::default()
+        };
+        match self.call("KV.Range", READ_TIMEOUT, kv.range(request)) {
+            Ok(response) => Ok(Some(u64::try_from(response.count).unwrap_or(0))),
+            Err(MemberError::Refused { message, .. }) if message.contains("user name") => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}

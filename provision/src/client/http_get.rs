@@ -1,0 +1,50 @@
+//! Sends one HTTP GET request to a member.
+
+use std::time::Duration;
+
+use hyper::Method;
+
+use super::{MemberAddress, TlsError};
+use crate::client::net::{HttpEndpoint, HttpError, HttpRequest, HttpResponse};
+
+/// Size limit of a response body. A list of a hundred members has about 20 KiB.
+const BODY_BYTES_MAX: usize = 256 << 10;
+
+/// Why the request failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HttpGetError {
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    NoResponse(#[from] HttpError),
+}
+
+/// Sends a GET request for `path`, which must complete within `timeout`. Uses TLS if the address is configured for TLS.
+///
+/// # Errors
+/// When there is no response, or a certificate file is invalid.
+pub(super) fn http_get(address: &MemberAddress, path: &str, timeout: Duration) -> Result<HttpResponse, HttpGetError> {
+    http_get_limited(address, path, timeout, BODY_BYTES_MAX)
+}
+
+/// Like [`http_get`], for a response body of up to `bytes_max` bytes.
+pub(super) fn http_get_limited(
+    address: &MemberAddress,
+    path: &str,
+    timeout: Duration,
+    bytes_max: usize,
+) -> Result<HttpResponse, HttpGetError> {
+    let tls = match address.client_config()? {
+        Some(config) => Some((config, address.server_name()?)),
+        None => None,
+    };
+    let request = HttpRequest {
+        method: &Method::GET,
+        path,
+        header: None,
+        body: "",
+        timeout,
+        bytes_max,
+    };
+    Ok(HttpEndpoint::from_url(&address.url, tls).execute(&request)?)
+}

@@ -1,0 +1,35 @@
+//! Clients for running members: their HTTP endpoints and gRPC calls, the state of their cluster, and its lock.
+
+mod address;
+pub(crate) mod cluster_lock;
+pub(crate) mod contact;
+mod coordination;
+pub(crate) mod dns;
+mod grpc;
+pub(crate) mod health;
+#[cfg(test)]
+mod hostile_tests;
+mod http_get;
+pub(crate) mod lock;
+mod membership;
+pub(crate) mod net;
+mod parallel;
+mod peers;
+pub(crate) mod slow_disk;
+pub(crate) mod srv;
+#[cfg(test)]
+pub(crate) mod test_server;
+#[cfg(test)]
+mod tls_tests;
+pub(crate) mod view;
+
+pub(crate) use address::{MemberAddress, TlsError, TlsFiles};
+pub(crate) use dns::listed_by_dns;
+pub(crate) use grpc::{Alarm, LogPosition, MemberClient, MemberError, MemberStatus};
+pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};
+pub(crate) use lock::{AcquireResult, ClusterLock, LockHolder, REBOOT_TTL, acquire_lock, break_lock, holder};
+pub(crate) use membership::{MemberList, MembershipClient};
+pub(crate) use parallel::parallel_map;
+pub(crate) use peers::{BootstrapReady, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date};
+pub(crate) use slow_disk::{SlowDisk, slow_disk};
+pub(crate) use view::{ClusterView, MemberView, inspect_cluster, no_space_advice};

@@ -1,0 +1,47 @@
+//! Connections to other hosts, which may be unresponsive, slow, or send endless or unexpected data: each connection has
+//! one timeout for the whole exchange, and a size limit.
+
+mod deadline_socket;
+mod http;
+
+use std::io;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use dialer::Attempt;
+
+use crate::config::{Host, HttpUrl};
+
+pub(crate) use deadline_socket::DeadlineSocket;
+pub(crate) use http::{HttpEndpoint, HttpError, HttpRequest, HttpResponse, root_cause, send};
+
+/// Opens a blocking TCP connection to the host and port of `url`.
+pub(crate) fn connect(url: &HttpUrl, timeout: Duration) -> io::Result<TcpStream> {
+    let host = host_of(url);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let attempt = Attempt::after_lookup(&host, timeout).await?;
+        let socket = attempt.tcp(&host, url.port()).await?.into_std()?;
+        socket.set_nonblocking(false)?;
+        Ok(socket)
+    })
+}
+
+/// The name, or the address without brackets.
+fn host_of(url: &HttpUrl) -> String {
+    match url.host() {
+        Host::Ip(ip) => ip.to_string(),
+        Host::Name(name) => name.clone(),
+    }
+}
+
+/// Reserves a local port that refuses connections for as long as the returned socket exists. No other process can
+/// listen on the port during that time.
+#[cfg(test)]
+pub(crate) fn refusing_port() -> (tokio::net::TcpSocket, u16) {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+    socket.bind(any).expect("a free port");
+    let port = socket.local_addr().expect("an address").port();
+    (socket, port)
+}

@@ -1,0 +1,72 @@
+//! The arguments of `provision defrag`, and the code that all of its modes share.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use serde_json::json;
+
+use crate::config::{ByteSize, HttpUrl, Spec};
+use crate::exit_code::Exit;
+use crate::output::{Output, StepStatus};
+use crate::{checks, paths};
+
+/// The phase label of this command's log lines.
+pub(super) const PHASE: &str = "defrag";
+
+#[derive(Debug, Args)]
+pub(crate) struct DefragArguments {
+    /// Print the decision and its reasons, and change nothing
+    #[arg(long, visible_alias = "dry-run")]
+    pub(super) plan: bool,
+    /// Defragment regardless of the thresholds, the interval and the expected pause
+    #[arg(long, conflicts_with = "plan")]
+    pub(super) now: bool,
+    /// Recover from the NOSPACE alarm: compact, reclaim space on every member, clear the alarm
+    #[arg(long, conflicts_with = "endpoint")]
+    pub(super) recover_space: bool,
+    /// Only the member at this client URL; defaults to all members of the cluster, one after the other
+    #[arg(long, value_name = "URL")]
+    pub(super) endpoint: Option<HttpUrl>,
+    /// Directory of the history and the lock
+    #[arg(long, value_name = "DIR", default_value = paths::MAINTENANCE_DIR, hide = true)]
+    pub(super) state_dir: PathBuf,
+}
+
+pub(super) fn history_path(dir: &Path) -> PathBuf {
+    let name = Path::new(paths::DEFRAG_HISTORY).file_name();
+    dir.join(name.unwrap_or_default())
+}
+
+/// The free space on the disk, known only for this host's own member.
+pub(super) fn free_disk_space(spec: &Spec, arguments: &DefragArguments) -> Option<ByteSize> {
+    if arguments.endpoint.is_some() {
+        return None;
+    }
+    let found = nix::sys::statvfs::statvfs(&checks::existing_ancestor(spec.data_dir.as_path()));
+    found.ok().map(|found| {
+        let bytes = found.blocks_available().saturating_mul(found.fragment_size());
+        ByteSize::from_bytes(bytes)
+    })
+}
+
+/// Reports the decision of `--plan` to defragment.
+pub(super) fn report_would_run(output: &Output, why: &str) -> Exit {
+    report_decision(output, StepStatus::Pending, "run", why);
+    Exit::Done
+}
+
+pub(super) fn report_skip(output: &Output, why: &str) -> Exit {
+    report_decision(output, StepStatus::Skipped, "skip", why);
+    Exit::Done
+}
+
+pub(super) fn report_defer(output: &Output, why: &str) -> Exit {
+    report_decision(output, StepStatus::Skipped, "defer", why);
+    Exit::Deferred
+}
+
+fn report_decision(output: &Output, status: StepStatus, decision: &str, why: &str) {
+    let text = format!("{decision}: {why}");
+    output.log(status, PHASE, &text, json!({ "decision": decision }));
+    output.result(json!({ "decision": decision, "why": why }));
+}

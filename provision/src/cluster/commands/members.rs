@@ -1,0 +1,114 @@
+//! `provision members`: lists the members of the cluster and their health.
+
+use serde_json::json;
+
+use crate::client::contact::{ClusterContact, MemberHealth, contact_any};
+use crate::client::{Alarm, MemberAddress, PeerMember, inspect_cluster, no_space_advice};
+use crate::command::CommandError;
+use crate::config::{Spec, quorum};
+use crate::exit_code::Exit;
+use crate::host::arguments::{GlobalArguments, MembersArguments};
+use crate::host::prepare::spec_and_record;
+use crate::output::{Output, StepLine, StepStatus};
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &MembersArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let (spec, record) = spec_and_record(global)?;
+    let ClusterContact { via, list, health } = contact_any(&spec, record.as_ref(), arguments.peer.as_ref())?;
+    for member in &list.members {
+        show(member, &health[&member.id], output);
+    }
+    let voters: Vec<&MemberHealth> = list
+        .members
+        .iter()
+        .filter(|member| !member.is_learner)
+        .map(|member| &health[&member.id])
+        .collect();
+    let healthy = voters.iter().filter(|it| ***it == MemberHealth::Healthy).count();
+    let serving = voters.iter().filter(|it| it.is_serving()).count();
+    let needed = quorum(voters.len());
+    let is_out_of_space = voters.contains(&&MemberHealth::OutOfSpace);
+    output.result(json!({
+        "cluster_id": format!("{:x}", list.cluster_id),
+        "voters": voters.len(),
+        "healthy_voters": healthy,
+        "serving_voters": serving,
+        "out_of_space": is_out_of_space,
+        "quorum": needed,
+    }));
+    let word = if is_out_of_space { "answer" } else { "are healthy" };
+    output.line(&format!(
+        "Cluster {:x}: {serving} of {} voting members {word}, {needed} are needed; {} more may fail.",
+        list.cluster_id,
+        voters.len(),
+        serving.saturating_sub(needed)
+    ));
+    if is_out_of_space {
+        output.line(&out_of_space(&spec, &via));
+    }
+    Ok(if healthy == voters.len() {
+        Exit::Done
+    } else {
+        Exit::Unhealthy
+    })
+}
+
+/// Builds a message that names the members that are out of space and explains how to recover.
+fn out_of_space(spec: &Spec, via: &MemberAddress) -> String {
+    match inspect_cluster(spec, via) {
+        Ok(view) => format!(
+            "The NOSPACE alarm is raised for {}: the cluster rejects writes. To recover, {}",
+            view.raised_for(Alarm::NoSpace).join(" and "),
+            no_space_advice(&view)
+        ),
+        Err(error) => format!("The NOSPACE alarm is raised, and the leader is unknown: {error}"),
+    }
+}
+
+fn show(member: &PeerMember, health: &MemberHealth, output: &Output) {
+    let is_healthy = *health == MemberHealth::Healthy;
+    let role = match (member.is_learner, member.client_urls.is_empty()) {
+        (_, true) => "never started",
+        (true, false) => "learner",
+        (false, false) => "voter",
+    };
+    let name = match member.name.as_str() {
+        "" => "(no name yet)",
+        name => name,
+    };
+    let (word, why) = match health {
+        MemberHealth::Healthy => ("healthy", None),
+        MemberHealth::OutOfSpace => ("NOSPACE", None),
+        MemberHealth::Unhealthy(why) => ("not healthy", Some(why)),
+        MemberHealth::Unreachable(why) => ("does not answer", Some(why)),
+    };
+    let reason = why.map(|why| format!("  ({why})")).unwrap_or_default();
+    output.step(&StepLine {
+        status: if is_healthy {
+            StepStatus::Ok
+        } else {
+            StepStatus::Warning
+        },
+        phase: "member",
+        detail: &format!(
+            "{:x}  {name:<16}  {role:<13}  {word:<15}  {}  {}{reason}",
+            member.id,
+            member.peer_urls.join(","),
+            member.client_urls.join(",")
+        ),
+        elapsed: None,
+        facts: json!({
+            "id": format!("{:x}", member.id),
+            "name": member.name,
+            "learner": member.is_learner,
+            "healthy": is_healthy,
+            "answer": word,
+            "why": why,
+            "peer_urls": member.peer_urls,
+            "client_urls": member.client_urls,
+        }),
+    });
+}

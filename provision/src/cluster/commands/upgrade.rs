@@ -1,0 +1,310 @@
+//! `provision upgrade`: waits for this host's turn, then runs another version of the server on this host.
+//!
+//! As with `provision restart`, every host runs this command, and the cluster's lock lets one host work at a time. If
+//! a version does not become healthy on one host, it is rolled back there, and the other hosts do not try it.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use crate::backup::{MaintenanceError, commands};
+use crate::client::{LockHolder, MemberAddress, MemberClient, inspect_cluster};
+use crate::cluster::rolling::{self, GateStep, LiveCluster, LocalOperation, RollingError, find_blockers, turn};
+use crate::command::CommandError;
+use crate::command::confirm::{finish_plan_only, reject_root_flag};
+use crate::config::{Spec, TimeSpan};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::maintenance::lock::wait_for_maintenance_lock;
+use crate::host::prepare::{WhenMissing, configuration, lock_host};
+use crate::host::{Host, HostError, RealHost, ServerBinary, UnitAction, remove_binaries_except};
+use crate::output::{Output, StepStatus};
+use crate::paths::{self, SERVER_UNIT};
+use crate::setup::wait_for_members;
+
+const PHASE: &str = "upgrade";
+/// The key prefix under which failed versions are recorded by hash, so that hosts whose turn comes later skip them.
+const FAILED_PREFIX: &str = "/provision/upgrade/failed/";
+
+#[derive(Debug, Args)]
+pub(crate) struct UpgradeArguments {
+    /// The new binary; defaults to the one that the package or the image installed in /usr/bin
+    #[arg(value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Wait for this host's turn; run the command on every host, in parallel if you like
+    #[arg(long)]
+    rolling: bool,
+    /// With --rolling: how long to wait
+    #[arg(long, value_name = "TIME", default_value = "1h")]
+    wait: TimeSpan,
+    /// How long the new version may take to become healthy before it is rolled back
+    #[arg(long, value_name = "TIME", default_value = "10m")]
+    trial: TimeSpan,
+    /// Print the plan and what prevents it now, and change nothing
+    #[arg(long, visible_alias = "dry-run")]
+    plan: bool,
+    /// Try a version again that was rolled back on a member before
+    #[arg(long)]
+    again: bool,
+    /// Skip the backup
+    #[arg(long)]
+    no_backup: bool,
+}
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &UpgradeArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    reject_root_flag(global, "upgrade")?;
+    let spec = configuration(global, WhenMissing::Refuse)?.spec;
+    let environment = std::fs::read_to_string(paths::ENVIRONMENT_FILE).unwrap_or_default();
+    if would_require_client_certs(&spec, &environment) {
+        let text = format!(
+            "tls.client_auth is false, but {} was written by an earlier version, and with it this server would reject clients without a certificate. First: provision apply",
+            paths::ENVIRONMENT_FILE
+        );
+        return Err(CommandError::Usage(text));
+    }
+    let endpoint = MemberAddress::local(&spec);
+    let installed = PathBuf::from(paths::SERVER_BINARY);
+    let new = ServerBinary::from_path(arguments.program.as_ref().unwrap_or(&installed))?;
+    let Some(old) = ServerBinary::running()? else {
+        return start_stopped_server(global, arguments, &spec, new, output);
+    };
+    if new.hash == old.hash && ServerBinary::is_on_trial() {
+        return end_trial(global, arguments.plan, &spec, &new, output);
+    }
+    if new.hash == old.hash {
+        // The unit may run a stored copy of the binary that is installed by now.
+        let is_pinned = std::path::Path::new(paths::PROGRAM_DROP_IN).exists();
+        if is_pinned && new.path == installed && !arguments.plan {
+            let _host = lock_host(global)?;
+            new.select()?;
+        }
+        // An interrupted run may have stopped before it reloaded systemd, so reload now if necessary.
+        let mut host = RealHost::open(None)?;
+        if host.unit(SERVER_UNIT)?.needs_reload && !arguments.plan {
+            host.reload_manager()?;
+        }
+        output.result(json!({ "changed": false, "version": old.version }));
+        output.line(&format!(
+            "Nothing changed: this host's member runs {} already.",
+            old.version
+        ));
+        return Ok(Exit::Done);
+    }
+    let view = inspect_cluster(&spec, &endpoint)?;
+    let work = format!(
+        "restart holdfast.service with version {} ({}) instead of {}, which is kept",
+        new.version,
+        new.path.display(),
+        old.version
+    );
+    let back = "roll back if the new version does not become healthy";
+    let pending = turn::show_plan(&view, PHASE, arguments.no_backup, &[&work, back], output);
+    if arguments.plan {
+        return Ok(pending);
+    }
+    let limit = if arguments.rolling {
+        arguments.wait.as_duration()
+    } else {
+        Duration::ZERO
+    };
+    let lock = turn::wait_for_turn(&spec, &endpoint, limit, PHASE, output)?;
+    let failed = format!("{FAILED_PREFIX}{}", new.hash.as_str());
+    if !arguments.again {
+        refuse_failed(&endpoint, &failed, &new)?;
+    }
+    if !arguments.no_backup {
+        // The new version is not proven yet, so the backup is made with the old binary.
+        commands::before_change(global, &endpoint, &old.path, output)?;
+    }
+    let _host = lock_host(global)?;
+    let timeout = spec.backup.timeout.as_duration();
+    let _maintenance = wait_for_maintenance_lock(paths::MAINTENANCE_DIR.as_ref(), timeout, output)?;
+    let mut swap = BinarySwap {
+        old: old.store_copy()?,
+        new: new.ensure_installed()?,
+        endpoint: &endpoint,
+        trial: arguments.trial.as_duration(),
+    };
+    let mut cluster = LiveCluster::new(&spec, &endpoint, &lock, output, &mut swap);
+    let outcome = rolling::restart_or_roll_back(&mut cluster, spec.rolling_pause.as_duration());
+    if let Err(RollingError::RolledBack(_)) = &outcome {
+        let value = serde_json::to_vec(&LockHolder::this_process(PHASE)).expect("strings serialize");
+        // The failure cannot be recorded if the cluster is out of space or no member serves. Each host then tries the
+        // version itself.
+        if let Err(error) = MemberClient::connect(&endpoint).and_then(|mut client| client.put(&failed, value)) {
+            output.progress(&format!("The failure could not be recorded in the cluster: {error}"));
+        }
+    }
+    let outcome = outcome?;
+    let BinarySwap { old, new, .. } = swap;
+    new.select()?;
+    MemberClient::connect(&endpoint)?.delete(&failed)?;
+    remove_binaries_except(&[&old.path, &new.path])?;
+    let text = format!("version {} runs, and all members are healthy", new.version);
+    let facts = json!({ "from": old.version, "to": new.version });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
+    output.result(json!({
+        "changed": true,
+        "version": new.version,
+        "leadership_to": outcome.new_leader,
+        "kept": old.path,
+    }));
+    output.line(&format!("To roll back: provision upgrade {}", old.path.display()));
+    Ok(Exit::Done)
+}
+
+/// Whether the server would require client certificates although the configuration does not ask for them. Earlier
+/// versions always wrote the client CA into the environment file, and a server with a client CA requires a certificate
+/// from every client.
+fn would_require_client_certs(spec: &Spec, environment: &str) -> bool {
+    let sets_trusted_ca = |line: &str| line.starts_with("ETCD_TRUSTED_CA_FILE=");
+    spec.tls.is_on() && !spec.tls.client_auth && environment.lines().any(sets_trusted_ca)
+}
+
+/// Completes an interrupted run: the version on trial stays if all members are healthy.
+fn end_trial(
+    global: &GlobalArguments,
+    is_plan: bool,
+    spec: &Spec,
+    new: &ServerBinary,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if is_plan {
+        let text = format!(
+            "version {} is on trial; keep it if all members are healthy",
+            new.version
+        );
+        output.log(StepStatus::Pending, PHASE, &text, json!({}));
+        return Ok(finish_plan_only(Exit::ChangesPending, output));
+    }
+    // Take the host's lock first, because a run that is still testing the version holds that lock.
+    let _host = lock_host(global)?;
+    let view = inspect_cluster(spec, &MemberAddress::local(spec))?;
+    let mut blockers = find_blockers(&view, GateStep::HealthCheck);
+    if !blockers.is_empty() {
+        blockers.push(format!("version {} stays on trial until the next boot; to roll back now: provision upgrade FILE, with the one in {}", new.version, paths::PROGRAMS_DIR));
+        return Err(RollingError::Deferred(blockers).into());
+    }
+    new.clone().ensure_installed()?.select()?;
+    let text = format!(
+        "version {} was on trial and stays: all members are healthy",
+        new.version
+    );
+    let facts = json!({ "to": new.version });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
+    output.result(json!({ "changed": true, "version": new.version }));
+    Ok(Exit::Done)
+}
+
+/// Starts a stopped server with the new version. The server is already down, so there is no need to wait for this
+/// host's turn.
+fn start_stopped_server(
+    global: &GlobalArguments,
+    arguments: &UpgradeArguments,
+    spec: &Spec,
+    new: ServerBinary,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if !wait_for_members::has_data(spec) {
+        let text = format!("{SERVER_UNIT} is not running and has no data; first: provision bootstrap");
+        return Err(HostError::NotServing(text).into());
+    }
+    let text = format!(
+        "{SERVER_UNIT} is not running; start it with version {} ({})",
+        new.version,
+        new.path.display()
+    );
+    if arguments.plan {
+        output.log(StepStatus::Pending, PHASE, &text, json!({}));
+        output.result(json!({ "changed": false, "version": new.version }));
+        return Ok(Exit::Done);
+    }
+    output.progress(&text);
+    let _host = lock_host(global)?;
+    let timeout = spec.backup.timeout.as_duration();
+    let _maintenance = wait_for_maintenance_lock(paths::MAINTENANCE_DIR.as_ref(), timeout, output)?;
+    let program = new.ensure_installed()?;
+    start(
+        || program.select(),
+        &MemberAddress::local(spec),
+        arguments.trial.as_duration(),
+    )?;
+    let text = format!("version {} runs", program.version);
+    let facts = json!({ "to": program.version });
+    output.log(StepStatus::Changed, PHASE, &text, facts);
+    output.result(json!({ "changed": true, "version": program.version }));
+    Ok(Exit::Done)
+}
+
+/// Stops the server and starts the binary that `choose` selects.
+fn start(
+    choose: impl Fn() -> Result<(), HostError>,
+    endpoint: &MemberAddress,
+    trial: Duration,
+) -> Result<(), HostError> {
+    let mut host = RealHost::open(None)?;
+    // Stop and start instead of restarting: systemd refuses a restart after too many failures.
+    host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
+    choose()?;
+    host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
+    host.wait_until_serving(endpoint, trial)
+}
+
+fn refuse_failed(endpoint: &MemberAddress, key: &str, new: &ServerBinary) -> Result<(), CommandError> {
+    let Some(value) = MemberClient::connect(endpoint)?.get(key)? else {
+        return Ok(());
+    };
+    let LockHolder { host, since, .. } = LockHolder::parse(&value);
+    Err(MaintenanceError::Refused(format!(
+        "version {} did not become healthy on {host} at {since} and was rolled back there, so it is not tried here; see journalctl -u holdfast on that host. To try it anyway: --again",
+        new.version
+    ))
+    .into())
+}
+
+/// Replaces one binary with another.
+struct BinarySwap<'a> {
+    old: ServerBinary,
+    new: ServerBinary,
+    endpoint: &'a MemberAddress,
+    trial: Duration,
+}
+
+impl LocalOperation for BinarySwap<'_> {
+    fn execute(&mut self) -> Result<(), RollingError> {
+        // Keep the old binary selected permanently, so that a reboot starts the old version until the new version is
+        // proven.
+        self.old.select()?;
+        let select = || self.new.select_for_trial();
+        Ok(start(select, self.endpoint, self.trial)?)
+    }
+
+    fn roll_back(&mut self) -> Result<(), RollingError> {
+        Ok(start(|| self.old.select(), self.endpoint, self.trial)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::parse;
+
+    #[test]
+    fn stale_trusted_ca_without_client_auth_is_detected() {
+        let old = "# x\nETCD_TRUSTED_CA_FILE=\"/etc/holdfast/pki/ca.crt\"\n";
+        for (tls, environment, expected) in [
+            ("mode = \"files\"\nclient_auth = false", old, true),
+            ("mode = \"files\"\nclient_auth = false", "", false),
+            ("mode = \"files\"", old, false),
+        ] {
+            let spec = parse(&format!("[tls]\n{tls}\n"), None).expect("good");
+            assert_eq!(would_require_client_certs(&spec, environment), expected, "{tls}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The interface through which rolling operations read and change the cluster. Tests use an in-memory implementation.
+
+use std::time::Duration;
+
+use super::RollingError;
+use crate::client::{ClusterLock, ClusterView, MemberAddress, MemberClient, inspect_cluster};
+use crate::clock;
+use crate::config::Spec;
+use crate::host::{Host, RealHost, UnitAction};
+use crate::output::Output;
+use crate::paths::SERVER_UNIT;
+
+/// The operations that observe and change the members of a cluster.
+pub(crate) trait ClusterOps {
+    /// Gathers the state of all members.
+    fn inspect(&mut self) -> Result<ClusterView, RollingError>;
+    /// Defragments a member; returns how long that took.
+    fn defragment(&mut self, view: &ClusterView, member: u64) -> Result<Duration, RollingError>;
+    /// Makes the leader transfer leadership to the member `to`.
+    fn move_leader(&mut self, view: &ClusterView, to: u64) -> Result<(), RollingError>;
+    /// Runs the local operation, which stops this host's member, and waits until the member is healthy.
+    fn restart_local(&mut self) -> Result<(), RollingError>;
+    /// Rolls the local operation back, and waits until the member is healthy.
+    fn roll_back_local(&mut self) -> Result<(), RollingError>;
+    fn sleep(&mut self, time: Duration);
+    /// Checks that the cluster's lock is still held. The error says why the lock was lost.
+    fn check_lock(&self) -> Result<(), String>;
+}
+
+/// An operation on this host's member, while the other members continue without it.
+pub(crate) trait LocalOperation {
+    /// Runs the operation, and waits until the member is healthy. A reboot is only scheduled.
+    fn execute(&mut self) -> Result<(), RollingError>;
+
+    /// Restores the previous state, and waits until the member is healthy.
+    fn roll_back(&mut self) -> Result<(), RollingError> {
+        Err(RollingError::Deferred(vec![
+            "this operation cannot be rolled back".to_owned(),
+        ]))
+    }
+}
+
+/// An operation that restarts the service and changes nothing else.
+pub(crate) struct ServiceRestart<'a> {
+    pub(crate) endpoint: &'a MemberAddress,
+    /// How long the member may take to become healthy.
+    pub(crate) timeout: Duration,
+}
+
+impl LocalOperation for ServiceRestart<'_> {
+    fn execute(&mut self) -> Result<(), RollingError> {
+        let mut host = RealHost::open(None)?;
+        host.act_on_unit(SERVER_UNIT, UnitAction::Restart)?;
+        Ok(host.wait_until_serving(self.endpoint, self.timeout)?)
+    }
+}
+
+/// The real members, reached through `endpoint`.
+pub(crate) struct LiveCluster<'a> {
+    pub(crate) spec: &'a Spec,
+    pub(crate) endpoint: &'a MemberAddress,
+    /// The new address of this host's member, if the operation changes the address.
+    pub(crate) new_endpoint: Option<&'a MemberAddress>,
+    pub(crate) lock: &'a ClusterLock,
+    /// Shows the progress.
+    pub(crate) output: &'a Output,
+    pub(crate) work: &'a mut dyn LocalOperation,
+}
+
+impl<'a> LiveCluster<'a> {
+    /// For an operation that does not change the address of this host's member.
+    pub(crate) fn new(
+        spec: &'a Spec,
+        endpoint: &'a MemberAddress,
+        lock: &'a ClusterLock,
+        output: &'a Output,
+        work: &'a mut dyn LocalOperation,
+    ) -> Self {
+        LiveCluster {
+            spec,
+            endpoint,
+            new_endpoint: None,
+            lock,
+            output,
+            work,
+        }
+    }
+}
+
+impl ClusterOps for LiveCluster<'_> {
+    fn inspect(&mut self) -> Result<ClusterView, RollingError> {
+        match (inspect_cluster(self.spec, self.endpoint), self.new_endpoint) {
+            (Err(_), Some(endpoint)) => Ok(inspect_cluster(self.spec, endpoint)?),
+            (view, _) => Ok(view?),
+        }
+    }
+
+    fn defragment(&mut self, view: &ClusterView, member: u64) -> Result<Duration, RollingError> {
+        let mut client = MemberClient::connect(&address(view, member)?)?;
+        let bar = self.output.bar("members");
+        if let Some(seen) = view.member(member) {
+            bar.message(&format!("reclaiming space on {}", seen.name()));
+        }
+        let started = clock::now();
+        client.defragment(self.spec.defrag.timeout.as_duration())?;
+        Ok(started.elapsed())
+    }
+
+    fn move_leader(&mut self, view: &ClusterView, to: u64) -> Result<(), RollingError> {
+        let leader = view
+            .leader()
+            .map(|leader| leader.listed.id)
+            .ok_or_else(|| RollingError::Deferred(vec!["the cluster has no leader".to_owned()]))?;
+        Ok(MemberClient::connect(&address(view, leader)?)?.move_leader(to)?)
+    }
+
+    fn restart_local(&mut self) -> Result<(), RollingError> {
+        self.work.execute()
+    }
+
+    fn roll_back_local(&mut self) -> Result<(), RollingError> {
+        self.work.roll_back()
+    }
+
+    fn sleep(&mut self, time: Duration) {
+        if time.is_zero() {
+            return;
+        }
+        let bar = self.output.bar("members");
+        bar.message(&format!("waiting {} s for the members to settle", time.as_secs()));
+        std::thread::sleep(time);
+    }
+
+    fn check_lock(&self) -> Result<(), String> {
+        if let ClusterLock::Leader = self.lock {
+            let status = MemberClient::status_at(self.endpoint).map_err(|it| it.to_string())?;
+            return if status.leader_id == Some(status.member_id) {
+                Ok(())
+            } else {
+                Err("another member has become the leader".to_owned())
+            };
+        }
+        self.lock.still_held()
+    }
+}
+
+fn address(view: &ClusterView, member: u64) -> Result<MemberAddress, RollingError> {
+    view.member(member)
+        .and_then(|it| it.address.clone())
+        .ok_or_else(|| RollingError::Deferred(vec![format!("member {member:x} has no client address")]))
+}

@@ -1,0 +1,6 @@
+//! What all commands share: their error type, and confirmations.
+
+pub(crate) mod confirm;
+mod error;
+
+pub(crate) use error::CommandError;

@@ -1,6 +1,0 @@
-//! Commands that run on the operator's machine, and reach the hosts of a cluster's file over ssh.
-
-pub(crate) mod all_hosts;
-pub(crate) mod fleet;
-pub(crate) mod starter;
-pub(crate) mod update_os;

@@ -1,0 +1,160 @@
+//! Merges one configuration from several files. Later files override earlier ones, key by key.
+
+use std::collections::BTreeMap;
+
+use toml::{Table, Value};
+
+use super::load::{ConfigError, ConfigIssue, check_syntax, parse};
+use super::raw::Profile;
+use super::validated::Spec;
+
+/// One configuration file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Layer {
+    /// The file's path.
+    pub(crate) name: String,
+    pub(crate) text: String,
+}
+
+/// A value and its source file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Origin {
+    /// The last file that sets the value.
+    pub(crate) layer: String,
+    /// The value in TOML notation.
+    pub(crate) value: String,
+}
+
+/// Parses and merges `layers`. `profile` overrides the profile that the files specify.
+///
+/// # Errors
+/// When the configuration is invalid. The error lists all issues, and gives the line number of each issue that lies in
+/// a single file.
+pub(crate) fn parse_layers(
+    layers: &[Layer],
+    profile: Option<Profile>,
+) -> Result<(Spec, BTreeMap<String, Origin>), ConfigError> {
+    let mut merged = Table::new();
+    let mut origins = BTreeMap::new();
+    for layer in layers {
+        let refuse = |issues: Vec<ConfigIssue>| ConfigError {
+            source_name: layer.name.clone(),
+            issues,
+        };
+        check_syntax(&layer.text).map_err(refuse)?;
+        let table: Table = layer.text.parse().expect("its syntax was checked");
+        merge(&mut merged, table, "", &layer.name, &mut origins);
+    }
+    let names: Vec<&str> = layers.iter().map(|layer| layer.name.as_str()).collect();
+    // A contradiction between values cannot be attributed to one line or file, so the error names all files and no line
+    // number.
+    let spec = parse(&merged.to_string(), profile).map_err(|issues| ConfigError {
+        source_name: names.join(" + "),
+        issues: issues
+            .into_iter()
+            .map(|issue| ConfigIssue { line: None, ..issue })
+            .collect(),
+    })?;
+    Ok((spec, origins))
+}
+
+fn merge(into: &mut Table, from: Table, above: &str, layer: &str, origins: &mut BTreeMap<String, Origin>) {
+    for (key, value) in from {
+        let path = match above {
+            "" => key.clone(),
+            above => format!("{above}.{key}"),
+        };
+        match (into.get_mut(&key), value) {
+            (Some(Value::Table(known)), Value::Table(table)) => {
+                merge(known, table, &path, layer, origins);
+            }
+            (_, Value::Table(table)) => {
+                let mut fresh = Table::new();
+                merge(&mut fresh, table, &path, layer, origins);
+                into.insert(key, Value::Table(fresh));
+            }
+            (_, value) => {
+                let origin = Origin {
+                    layer: layer.to_owned(),
+                    value: value.to_string(),
+                };
+                origins.insert(path, origin);
+                into.insert(key, value);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn layer(name: &str, text: &str) -> Layer {
+        Layer {
+            name: name.to_owned(),
+            text: text.to_owned(),
+        }
+    }
+
+    #[test]
+    fn rolling_pause_overrides_defrag_settle_in_any_layer() {
+        let check = |below: &str, above: &str, seconds: u64| {
+            let layers = [layer("below", below), layer("above", above)];
+            let (spec, _) = parse_layers(&layers, None).expect("valid");
+            assert_eq!(spec.rolling_pause.as_duration().as_secs(), seconds);
+        };
+        let (pause, settle) = ("rolling.pause = '2s'", "defrag.settle = '5s'");
+        let generated = crate::host::render::init_config(Profile::Prod).expect("rendered");
+        check(&generated, "", 36);
+        check(&generated, pause, 2);
+        check(&generated, settle, 5);
+        check(settle, pause, 2);
+        check(pause, settle, 2);
+    }
+
+    #[test]
+    fn later_layers_override_keys_and_origins_are_tracked() {
+        let layers = [
+            layer(
+                "base",
+                "profile = \"dev\"\n[storage]\nquota = \"1GiB\"\nsnapshot_count = 5\n",
+            ),
+            layer("50-site", "[storage]\nquota = \"3GiB\"\n"),
+            layer("60-identity", "[node]\nname = \"n7\"\n"),
+        ];
+        let (spec, origins) = parse_layers(&layers, None).expect("good");
+        assert_eq!(spec.quota.to_string(), "3GiB");
+        assert_eq!(spec.snapshot_count, 5);
+        assert_eq!(spec.fixed_name(), Some("n7"));
+        assert_eq!(spec.profile, Profile::Dev);
+        let from = |key: &str| origins[key].layer.as_str();
+        assert_eq!(from("storage.quota"), "50-site");
+        assert_eq!(from("storage.snapshot_count"), "base");
+        assert_eq!(from("node.name"), "60-identity");
+        assert_eq!(origins["storage.quota"].value, "\"3GiB\"");
+    }
+
+    #[test]
+    fn lists_are_replaced_not_merged() {
+        let layers = [
+            layer("base", "[listen]\nclient = [\"http://0.0.0.0:1\"]\n"),
+            layer(
+                "top",
+                "[listen]\nclient = [\"http://0.0.0.0:2\", \"http://0.0.0.0:3\"]\n",
+            ),
+        ];
+        let (spec, _) = parse_layers(&layers, None).expect("good");
+        assert_eq!(spec.listen.client.len(), 2);
+    }
+
+    #[test]
+    fn error_names_one_file_and_line_or_all_files_for_a_conflict() {
+        let good = layer("base", "[timing]\nheartbeat = \"300ms\"\nelection = \"3s\"\n");
+        let error = parse_layers(&[good.clone(), layer("top", "\n[timing]\nelektion = 1\n")], None);
+        let text = error.expect_err("an unknown key").to_string();
+        assert!(text.starts_with("top:3: unknown key \"elektion\""), "{text}");
+        let error = parse_layers(&[good, layer("top", "[timing]\nelection = \"1s\"\n")], None);
+        let text = error.expect_err("too short").to_string();
+        assert!(text.starts_with("base + top: timing.election"), "{text}");
+    }
+}

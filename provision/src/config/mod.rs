@@ -1,0 +1,51 @@
+//! The declarative configuration: parsing, and validation into a [`Spec`].
+
+mod alerts;
+mod archive;
+mod calendar;
+mod check_id;
+mod cluster;
+pub(crate) mod cluster_id;
+mod day;
+mod drill;
+mod error_messages;
+mod layers;
+pub(crate) mod load;
+mod names;
+pub(crate) mod nearest;
+mod os_updates;
+mod path;
+mod raw;
+mod remote;
+mod secret;
+mod server;
+mod size;
+mod time_span;
+mod tls;
+mod url;
+mod validated;
+
+pub(crate) use alerts::Alerts;
+pub(crate) use calendar::Calendar;
+pub(crate) use check_id::{CheckId, Checks};
+pub(crate) use cluster::{Cluster, ListedMember, MEMBERS_MAX, StartMode, quorum, size_warning};
+pub(crate) use cluster_id::{cluster_id_from_flags, initial_cluster_id};
+pub(crate) use day::Day;
+pub(crate) use drill::Drill;
+pub(crate) use layers::{Layer, Origin, parse_layers};
+pub(crate) use load::{ConfigError, ConfigIssue, ConfigSource, line_of, load, parse, syntax_issue, text};
+pub(crate) use names::{ClusterToken, DiskLabel, MemberName};
+pub(crate) use nearest::nearest;
+pub(crate) use os_updates::{OsUpdates, RebootPolicy};
+pub(crate) use path::AbsolutePath;
+pub(crate) use raw::{LoadClass, Profile, RawSpec};
+pub(crate) use remote::{KeySource, Remote, RemoteKind};
+pub(crate) use secret::SecretSource;
+pub(crate) use server::{LOG_OUTPUTS, is_unreserved_flag, log_files};
+pub(crate) use size::ByteSize;
+pub(crate) use time_span::TimeSpan;
+pub(crate) use tls::{API_SERVER_CLIENT, LeafRole, Tls, TlsMode, is_certificate_name};
+pub(crate) use url::{Host, HttpUrl};
+pub(crate) use validated::{
+    AdvertisedUrl, Backup, Compaction, DataDisk, Defrag, NodeName, Resources, Retention, SkippedCheck, Spec,
+};

@@ -1,0 +1,166 @@
+//! `provision deploy`: makes the hosts of a cluster's file match it, by running their own commands over ssh.
+
+mod steps;
+mod summary;
+mod survey;
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::clock;
+use crate::command::CommandError;
+use crate::config::TimeSpan;
+use crate::deploy::fleet::{Fleet, read_file};
+use crate::deploy::{self, Action, ClusterFile, DeployError, Intent, SecretsDir};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::output::Output;
+use steps::Executor;
+
+/// How often the hosts are inspected and changed in one run. The longest run starts or adopts members, changes
+/// them, upgrades those that it started, and finds nothing more to do.
+const ROUNDS_MAX: usize = 5;
+
+#[derive(Debug, Args)]
+pub(crate) struct DeployArguments {
+    /// The cluster's file; provision init-config --hosts writes one
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Print the plan and change nothing
+    #[arg(long, visible_alias = "dry-run")]
+    plan: bool,
+    /// Remove this member, which is no longer in the file; can be repeated
+    #[arg(long, value_name = "NAME")]
+    remove: Vec<String>,
+    /// Replace this host's member although the host has data, unless the member is healthy; the data is moved aside
+    #[arg(long, value_name = "NAME")]
+    replace: Vec<String>,
+    /// Replace etcd with holdfast on the hosts that run it, as provision adopt does
+    #[arg(long)]
+    adopt: bool,
+    /// With --adopt: confirm that no configuration management tool controls etcd any more
+    #[arg(long, requires = "adopt")]
+    unmanaged: bool,
+    /// Create an empty cluster although one was deployed from this file before
+    #[arg(long)]
+    recreate: bool,
+    /// Overwrite settings and files that were changed on a host; a copy is kept as NAME.orig-TIME
+    #[arg(long)]
+    overwrite_drift: bool,
+    /// Install a package that is older than the running version
+    #[arg(long)]
+    downgrade: bool,
+    /// Try a version again that was rolled back before
+    #[arg(long)]
+    again: bool,
+    /// How long a new version may take to become healthy on a host before it is rolled back
+    #[arg(long, value_name = "TIME", default_value = "10m")]
+    trial: TimeSpan,
+    /// How long each step waits for the cluster's lock and for healthy members
+    #[arg(long, value_name = "TIME", default_value = "5m")]
+    wait: TimeSpan,
+}
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &DeployArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let file = read_file(global, &arguments.file)?;
+    check_names(&file, arguments)?;
+    let mut changes = 0;
+    let result = Fleet::connect(&file, arguments.wait.as_duration(), output)
+        .map_err(CommandError::from)
+        .and_then(|mut fleet| converge(&mut fleet, arguments, &mut changes, output));
+    let Err(CommandError::Deploy(mut error)) = result else {
+        return result;
+    };
+    if changes == 0 {
+        error.problems.push("Nothing was changed.".to_owned());
+    } else {
+        error.exit = Exit::PartlyDone;
+        let path = file.path.display();
+        let next = format!("Once the cause is fixed, this resumes from here: provision deploy {path}");
+        error.problems.push(next);
+    }
+    Err(error.into())
+}
+
+fn check_names(file: &ClusterFile, arguments: &DeployArguments) -> Result<(), CommandError> {
+    let is_listed = |name: &&String| file.hosts.iter().any(|host| host.name.as_str() == *name);
+    let path = file.path.display();
+    if let Some(name) = arguments.remove.iter().find(is_listed) {
+        let text = format!("--remove {name}: delete this host from {path} first");
+        return Err(CommandError::Usage(text));
+    }
+    if let Some(name) = arguments.replace.iter().find(|name| !is_listed(name)) {
+        let text = format!("--replace {name}: {path} has no such host");
+        return Err(CommandError::Usage(text));
+    }
+    Ok(())
+}
+
+/// Inspects the hosts and executes a plan, until the plan is empty. Counts in `changes` the steps that were started.
+fn converge(
+    fleet: &mut Fleet<'_>,
+    arguments: &DeployArguments,
+    changes: &mut usize,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let start_time = clock::now();
+    let secrets = SecretsDir::beside(&fleet.file.path);
+    let (mut previous, mut is_new) = (Vec::new(), false);
+    for _ in 0..ROUNDS_MAX {
+        let hosts = survey::observe(fleet, arguments.downgrade, output)?;
+        is_new |= hosts
+            .iter()
+            .all(|it| !it.state.has_data && it.state.etcd_config.is_none());
+        let intent = Intent {
+            remove: arguments.remove.clone(),
+            replace: arguments.replace.clone(),
+            adopt: arguments.adopt,
+            recreate: arguments.recreate,
+            overwrite_drift: arguments.overwrite_drift,
+            known_cluster: secrets.cluster_id()?,
+            saved_ca: secrets.ca()?.map(|ca| ca.fingerprint()),
+        };
+        let plan = deploy::plan(&hosts, &intent)?;
+        let executor = Executor {
+            fleet,
+            hosts: &hosts,
+            secrets: &secrets,
+            arguments,
+            output,
+        };
+        if arguments.plan {
+            fleet.remove_staged_files();
+            return Ok(summary::show_plan(&executor, &plan));
+        }
+        secrets.create()?;
+        if plan.steps.is_empty() {
+            if *changes > 0 {
+                executor.write_and_read_key()?;
+            }
+            if is_new {
+                executor.make_first_backup();
+            }
+            fleet.remove_staged_files();
+            return summary::finish(&executor, &plan, *changes, start_time.elapsed());
+        }
+        if plan.steps == previous {
+            break;
+        }
+        summary::show_settings(&hosts, output);
+        for step in &plan.steps {
+            let result = executor.execute(step);
+            let is_refused = |error: &DeployError| error.exit == Exit::RefusedForSafety;
+            let is_unchanged = step.hosts.len() == 1 && result.as_ref().is_err_and(is_refused);
+            *changes += usize::from(step.action != Action::Check && !is_unchanged);
+            result?;
+        }
+        previous = plan.steps;
+    }
+    let text = "the hosts still differ from the file after all steps were done. Check whether another tool changes them; --plan shows what remains";
+    Err(DeployError::new(Exit::PartlyDone, text).into())
+}

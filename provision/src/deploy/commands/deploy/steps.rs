@@ -1,0 +1,428 @@
+//! Executes the steps of a plan, each with a command of the host.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::DeployArguments;
+use crate::client::parallel_map;
+use crate::clock::{self, Deadline};
+use crate::config::{CheckId, Profile};
+use crate::deploy::fleet::{Fleet, Outcome, Progress, Remote, show};
+use crate::deploy::{Action, DeployError, Input, Observed, SecretsDir, Step};
+use crate::exit_code::Exit;
+use crate::output::{Output, StepStatus};
+use crate::paths;
+use crate::pki::{CertDir, CertificateAuthority};
+
+/// The pause before a command is repeated that found a lock held.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// How long the signing service may take to listen after its unit has started.
+const SIGNER_TIMEOUT: Duration = Duration::from_secs(20);
+/// A token is revoked after its use; this limits it if the run is interrupted.
+const TOKEN_TTL: &str = "10m";
+/// The key with which the cluster is tested.
+const TEST_KEY: &str = "/provision/deploy/test";
+/// Checks that only warn on a single host, whose peers may be set up later. Here all hosts must work together.
+const REQUIRED_FOR_NEW_MEMBERS: [CheckId; 2] = [CheckId::NetReach, CheckId::NetFirewall];
+
+/// The output is captured, because apt would die from writing to a lost connection.
+const INSTALL: &str = r#"
+    export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1;
+    if [ -n "$(dpkg --audit)" ]; then dpkg --configure --pending >"$1/log" 2>&1 || true; fi;
+    apt-get install --yes --reinstall --allow-downgrades --no-install-recommends --no-remove
+        -o DPkg::Lock::Timeout=600 "$1/holdfast.deb" >"$1/log" 2>&1 || { cat "$1/log" >&2; exit 1; }"#;
+const MOVE_ASIDE: &str = r#"if [ -e "$1" ]; then mv -T "$1" "$1.orig-$(date +%s)"; fi"#;
+const KEEP_COPY: &str = r#"cp -p "$1" "$1.orig-$(date +%s)""#;
+const MOVE_DROP_INS_ASIDE: &str = r#"
+    for file in "$1"/*.toml; do if [ -e "$file" ]; then mv "$file" "$file.orig-$(date +%s)"; fi; done"#;
+const WRITE_CA: &str = r#"
+    mkdir -p -m 0750 "$1"; umask 077; mkdir -p "$1/authority"; cd "$1/authority";
+    cat >ca.key.part; grep -q 'END CERTIFICATE' ca.key.part; sync ca.key.part; mv ca.key.part ca.key"#;
+const READ_FILE: &str = r#"cat "$1""#;
+/// Prints the trusted CAs, a certificate and its key, each followed by an empty line.
+const ISSUE_CLIENT: &str = r#"
+    dir=$(mktemp -d /run/provision/client.XXXXXX); trap 'rm -rf "$dir"' EXIT;
+    "$1" pki issue --role client --out "$dir" >/dev/null;
+    for name in ca.crt client.crt client.key; do grep . "$dir/$name"; echo; done"#;
+const BACK_UP: &str = "systemctl start holdfast-backup.service";
+const CLIENT: &str = r#"exec holdfast "$@""#;
+
+pub(super) struct Executor<'a> {
+    pub(super) fleet: &'a Fleet<'a>,
+    pub(super) hosts: &'a [Observed<'a>],
+    pub(super) secrets: &'a SecretsDir,
+    pub(super) arguments: &'a DeployArguments,
+    pub(super) output: &'a Output,
+}
+
+impl Executor<'_> {
+    /// The phase of an action, and what it does on a host.
+    pub(super) fn describe(&self, action: &Action, index: usize) -> (&'static str, String) {
+        let host = &self.hosts[index];
+        let package = self.fleet.hosts[index].package.as_ref();
+        let version = package.map_or("", |package| &package.version);
+        let restart = match (host.needs_restart, host.state.is_leader() && self.hosts.len() > 1) {
+            (false, _) => "",
+            (true, false) => ", restart the member",
+            (true, true) => ", hand leadership over, restart the member",
+        };
+        let apply = if host.has_manual_config {
+            format!("replace provision.toml, keeping a copy{restart}")
+        } else {
+            format!("apply the configuration{restart}")
+        };
+        let (phase, text) = match action {
+            Action::Check => ("check", "check the host and its network to the others"),
+            Action::Install => ("package", &*format!("install version {version}")),
+            Action::Adopt => ("adopt", "replace etcd with holdfast, on the same data"),
+            Action::DiscardCertificates => ("pki", "move the certificates of another CA aside"),
+            Action::RestoreCa => {
+                let path = self.secrets.ca_path();
+                ("pki", &*format!("install the CA from {}", path.display()))
+            }
+            Action::InitCa if host.state.pki.authority.is_some() => ("pki", "issue certificates"),
+            Action::InitCa => ("pki", "set up the CA, issue certificates"),
+            Action::GetCertificates { signer, .. } => {
+                let signer = self.hosts[*signer].name();
+                ("pki", &*format!("get certificates from {signer}"))
+            }
+            Action::Bootstrap if host.state.member.is_some() => ("config", &*apply),
+            Action::Bootstrap if host.state.has_data => ("start", "start the member"),
+            Action::Bootstrap => ("start", "start as a first member, with its timers"),
+            Action::RemoveLost(name) => ("members", &*format!("remove the lost member {name}")),
+            Action::Remove(name) => ("members", &*format!("remove the member {name}")),
+            Action::Replace if host.state.has_data => ("members", "move the data aside, join as a learner, then vote"),
+            Action::Join | Action::Replace => ("members", "join as a learner, then vote"),
+            Action::Upgrade => (
+                "upgrade",
+                &*format!(
+                    "restart with version {version}; roll back unless healthy within {}",
+                    self.arguments.trial
+                ),
+            ),
+            Action::Apply { .. } => ("config", &*apply),
+        };
+        (phase, text.to_owned())
+    }
+
+    /// Prints a line about a host.
+    pub(super) fn show(&self, status: StepStatus, index: usize, (phase, text): (&str, &str)) {
+        show(self.output, status, self.hosts[index].name(), (phase, text), None);
+    }
+
+    /// Runs the step on its hosts in parallel, and waits for all of them.
+    pub(super) fn execute(&self, step: &Step) -> Result<(), DeployError> {
+        let (phase, _) = self.describe(&step.action, step.hosts[0]);
+        let table = self.output.progress_table(phase);
+        let results = parallel_map(&step.hosts, |&index| {
+            let (start_time, row) = (clock::now(), table.row(self.hosts[index].name()));
+            row.show(&self.describe(&step.action, index).1);
+            let warnings = self.execute_on(&step.action, index, &|text| row.show(text));
+            (warnings, start_time.elapsed())
+        });
+        drop(table);
+        let report = |(&index, (warnings, elapsed)): (&usize, (Result<Vec<String>, _>, _))| {
+            let (name, (phase, text)) = (self.hosts[index].name(), self.describe(&step.action, index));
+            let status = match (&warnings, &step.action) {
+                (Err(_), _) => StepStatus::Failed,
+                (Ok(_), Action::Check) => StepStatus::Ok,
+                (Ok(_), _) => StepStatus::Changed,
+            };
+            show(self.output, status, name, (phase, &text), Some(elapsed));
+            for warning in warnings? {
+                self.show(StepStatus::Warning, index, (phase, &warning));
+            }
+            Ok(())
+        };
+        DeployError::collect(step.hosts.iter().zip(results).map(report)).map(drop)
+    }
+
+    /// Returns the warnings of the action.
+    fn execute_on(&self, action: &Action, index: usize, progress: Progress<'_>) -> Result<Vec<String>, DeployError> {
+        let (remote, arguments) = (&self.fleet.hosts[index], self.arguments);
+        let tls_dir = remote.entry.spec.tls.dir.as_str();
+        let wait = format!("--wait={}", arguments.wait);
+        let move_drop_ins_aside = || {
+            let script = (MOVE_DROP_INS_ASIDE, &[paths::CONFIG_LAYERS][..]);
+            remote.script(script, Input::None, progress).map(drop)
+        };
+        let staged = |line: &[&str]| {
+            self.repeat_while_locked(remote, progress, || remote.provision(line, Input::None, progress))
+        };
+        let as_configured = |line: &[&str], flag: Option<&str>| {
+            let line = [line, flag.as_slice()].concat();
+            self.repeat_while_locked(remote, progress, || {
+                remote.provision_as_configured(&line, Input::None, progress)
+            })
+        };
+        // The planner has refused any drift that the operator did not give up.
+        let overwrite = (!self.hosts[index].drifted.is_empty()).then_some("--overwrite-drift");
+        // The plan has checked the empty hosts, and the running members whose settings change. A second check could
+        // fail after other hosts were changed.
+        let state = &self.hosts[index].state;
+        let checked = (!state.has_data || state.member.is_some()).then_some("--checked");
+        let configure = |line: &[&str]| {
+            if self.hosts[index].has_manual_config && overwrite.is_none() {
+                remote.script((KEEP_COPY, &[paths::CONFIG_FILE]), Input::None, progress)?;
+            }
+            staged(&[line, overwrite.as_slice()].concat())?;
+            move_drop_ins_aside()
+        };
+        match action {
+            Action::Check => return self.check(index, progress),
+            Action::Install => {
+                let dir = remote.staged_package().unwrap_or_default();
+                remote.script((INSTALL, &[&dir]), Input::None, progress)?;
+            }
+            Action::Adopt => {
+                let unmanaged = arguments.unmanaged.then_some("--unmanaged");
+                let pause = format!("--pause={}", remote.entry.spec.rolling_pause);
+                let mut line = vec!["adopt", "--yes", &wait];
+                // The host may run an earlier release. One that accepts this key also has the flag.
+                if remote.entry.settings.get("rolling.pause").is_some() {
+                    line.push(&pause);
+                }
+                as_configured(&line, unmanaged)?;
+            }
+            Action::DiscardCertificates => {
+                remote.script((MOVE_ASIDE, &[tls_dir]), Input::None, progress)?;
+            }
+            Action::RestoreCa => {
+                let key = self.secrets.ca_path();
+                remote.script((WRITE_CA, &[tls_dir]), Input::File(&key), progress)?;
+            }
+            Action::InitCa => {
+                staged(&["pki", "init"])?;
+                self.save_ca(index)?;
+            }
+            Action::GetCertificates { signer, address } => {
+                self.get_certificates(index, *signer, address, progress)?;
+            }
+            Action::Bootstrap => configure(&[&["bootstrap", &wait], checked.as_slice()].concat())?,
+            Action::Apply { now: false } => configure(&["apply", &wait])?,
+            Action::Apply { now: true } => configure(&["apply", "--now"])?,
+            Action::RemoveLost(name) => as_configured(&["replace", "--yes", "--", name], None)?,
+            Action::Remove(name) => as_configured(&["remove", "--yes", "--", name], None)?,
+            Action::Join | Action::Replace => {
+                if overwrite.is_some() {
+                    // The two commands cannot overwrite files.
+                    configure(&["apply", "--now"])?;
+                }
+                match action {
+                    Action::Join => staged(&[&["join"], checked.as_slice()].concat())?,
+                    _ => {
+                        let name = ["--yes", "--", remote.entry.name.as_str()];
+                        staged(&[&["replace"], checked.as_slice(), &name].concat())?;
+                    }
+                }
+                move_drop_ins_aside()?;
+            }
+            Action::Upgrade => {
+                // The package is installed last, so that a restart never starts a server that has not been tried.
+                let staged = remote.staged_package();
+                let root = staged.as_ref().map(|dir| format!("{dir}/root"));
+                let server = format!("{}{}", root.unwrap_or_default(), paths::SERVER_BINARY);
+                let trial = format!("--trial={}", arguments.trial);
+                let line = ["upgrade", &server, "--rolling", &wait, &trial];
+                as_configured(&line, arguments.again.then_some("--again")).map_err(suggest_old_package)?;
+                if let Some(dir) = staged {
+                    remote.script((INSTALL, &[&dir]), Input::None, progress)?;
+                    // Points the unit to the installed binary, without a restart.
+                    as_configured(&["upgrade"], None)?;
+                }
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Runs a command until no lock defers it. A timer may hold one, or a host that has just died.
+    fn repeat_while_locked(
+        &self,
+        remote: &Remote<'_>,
+        progress: Progress<'_>,
+        command: impl Fn() -> Result<Outcome, DeployError>,
+    ) -> Result<(), DeployError> {
+        let deadline = Deadline::within(self.arguments.wait.as_duration());
+        loop {
+            let outcome = command()?;
+            if outcome.exit == Exit::Deferred && !deadline.remaining().is_zero() {
+                progress(&outcome.error);
+                std::thread::sleep(RETRY_PAUSE);
+                continue;
+            }
+            // Some commands check the host again.
+            let failed: Vec<String> = outcome
+                .events
+                .iter()
+                .filter(|it| it["status"] == "fail")
+                .filter_map(finding_text)
+                .collect();
+            return remote.require(outcome).map(drop).map_err(|mut error| {
+                let name = &remote.entry.name;
+                error
+                    .problems
+                    .extend(failed.iter().map(|text| format!("{name}: {text}")));
+                error
+            });
+        }
+    }
+
+    fn check(&self, index: usize, progress: Progress<'_>) -> Result<Vec<String>, DeployError> {
+        let (remote, host) = (&self.fleet.hosts[index], &self.hosts[index]);
+        let outcome = remote.provision(&["check"], Input::None, progress)?;
+        let outcome = match outcome.exit {
+            Exit::CheckFailed => outcome,
+            _ => remote.require(outcome)?,
+        };
+        let is_strict = !host.state.has_data && host.entry.spec.profile == Profile::Prod;
+        let is_required =
+            |event: &Value| is_strict && REQUIRED_FOR_NEW_MEMBERS.iter().any(|id| event["check"] == id.name());
+        let (failed, warnings): (Vec<&Value>, Vec<&Value>) = (outcome.events.iter())
+            .filter(|event| event["status"] == "fail" || event["status"] == "warn")
+            .partition(|event| event["status"] == "fail" || is_required(event));
+        if failed.is_empty() {
+            let brief = |it: &Value| Some(format!("{}: {}", it["check"].as_str()?, it["value"].as_str()?));
+            return Ok(warnings.into_iter().filter_map(brief).collect());
+        }
+        let problem = |event: &Value| {
+            Some(format!(
+                "{}: {}. To accept it, add to [preflight]: skip = [{{ name = {}, reason = \"...\" }}]",
+                host.name(),
+                finding_text(event)?,
+                event["check"]
+            ))
+        };
+        Err(DeployError {
+            exit: Exit::CheckFailed,
+            problems: failed.into_iter().filter_map(problem).collect(),
+        })
+    }
+
+    /// Creates a token for the host's names, uses it, and revokes it. The token is passed on standard input.
+    fn get_certificates(
+        &self,
+        index: usize,
+        signer: usize,
+        address: &str,
+        progress: Progress<'_>,
+    ) -> Result<(), DeployError> {
+        let (remote, signer) = (&self.fleet.hosts[index], &self.fleet.hosts[signer]);
+        let allowed: Vec<String> = self.hosts[index]
+            .state
+            .pki
+            .names
+            .iter()
+            .map(|name| format!("--allow={name}"))
+            .collect();
+        let mut create = vec!["token", "create", "--ttl", TOKEN_TTL];
+        create.extend(allowed.iter().map(String::as_str));
+        let token = signer
+            .require(signer.provision(&create, Input::None, progress)?)?
+            .result;
+        let text = |key: &str| token[key].as_str().unwrap_or_default();
+        let target = format!("{}@{address}", text("token"));
+        let deadline = Deadline::within(SIGNER_TIMEOUT);
+        let joined = self.repeat_while_locked(remote, progress, || {
+            loop {
+                let outcome = remote.provision(&["pki", "join", "-"], Input::Text(&target), progress)?;
+                if outcome.exit != Exit::Failed || deadline.remaining().is_zero() {
+                    return Ok(outcome);
+                }
+                std::thread::sleep(RETRY_PAUSE);
+            }
+        });
+        let revoked = signer.provision(&["token", "revoke", text("id")], Input::None, progress);
+        joined.and(revoked.map(drop))
+    }
+
+    /// Copies the CA from the host that has it, unless the operator's machine has this one or wants none.
+    pub(super) fn save_ca(&self, index: usize) -> Result<(), DeployError> {
+        if !self.fleet.file.keep_ca_copy {
+            return Ok(());
+        }
+        let remote = &self.fleet.hosts[index];
+        let path = CertDir::for_host(&remote.entry.spec.tls).authority_path("ca.key");
+        let text = remote.script((READ_FILE, &[&path.to_string_lossy()]), Input::None, &|_| {})?;
+        let ca = CertificateAuthority::read(None, &text)
+            .map_err(|why| remote.error(Exit::Failed, &format!("{}: {why}", path.display())))?;
+        let save = || match self.secrets.ca()? {
+            Some(saved) if saved.fingerprint() == ca.fingerprint() => Ok(()),
+            _ => self.secrets.save_ca(&ca),
+        };
+        save().map_err(|error| DeployError::new(Exit::Failed, error.to_string()))
+    }
+
+    /// Issues a client certificate on the host with the CA, and stores it on the operator's machine.
+    pub(super) fn issue_client(&self, index: usize) -> Result<(), DeployError> {
+        let remote = &self.fleet.hosts[index];
+        let text = remote.script((ISSUE_CLIENT, &[&remote.program()]), Input::None, &|_| {})?;
+        let files: Vec<String> = text.split_terminator("\n\n").map(|it| format!("{it}\n")).collect();
+        let [bundle, certificate, key] = &files[..] else {
+            return Err(remote.error(Exit::Failed, "the client's certificate is incomplete"));
+        };
+        let saved = self.secrets.save_client([bundle, certificate, key]);
+        saved.map_err(|error| DeployError::new(Exit::Failed, error.to_string()))
+    }
+
+    /// Runs the backup unit of a new cluster once, so that a wrong directory or bucket shows now and not at night.
+    pub(super) fn make_first_backup(&self) {
+        let remote = &self.fleet.hosts[0];
+        if !remote.entry.spec.backup.enabled {
+            return;
+        }
+        let (status, text) = match remote.script((BACK_UP, &[]), Input::None, &|_| {}) {
+            Ok(_) => (StepStatus::Changed, "made the first backup"),
+            Err(_) => (
+                StepStatus::Warning,
+                "the first backup failed; see on that host: journalctl -u holdfast-backup",
+            ),
+        };
+        self.show(status, 0, ("backup", text));
+    }
+
+    /// Writes a key through the first member, reads it through all, and deletes it.
+    pub(super) fn write_and_read_key(&self) -> Result<(), DeployError> {
+        // The value is in the key, so that concurrent runs do not disturb each other.
+        let value = clock::unix_time().as_nanos().to_string();
+        let key = format!("{TEST_KEY}/{value}");
+        let client = |remote: &Remote<'_>, line: &[&str]| remote.script((CLIENT, line), Input::None, &|_| {});
+        let first = &self.fleet.hosts[0];
+        client(first, &["put", &key, &value])?;
+        let read = parallel_map(&self.fleet.hosts, |remote| {
+            if client(remote, &["get", &key])?.contains(&value) {
+                return Ok(());
+            }
+            let text = format!("its member lacks the key {key}, which was just written");
+            Err(remote.error(Exit::VerificationFailed, &text))
+        });
+        client(first, &["del", &key])?;
+        DeployError::collect(read)?;
+        self.show(
+            StepStatus::Ok,
+            0,
+            ("test", "wrote a key, and read it through every member"),
+        );
+        Ok(())
+    }
+}
+
+/// A finding of `provision check`, with its advice.
+fn finding_text(event: &Value) -> Option<String> {
+    let text = |key: &str| event[key].as_str();
+    Some(format!(
+        "check {} found {} (wanted: {}); {}",
+        text("check")?,
+        text("value")?,
+        text("threshold")?,
+        text("fix")?
+    ))
+}
+
+fn suggest_old_package(mut error: DeployError) -> DeployError {
+    if matches!(error.exit, Exit::VerificationFailed | Exit::RefusedForSafety) {
+        let text = "To keep the previous version, name its package in deploy.packages.";
+        error.problems.push(text.to_owned());
+    }
+    error
+}

@@ -1,0 +1,158 @@
+//! What `provision deploy` prints before and after its steps.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::steps::Executor;
+use crate::command::CommandError;
+use crate::config::{ByteSize, size_warning};
+use crate::deploy::fleet::show;
+use crate::deploy::{DeployPlan, Observed, SettingChange};
+use crate::exit_code::Exit;
+use crate::host::maintenance::report::pluralize;
+use crate::output::{Output, StepStatus};
+
+pub(super) fn show_settings(hosts: &[Observed<'_>], output: &Output) {
+    for host in hosts {
+        for SettingChange { key, old, new, .. } in &host.changes {
+            let text = format!("{key}: {old} -> {new}");
+            show(output, StepStatus::Pending, host.name(), ("setting", &text), None);
+        }
+    }
+}
+
+fn show_notes(executor: &Executor<'_>, plan: &DeployPlan) {
+    let size = size_warning(executor.hosts.len());
+    for note in plan.notes.iter().chain(&size) {
+        executor.output.log(StepStatus::Warning, "cluster", note, json!({}));
+    }
+}
+
+pub(super) fn show_plan(executor: &Executor<'_>, plan: &DeployPlan) -> Exit {
+    let output = executor.output;
+    show_settings(executor.hosts, output);
+    let mut count = 0;
+    for step in &plan.steps {
+        for &host in &step.hosts {
+            let (phase, text) = executor.describe(&step.action, host);
+            executor.show(StepStatus::Pending, host, (phase, &text));
+            count += 1;
+        }
+    }
+    show_notes(executor, plan);
+    output.result(json!({ "in_sync": count == 0, "steps": count, "partial": plan.is_partial }));
+    if count == 0 {
+        output.line("In sync: nothing to do.");
+        return Exit::Done;
+    }
+    if plan.is_partial {
+        output.line("Further steps are determined once these members run.");
+    }
+    let steps = pluralize(count, "step");
+    output.line(&format!("{steps} pending. Next: the same command without --plan"));
+    Exit::ChangesPending
+}
+
+/// Stores the client's configuration, and prints the members of a cluster that matches its file.
+pub(super) fn finish(
+    executor: &Executor<'_>,
+    plan: &DeployPlan,
+    changes: usize,
+    elapsed: Duration,
+) -> Result<Exit, CommandError> {
+    let Executor {
+        hosts, secrets, output, ..
+    } = *executor;
+    let cluster_id = hosts[0]
+        .state
+        .member
+        .as_ref()
+        .map(|it| &*it.cluster_id)
+        .unwrap_or_default();
+    if let Some(old) = secrets.cluster_id()?.filter(|old| old != cluster_id) {
+        let text = format!("the cluster's id was {old} and is {cluster_id} now: it was restored or created again");
+        output.log(StepStatus::Warning, "cluster", &text, json!({}));
+    }
+    secrets.save_cluster_id(cluster_id)?;
+    let tls = &hosts[0].entry.spec.tls;
+    if let Some(signer) = plan.signer {
+        let ca = hosts[signer].state.pki.authority.as_ref();
+        if secrets.ca()?.map(|saved| saved.fingerprint()).as_ref() != ca {
+            executor.save_ca(signer)?;
+        }
+        if !ca.is_some_and(|ca| secrets.has_current_client(ca, tls.renew_at)) {
+            executor.issue_client(signer)?;
+            let text = "issued a client certificate for this machine";
+            executor.show(StepStatus::Changed, signer, ("pki", text));
+        }
+    }
+    let endpoints: Vec<String> = hosts.iter().map(|it| it.client_url().to_string()).collect();
+    secrets.save_client_env(&endpoints.join(","), plan.signer.is_some())?;
+    show_notes(executor, plan);
+
+    let members = show_members(hosts, output);
+    let is_full = hosts[0].state.members.iter().any(|it| it.is_out_of_space);
+    let client_env = secrets.client_env_path();
+    output.result(json!({
+        "changed": changes,
+        "cluster_id": cluster_id,
+        "members": members,
+        "out_of_space": is_full,
+        "client_env": client_env,
+        "elapsed_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
+    }));
+    if is_full {
+        output.line("The cluster is out of space (NOSPACE) and rejects writes. Raise storage.quota, or on the leader's host run: provision defrag --recover-space");
+        return Ok(Exit::Unhealthy);
+    }
+    output.line(&match changes {
+        0 => format!("Nothing changed: cluster {cluster_id} matches the file and is healthy."),
+        _ => format!("Cluster {cluster_id} is healthy after {} s.", elapsed.as_secs()),
+    });
+    output.line(&format!(
+        "Clients: . {}; holdfast put hello world",
+        client_env.display()
+    ));
+    if tls.is_on() && plan.signer.is_none() {
+        output.line("Also set ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY to files from your CA.");
+    }
+    Ok(Exit::Done)
+}
+
+/// Prints the table of members, and returns it as JSON.
+fn show_members(hosts: &[Observed<'_>], output: &Output) -> Vec<serde_json::Value> {
+    let mut rows = vec![["NAME", "ID", "ENDPOINT", "ROLE", "VERSION", "DATABASE"].map(str::to_owned)];
+    let mut members = Vec::new();
+    for host in hosts {
+        let member = host.state.member.clone().unwrap_or_default();
+        let (url, version) = (host.client_url().to_string(), &host.state.running_version);
+        members.push(json!({
+            "name": host.name(),
+            "id": member.id,
+            "endpoint": url,
+            "leader": member.is_leader,
+            "version": version,
+            "database_bytes": member.database_bytes,
+        }));
+        rows.push([
+            host.name().to_owned(),
+            member.id,
+            url,
+            if member.is_leader { "leader" } else { "follower" }.to_owned(),
+            version.clone().unwrap_or_default(),
+            ByteSize::from_bytes(member.database_bytes).rounded().to_string(),
+        ]);
+    }
+    output.line("");
+    for row in &rows {
+        let width = |column: usize| rows.iter().map(|row| row[column].len()).max();
+        let cells = row
+            .iter()
+            .enumerate()
+            .map(|(column, cell)| format!("{cell:<0$}  ", width(column).unwrap_or(0)));
+        output.line(cells.collect::<String>().trim_end());
+    }
+    output.line("");
+    members
+}

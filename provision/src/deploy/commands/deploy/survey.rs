@@ -1,0 +1,76 @@
+//! Finds out how each host differs from the cluster's file, without changing it.
+
+use serde_json::Value;
+
+use crate::deploy::fleet::{Fleet, Progress, Remote};
+use crate::deploy::{DeployError, Input, Observed, PresentConfig};
+use crate::exit_code::Exit;
+use crate::output::Output;
+use crate::paths::SERVER_UNIT;
+
+pub(super) fn observe<'a>(
+    fleet: &mut Fleet<'a>,
+    may_downgrade: bool,
+    output: &Output,
+) -> Result<Vec<Observed<'a>>, DeployError> {
+    fleet.on_all("inspect", output, |host, progress| {
+        let observed = observe_host(host, progress)?;
+        if let (Some(package), Some(running)) = (&host.package, &observed.state.running_version)
+            && !may_downgrade
+            && package.is_older_than(running)
+        {
+            let text = format!(
+                "it runs version {running}, but {} is version {}; name the newer package, or add --downgrade",
+                package.path.display(),
+                package.version
+            );
+            return Err(host.error(Exit::RefusedForSafety, &text));
+        }
+        Ok(observed)
+    })
+}
+
+fn observe_host<'a>(host: &mut Remote<'a>, progress: Progress<'_>) -> Result<Observed<'a>, DeployError> {
+    let entry = host.entry;
+    // The first script waits for the commands of an earlier run, which may install the package.
+    host.script((":", &[]), Input::None, progress)?;
+    if host.needs_install {
+        host.refresh()?;
+    }
+    host.stage_package(progress)?;
+    host.stage_config(&entry.config_text())?;
+    let state = host.inspect(progress)?;
+    let present = PresentConfig::of(&state)
+        .map_err(|why| host.error(Exit::BadConfiguration, &format!("{why}; correct or remove it")))?;
+    host.stage_config(&present.complete(&entry.settings).to_config())?;
+
+    let plan = host.provision(&["plan"], Input::None, progress)?;
+    let plan = match plan.exit {
+        Exit::ChangesPending => plan,
+        _ => host.require(plan)?,
+    };
+    let (drifted, conflicts): (Vec<&Value>, Vec<&Value>) = (plan.events.iter())
+        .filter(|event| event["phase"] == "drift")
+        .partition(|event| event["can_be_overwritten"] == true);
+    let texts = |events: Vec<&Value>, key: &str| {
+        events
+            .into_iter()
+            .filter_map(|event| event[key].as_str())
+            .map(str::to_owned)
+            .collect()
+    };
+    let restarts = |event: &Value| event["unit"] == SERVER_UNIT && event["action"] == "restart";
+    Ok(Observed {
+        entry,
+        present: present.spec(),
+        changes: present.changes(&entry.settings),
+        has_manual_config: present.is_manual,
+        has_package: host.package.is_some(),
+        needs_install: host.needs_install,
+        needs_apply: plan.exit == Exit::ChangesPending || present.has_drop_ins,
+        needs_restart: plan.events.iter().any(restarts),
+        drifted: texts(drifted, "path"),
+        conflicts: texts(conflicts, "detail"),
+        state,
+    })
+}

@@ -1,0 +1,119 @@
+//! `provision inspect`: reports this host's state to `provision deploy`, and changes nothing.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::checks::own_addresses;
+use crate::client::contact::{MemberHealth, contact_any};
+use crate::client::{MemberAddress, MemberClient, PeerMember};
+use crate::command::CommandError;
+use crate::config::{self, Spec};
+use crate::deploy::{ClusterMember, ConfigFile, HostState, MemberState};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::facts::recorded_state;
+use crate::host::prepare::{WhenMissing, configuration};
+use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted};
+use crate::output::Output;
+use crate::pki::{self, PkiInventory};
+use crate::setup::commands::adopt;
+use crate::setup::wait_for_members::has_data;
+use crate::{clock, paths};
+
+/// How long a running member may take to find its leader: it may have just started, or an election may be under way.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// `--config` names the intended configuration, which determines the certificates that the host needs.
+pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+    let own = GlobalArguments {
+        json: global.json,
+        config: paths::CONFIG_FILE.into(),
+        profile: None,
+        root: None,
+        tls_dir: None,
+    };
+    // `deploy` can replace an invalid configuration.
+    let present = configuration(&own, WhenMissing::Refuse)
+        .ok()
+        .map(|configuration| configuration.spec);
+    let wanted = configuration(global, WhenMissing::Defaults)?.spec;
+    let spec = present.as_ref().unwrap_or(&wanted);
+    let running = ServerBinary::running()?;
+    let installed = ServerBinary::from_path(paths::SERVER_BINARY.as_ref()).ok();
+    let etcd_config = adopt::derived_config()?;
+    let etcd = etcd_config.as_ref().map(|text| config::parse(text, None));
+    let name = |spec: &Spec| spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
+    let mut state = HostState {
+        config_files: config_files()?,
+        name: etcd.and_then(Result::ok).or(present.clone()).map(|it| name(&it)),
+        etcd_config,
+        is_adopting: adopt::is_unfinished()?,
+        addresses: own_addresses(),
+        has_data: has_data(spec) || has_data(&wanted) || is_data_disk_unmounted(&wanted),
+        record: recorded_state(&RealHost::open(None)?)?.cluster,
+        is_binary_stale: running
+            .as_ref()
+            .is_some_and(|running| ServerBinary::is_on_trial() || installed.is_none_or(|it| it.hash != running.hash)),
+        running_version: running.map(|running| running.version),
+        pki: PkiInventory::read(&wanted, &pki::host_name(), clock::unix_seconds())?,
+        ..HostState::default()
+    };
+    if state.running_version.is_some() {
+        clock::wait_for(LEADER_TIMEOUT, || query_member(spec, &mut state));
+    }
+    output.line("This command is for provision deploy, and needs --json.");
+    output.result(json!(state));
+    Ok(Exit::Done)
+}
+
+/// Adds the member and its cluster to `state`, if the member has a leader.
+fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
+    let status = MemberClient::status_at(&MemberAddress::local(spec)).ok()?;
+    state.member = Some(MemberState {
+        id: format!("{:x}", status.member_id),
+        cluster_id: format!("{:x}", status.cluster_id),
+        is_leader: status.leader_id? == status.member_id,
+        database_bytes: status.size.bytes(),
+    });
+    if status.is_learner {
+        return Some(());
+    }
+    let contact = contact_any(spec, state.record.as_ref(), None).ok()?;
+    let member = |member: &PeerMember| ClusterMember {
+        id: format!("{:x}", member.id),
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+        client_urls: member.client_urls.clone(),
+        is_learner: member.is_learner,
+        is_serving: contact.health[&member.id].is_serving(),
+        is_out_of_space: contact.health[&member.id] == MemberHealth::OutOfSpace,
+    };
+    state.members = contact.list.members.iter().map(member).collect();
+    contact.serving().contains(&status.member_id).then_some(())
+}
+
+/// The files of the configuration, in the order in which they are merged.
+fn config_files() -> Result<Vec<ConfigFile>, CommandError> {
+    let in_dir = |dir| {
+        let mut files: Vec<String> = std::fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|it| it.path().display().to_string())
+            .collect();
+        files.retain(|path| path.ends_with(".toml"));
+        files.sort();
+        files
+    };
+    let main = vec![paths::CONFIG_FILE.to_owned()];
+    let mut files = Vec::new();
+    for path in [in_dir(paths::IMAGE_LAYERS), main, in_dir(paths::CONFIG_LAYERS)].concat() {
+        match std::fs::read_to_string(&path) {
+            Ok(text) => files.push(ConfigFile { path, text }),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => return Err(file_error("read", path)(error).into()),
+        }
+    }
+    Ok(files)
+}

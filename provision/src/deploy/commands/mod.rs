@@ -1,0 +1,8 @@
+//! Commands that run on the operator's machine, and reach the hosts of a cluster's file over ssh.
+
+pub(crate) mod all_hosts;
+pub(crate) mod deploy;
+pub(crate) mod init_config;
+pub(crate) mod inspect;
+pub(crate) mod starter;
+pub(crate) mod update_os;

@@ -1,0 +1,89 @@
+//! `provision init-config --hosts`: the text of a cluster's file.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use crate::command::CommandError;
+use crate::config::Profile;
+use crate::deploy::fleet::{Fleet, LOCK_TIMEOUT};
+use crate::deploy::{ClusterFile, HostArgument, PresentConfig, Starter};
+use crate::exit_code::Exit;
+use crate::host::file_error;
+use crate::output::Output;
+
+/// Where a package of this version is looked for.
+const PACKAGE_DIRS: [&str; 2] = [".", "target/deb"];
+
+#[derive(Debug, Args)]
+pub(crate) struct StarterArguments {
+    /// Print the file of a whole cluster instead, for provision deploy
+    #[arg(long, value_name = "[NAME=][USER@]ADDRESS", num_args = 1..)]
+    hosts: Vec<HostArgument>,
+    /// The package for the hosts; defaults to that of this version in . or target/deb
+    #[arg(long, value_name = "FILE", requires = "hosts")]
+    package: Vec<PathBuf>,
+    /// Log in to the hosts, and take the names and settings of the holdfast or etcd members there
+    #[arg(long, requires = "hosts")]
+    import: bool,
+}
+
+/// The text of the file; `None` without `--hosts`.
+pub(crate) fn text(
+    arguments: &StarterArguments,
+    profile: Profile,
+    output: &Output,
+) -> Result<Option<String>, CommandError> {
+    if arguments.hosts.is_empty() {
+        return Ok(None);
+    }
+    let packages = packages(&arguments.package)?;
+    if packages.is_empty() {
+        output.progress("No package was found; unless the hosts have Holdfast already, set deploy.packages");
+    }
+    let unique = getrandom::u32().map_err(|_| crate::pki::PkiError::RandomUnavailable)?;
+    let token = format!("holdfast-{unique:08x}");
+    let mut starter = Starter::new(&arguments.hosts, profile, &token, packages);
+    let parse = |starter: &Starter| ClusterFile::parse(Path::new("--hosts"), &starter.text());
+    let file = parse(&starter)?;
+    if arguments.import {
+        let mut fleet = Fleet::connect(&file, LOCK_TIMEOUT, output)?;
+        let members = fleet.on_all("inspect", output, |host, progress| {
+            host.stage_package(progress)?;
+            let state = host.inspect(progress)?;
+            let present = PresentConfig::of(&state).map_err(|why| host.error(Exit::BadConfiguration, &why))?;
+            let is_member = state.has_data || state.etcd_config.is_some();
+            Ok(state.name.filter(|_| is_member).map(|name| (name, present)))
+        })?;
+        fleet.remove_staged_files();
+        if members.iter().all(Option::is_none) {
+            let text = "--import: none of these hosts runs etcd or has the data of a member";
+            return Err(CommandError::Usage(text.to_owned()));
+        }
+        starter.import(&members);
+        parse(&starter)?;
+    }
+    Ok(Some(starter.text()))
+}
+
+/// Absolute paths, because the directory of the file is not known.
+fn packages(given: &[PathBuf]) -> Result<Vec<PathBuf>, CommandError> {
+    let prefix = format!("holdfast_{}_", env!("CARGO_PKG_VERSION"));
+    let in_dir = |dir| {
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let is_package = |name: &str| name.starts_with(&prefix) && name.ends_with(".deb");
+        let mut found: Vec<PathBuf> = entries
+            .filter(|entry| entry.file_name().to_str().is_some_and(is_package))
+            .map(|entry| entry.path())
+            .collect();
+        found.sort();
+        found
+    };
+    let paths = [given.to_vec()]
+        .into_iter()
+        .chain(PACKAGE_DIRS.map(in_dir))
+        .find(|paths| !paths.is_empty())
+        .unwrap_or_default();
+    let resolve = |path: &PathBuf| path.canonicalize().map_err(file_error("find", path.display()));
+    Ok(paths.iter().map(resolve).collect::<Result<_, _>>()?)
+}

@@ -1,0 +1,124 @@
+//! `provision update-os --cluster`: updates and reboots the hosts one at a time, the leader last.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::clock::{self, Deadline};
+use crate::command::CommandError;
+use crate::deploy::fleet::{Fleet, LOCK_TIMEOUT, Progress, Remote, read_file, show};
+use crate::deploy::{ClusterFile, DeployError, HostState, Input};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::output::{Output, StepStatus};
+
+const PHASE: &str = "update-os";
+/// How long a host may take to reboot and rejoin. Servers spend minutes in their firmware.
+const REBOOT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// `arguments` is the command line for each host.
+pub(crate) fn run(
+    global: &GlobalArguments,
+    path: &Path,
+    (arguments, is_plan): (&[&str], bool),
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    // The hosts keep their version of Holdfast.
+    let file = ClusterFile {
+        packages: Vec::new(),
+        ..read_file(global, path)?
+    };
+    let mut fleet = Fleet::connect(&file, LOCK_TIMEOUT, output)?;
+    let states = fleet.on_all("inspect", output, |host, progress| host.inspect(progress))?;
+    let mut hosts: Vec<(&mut Remote<'_>, HostState)> = fleet.hosts.iter_mut().zip(states).collect();
+    let health = hosts.iter().map(|(host, state)| match unhealthy(state) {
+        Some(why) if !is_plan => Err(host.error(Exit::Unhealthy, &format!("{why}, so no host was updated"))),
+        _ => Ok(()),
+    });
+    DeployError::collect(health)?;
+    hosts.sort_by_key(|(_, state)| state.is_leader());
+
+    let (mut results, mut exit, mut has_changed) = (serde_json::Map::new(), Exit::Done, false);
+    for (host, _) in hosts {
+        let name = host.entry.name.as_str();
+        let stop = |has_changed: bool, mut error: DeployError| {
+            if has_changed {
+                error.exit = Exit::PartlyDone;
+            }
+            let text = "The remaining hosts were not updated; run the command again to continue.";
+            error.problems.push(text.to_owned());
+            error
+        };
+        let table = output.progress_table(PHASE);
+        let row = table.row(name);
+        let outcome = host.provision(arguments, Input::None, &|text| row.show(text));
+        drop(row);
+        let mut outcome = outcome.map_err(|error| stop(has_changed, error))?;
+        for event in &outcome.events {
+            let status = match event["status"].as_str() {
+                Some("changed") => StepStatus::Changed,
+                Some("pending") => StepStatus::Pending,
+                Some("warn") => StepStatus::Warning,
+                Some("ok") => StepStatus::Ok,
+                _ => continue,
+            };
+            has_changed |= status == StepStatus::Changed;
+            let text = event["detail"].as_str().unwrap_or_default();
+            show(output, status, name, (PHASE, text), None);
+        }
+        if outcome.exit == Exit::ChangesPending {
+            (exit, outcome.exit) = (outcome.exit, Exit::Done);
+        }
+        let result = host.require(outcome).map_err(|error| stop(has_changed, error))?.result;
+        if result["rebooting"] == true && !is_plan {
+            let (start_time, row) = (clock::now(), table.row(name));
+            wait_for_reboot(host, &|text| row.show(text)).map_err(|error| stop(true, error))?;
+            drop(row);
+            let text = "rebooted, and all members are healthy";
+            show(output, StepStatus::Ok, name, (PHASE, text), Some(start_time.elapsed()));
+        }
+        results.insert(name.to_owned(), result);
+    }
+    output.result(json!({ "hosts": results }));
+    Ok(exit)
+}
+
+/// Why the host's cluster cannot spare a member.
+fn unhealthy(state: &HostState) -> Option<String> {
+    let down = state.members.iter().find(|member| !member.is_serving);
+    match down {
+        _ if state.members.is_empty() => Some("its member does not serve".to_owned()),
+        Some(member) => Some(format!("the member {} is not healthy", member.label())),
+        None => None,
+    }
+}
+
+/// Waits until the host has another boot id, and all members are healthy.
+fn wait_for_reboot(host: &mut Remote<'_>, progress: Progress<'_>) -> Result<(), DeployError> {
+    let (old_boot, deadline) = (host.boot.clone(), Deadline::within(REBOOT_TIMEOUT));
+    progress("waiting for the reboot");
+    loop {
+        std::thread::sleep(POLL_INTERVAL);
+        // A shared connection would not notice that the host is gone.
+        host.disconnect();
+        let why = match host.refresh() {
+            Ok(()) if host.boot == old_boot => "it is still running".to_owned(),
+            Ok(()) => {
+                progress("waiting for the members");
+                match host.inspect(progress).map(|state| unhealthy(&state)) {
+                    Ok(None) => return Ok(()),
+                    Ok(Some(why)) => why,
+                    Err(error) => error.to_string(),
+                }
+            }
+            Err(error) => error.to_string(),
+        };
+        if deadline.remaining().is_zero() {
+            let minutes = REBOOT_TIMEOUT.as_secs() / 60;
+            let text = format!("it is not back {minutes} minutes after its reboot: {why}");
+            return Err(host.error(Exit::Unhealthy, &text));
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! One maintenance command runs at a time on a host.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::command::CommandError;
+use crate::host::lock;
+use crate::output::Output;
+use crate::{clock, paths};
+
+/// The reason for deferring a timer-triggered run; the next run retries.
+pub(crate) const MAINTENANCE_BUSY: &str = "another maintenance command is running on this host; try again later";
+
+/// The result of an attempt to take the maintenance lock.
+pub(crate) enum LockAttempt {
+    Acquired(lock::FileLock),
+    NotNeeded,
+    Busy,
+}
+
+/// Tries to take the lock that lets one maintenance command run at a time. A command that only reads needs no lock, and
+/// passes false for `needed`.
+pub(crate) fn try_lock_maintenance(dir: &Path, needed: bool) -> Result<LockAttempt, CommandError> {
+    if !needed {
+        return Ok(LockAttempt::NotNeeded);
+    }
+    if !dir.exists() {
+        return Err(CommandError::NotSetUp(dir.display().to_string()));
+    }
+    Ok(match lock::try_lock(&lock_file(dir))? {
+        Some(lock) => LockAttempt::Acquired(lock),
+        None => LockAttempt::Busy,
+    })
+}
+
+fn lock_file(dir: &Path) -> PathBuf {
+    let name = Path::new(paths::MAINTENANCE_LOCK).file_name();
+    dir.join(name.unwrap_or_default())
+}
+
+fn locked(dir: &Path) -> CommandError {
+    CommandError::Locked(lock_file(dir).display().to_string())
+}
+
+/// Waits for the lock: a rolling operation must not fail at this host's turn because a backup is running.
+///
+/// # Errors
+/// When the lock is still held after `timeout`.
+pub(crate) fn wait_for_maintenance_lock(
+    dir: &Path,
+    timeout: Duration,
+    output: &Output,
+) -> Result<lock::FileLock, CommandError> {
+    let mut has_reported = false;
+    let held = clock::wait_for(timeout, || match try_lock_maintenance(dir, true) {
+        Ok(LockAttempt::Acquired(lock)) => Some(Ok(lock)),
+        Ok(_) => {
+            if !std::mem::replace(&mut has_reported, true) {
+                output.progress("Waiting for another maintenance command on this host");
+            }
+            None
+        }
+        Err(error) => Some(Err(error)),
+    });
+    held.unwrap_or_else(|| Err(locked(dir)))
+}
+
+/// Takes the lock or fails at once; for interactive commands.
+///
+/// # Errors
+/// When another maintenance command is running.
+pub(crate) fn lock_maintenance_or_fail(dir: &Path) -> Result<lock::FileLock, CommandError> {
+    match try_lock_maintenance(dir, true)? {
+        LockAttempt::Acquired(lock) => Ok(lock),
+        LockAttempt::NotNeeded | LockAttempt::Busy => Err(locked(dir)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contention_error_names_the_lock_file() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let held = lock_maintenance_or_fail(dir.path()).expect("nobody else runs");
+        let refused = lock_maintenance_or_fail(dir.path()).expect_err("held");
+        let file = lock_file(dir.path()).display().to_string();
+        let text = refused.to_string();
+        assert!(text.ends_with(&format!("(lock: {file})")), "{text}");
+        drop(held);
+        lock_maintenance_or_fail(dir.path()).expect("free again");
+    }
+}

@@ -1,0 +1,35 @@
+//! Reports and records the result of a maintenance command.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::clock;
+use crate::command::CommandError;
+use crate::exit_code::Exit;
+use crate::host::maintenance::lock::MAINTENANCE_BUSY;
+use crate::host::maintenance::runs;
+use crate::output::{Output, StepStatus};
+
+pub(crate) fn deferred(phase: &str, output: &Output) -> Exit {
+    output.log(StepStatus::Skipped, phase, MAINTENANCE_BUSY, json!({}));
+    output.result(json!({ "deferred": MAINTENANCE_BUSY }));
+    Exit::Deferred
+}
+
+/// Records how a maintenance command ended. A failure to write the record does not change the command's result.
+pub(crate) fn record_run(dir: &Path, runs: &str, result: &Result<Exit, CommandError>, output: &Output) {
+    let exit = result.as_ref().map_or_else(CommandError::exit, |exit| *exit);
+    if let Err(CommandError::NotSetUp(_)) = result {
+        return;
+    }
+    let path = dir.join(Path::new(runs).file_name().unwrap_or_default());
+    if let Err(error) = runs::record_run(&path, exit, clock::unix_seconds()) {
+        output.progress(&format!("The result of this run could not be recorded: {error}"));
+    }
+}
+
+/// Formats a count with its noun: `1 backup`, `2 backups`.
+pub(crate) fn pluralize(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,35 @@
+//! Security updates of the operating system: finding and installing them, whether they need a reboot, and the
+//! maintenance window.
+
+pub(crate) mod apt;
+pub(crate) mod reboot_reason;
+pub(crate) mod window;
+
+use crate::host::ChildError;
+
+/// Why updates could not be found or installed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OsUpdateError {
+    #[error(transparent)]
+    Child(#[from] ChildError),
+    #[error("this host has no apt; only Debian and Ubuntu can be updated")]
+    NoApt,
+    #[error("only root can update the operating system; run the command with sudo")]
+    NotRoot,
+    #[error(
+        "cannot refresh the package lists, so pending updates are unknown; check the network and the sources in /etc/apt: {0}"
+    )]
+    Refresh(ChildError),
+    #[error(
+        "apt has no source of security updates; add the suite CODENAME-security, such as bookworm-security, in /etc/apt/sources.list.d"
+    )]
+    NoSecuritySource,
+    #[error(
+        "apt would also {0}, which update-os never does; resolve that by hand with apt-get, then run the command again"
+    )]
+    ForbiddenChange(String),
+    #[error("dpkg has not finished installing {0}; see: dpkg --audit")]
+    Unfinished(String),
+    #[error("cannot find the maintenance window in the output of systemd-analyze calendar: {0}")]
+    Calendar(String),
+}

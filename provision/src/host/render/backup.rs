@@ -1,0 +1,90 @@
+//! The units for backups, the log archive and restore drills.
+
+use askama::Template;
+
+use super::desired::RenderError;
+use super::templates::{UNIT_GRACE, render_template};
+use crate::config::{Remote, Spec};
+
+#[derive(Template)]
+#[template(path = "etc/systemd/system/holdfast-backup.service")]
+struct BackupService<'a> {
+    dir: &'a str,
+    /// Names of credentials that systemd passes to the unit.
+    credentials: Vec<&'a str>,
+    timeout: String,
+}
+
+#[derive(Template)]
+#[template(path = "etc/systemd/system/holdfast-backup.timer")]
+struct BackupTimer<'a> {
+    on_calendar: &'a str,
+    jitter: String,
+}
+
+#[derive(Template)]
+#[template(path = "etc/systemd/system/holdfast-archive.service")]
+struct ArchiveService<'a> {
+    dir: &'a str,
+    credentials: Vec<&'a str>,
+}
+
+#[derive(Template)]
+#[template(path = "etc/systemd/system/holdfast-backup-drill.service")]
+struct DrillService<'a> {
+    dir: &'a str,
+    credentials: Vec<&'a str>,
+    timeout: String,
+}
+
+#[derive(Template)]
+#[template(path = "etc/systemd/system/holdfast-backup-drill.timer")]
+struct DrillTimer<'a> {
+    on_calendar: &'a str,
+    jitter: String,
+}
+
+pub(super) fn backup_service(spec: &Spec) -> Result<String, RenderError> {
+    let remote = spec.backup.remote.as_ref();
+    let template = BackupService {
+        dir: spec.backup.dir.as_str(),
+        credentials: remote.map(Remote::writing_credentials).unwrap_or_default(),
+        timeout: spec.backup.timeout.plus(UNIT_GRACE).systemd(),
+    };
+    render_template("holdfast-backup.service", &template)
+}
+
+pub(super) fn backup_timer(spec: &Spec) -> Result<String, RenderError> {
+    let template = BackupTimer {
+        on_calendar: spec.backup.on_calendar.as_str(),
+        jitter: spec.backup.jitter.systemd(),
+    };
+    render_template("holdfast-backup.timer", &template)
+}
+
+pub(super) fn archive_service(spec: &Spec) -> Result<String, RenderError> {
+    let remote = spec.backup.remote.as_ref();
+    let template = ArchiveService {
+        dir: spec.backup.dir.as_str(),
+        credentials: remote.map(Remote::writing_credentials).unwrap_or_default(),
+    };
+    render_template("holdfast-archive.service", &template)
+}
+
+pub(super) fn drill_service(spec: &Spec) -> Result<String, RenderError> {
+    let remote = spec.backup.remote.as_ref();
+    let template = DrillService {
+        dir: spec.backup.dir.as_str(),
+        credentials: remote.map(Remote::reading_credentials).unwrap_or_default(),
+        timeout: spec.drill.timeout.plus(UNIT_GRACE).systemd(),
+    };
+    render_template("holdfast-backup-drill.service", &template)
+}
+
+pub(super) fn drill_timer(spec: &Spec) -> Result<String, RenderError> {
+    let template = DrillTimer {
+        on_calendar: spec.drill.on_calendar.as_str(),
+        jitter: spec.drill.jitter.systemd(),
+    };
+    render_template("holdfast-backup-drill.timer", &template)
+}

@@ -1,0 +1,358 @@
+//! The complete desired state of a host or directory tree.
+
+use super::{backup, monitoring, os_update, templates};
+use crate::config::{Cluster, Spec, TlsMode};
+use crate::paths::{self, SERVER_UNIT};
+
+/// The desired state of a target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DesiredState {
+    /// The server's data directory.
+    pub(crate) data_dir: String,
+    /// The directories, in the order of their creation.
+    pub(crate) folders: Vec<DesiredDir>,
+    pub(crate) files: Vec<DesiredFile>,
+    pub(crate) units: Vec<DesiredUnit>,
+    /// Configuration files that other tools write, and their directory. Only their owner and mode are managed, because the
+    /// timers' commands read all of them as the service user.
+    pub(crate) drop_ins: Vec<DesiredDir>,
+}
+
+/// A directory, created if missing. Its contents are not managed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DesiredDir {
+    pub(crate) path: String,
+    pub(crate) access: Access,
+}
+
+/// A file, replaced as a whole.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DesiredFile {
+    pub(crate) path: String,
+    pub(crate) content: String,
+    pub(crate) access: Access,
+    pub(crate) role: FileRole,
+}
+
+/// The purpose of a file, which determines what must be done after the file changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FileRole {
+    /// The operator's configuration.
+    Configuration,
+    /// The file declares the service user.
+    Accounts,
+    /// The server reads the file at startup.
+    ServerInput,
+    /// The server reads the file only when it starts without data, so a change does not require a restart.
+    FirstStart,
+    /// A unit, which systemd must reload.
+    Unit {
+        /// Whether this is the server's own unit. If so, a change requires a restart of the server.
+        server: bool,
+    },
+    /// Kernel settings, applied immediately.
+    KernelSettings,
+    /// The file takes effect at the next boot.
+    NextBoot,
+    /// No service of this host uses the file; the monitoring system or command-line tools read it.
+    Exported,
+}
+
+/// A unit, and whether it starts at boot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DesiredUnit {
+    pub(crate) name: &'static str,
+    pub(crate) enabled: bool,
+}
+
+impl DesiredUnit {
+    /// Whether the unit runs permanently. The signing service does not: it exits when no host can request a
+    /// certificate.
+    pub(crate) fn is_long_running(&self) -> bool {
+        self.name != PKI_UNIT
+    }
+}
+
+/// Owner, group and mode of a file or directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Access {
+    pub(crate) owner: Account,
+    pub(crate) group: Account,
+    pub(crate) mode: u32,
+}
+
+impl Access {
+    /// This mode, with root as owner and group.
+    pub(crate) const fn root(mode: u32) -> Access {
+        Access {
+            owner: Account::Root,
+            group: Account::Root,
+            mode,
+        }
+    }
+}
+
+/// A user, or the group of the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Account {
+    Root,
+    Service,
+}
+
+impl Account {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Account::Root => "root",
+            Account::Service => paths::SERVICE_ACCOUNT,
+        }
+    }
+}
+
+/// A value that the format of a template cannot represent.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{template}: a configuration value contains a character that this file format cannot represent; check the strings for quotes, line breaks and other control characters"
+)]
+pub(crate) struct RenderError {
+    pub(crate) template: &'static str,
+}
+
+/// The defragmentation timer. Like all timers, it starts once the server responds.
+pub(crate) const DEFRAG_TIMER: &str = "holdfast-defrag.timer";
+/// The backup timer.
+pub(crate) const BACKUP_TIMER: &str = "holdfast-backup.timer";
+/// The log archiver's service. It runs permanently if `backup.archive` is enabled.
+pub(crate) const ARCHIVE_UNIT: &str = "holdfast-archive.service";
+/// The certificate renewal timer. Used only with the cluster's own CA or kubeadm's CA.
+pub(crate) const CERT_RENEW_TIMER: &str = "holdfast-cert-renew.timer";
+/// The certificate signing service. It runs on the host with the CA's key while a token is valid or hosts have joined.
+/// `provision token create` and `provision bootstrap` start the service.
+pub(crate) const PKI_UNIT: &str = "holdfast-pki.service";
+/// The restore drill timer.
+pub(crate) const DRILL_TIMER: &str = "holdfast-backup-drill.timer";
+/// The host check timer.
+pub(crate) const CHECK_TIMER: &str = "holdfast-check.timer";
+/// The timer that starts the maintenance window. It exists only if `os_updates.enabled` is set.
+pub(crate) const OS_UPDATE_TIMER: &str = "holdfast-os-update.timer";
+/// The host metrics timer.
+pub(crate) const METRICS_TIMER: &str = "holdfast-metrics.timer";
+
+const PUBLIC: Access = Access::root(0o644);
+/// Readable by the service, writable by root.
+pub(crate) const SERVICE_READABLE: Access = Access {
+    owner: Account::Root,
+    group: Account::Service,
+    mode: 0o640,
+};
+
+const SHARED_DIR: Access = Access {
+    mode: 0o750,
+    ..SERVICE_READABLE
+};
+
+impl DesiredState {
+    /// Adds the configuration files that exist in [`paths::CONFIG_LAYERS`] on the target.
+    pub(crate) fn with_drop_ins(mut self, files: &[String]) -> DesiredState {
+        if !files.is_empty() {
+            self.drop_ins.push(DesiredDir {
+                path: paths::CONFIG_LAYERS.to_owned(),
+                access: SHARED_DIR,
+            });
+        }
+        self.drop_ins.extend(files.iter().map(|path| DesiredDir {
+            path: path.clone(),
+            access: SERVICE_READABLE,
+        }));
+        self
+    }
+}
+
+/// The desired state for `spec`. `config_text` is the text of the configuration, which is stored on the target for the
+/// commands that run there.
+///
+/// # Errors
+/// When a configuration value cannot be represented in one of the file formats.
+pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, RenderError> {
+    let dirs = dirs(spec);
+    let units = units(spec);
+    let unit = |name: &str, content| DesiredFile {
+        path: format!("{}/{name}", paths::UNIT_DIR),
+        content,
+        access: PUBLIC,
+        role: FileRole::Unit {
+            server: name == SERVER_UNIT,
+        },
+    };
+    let file = |path: &str, content, access, role| DesiredFile {
+        path: path.to_owned(),
+        content,
+        access,
+        role,
+    };
+    let mut files = vec![
+        file(
+            paths::SYSUSERS_FILE,
+            templates::sysusers(spec)?,
+            PUBLIC,
+            FileRole::Accounts,
+        ),
+        file(
+            paths::TMPFILES_FILE,
+            templates::tmpfiles(&dirs)?,
+            PUBLIC,
+            FileRole::NextBoot,
+        ),
+        file(
+            paths::CONFIG_FILE,
+            config_text.to_owned(),
+            SERVICE_READABLE,
+            FileRole::Configuration,
+        ),
+        file(
+            paths::ENVIRONMENT_FILE,
+            templates::environment(spec)?,
+            SERVICE_READABLE,
+            FileRole::ServerInput,
+        ),
+        file(
+            paths::CLUSTER_FILE,
+            templates::cluster_environment(spec)?,
+            SERVICE_READABLE,
+            FileRole::FirstStart,
+        ),
+        file(
+            paths::CLIENT_FILE,
+            templates::client_environment(spec)?,
+            PUBLIC,
+            FileRole::Exported,
+        ),
+        file(
+            paths::SYSCTL_FILE,
+            templates::sysctl()?,
+            PUBLIC,
+            FileRole::KernelSettings,
+        ),
+        file(
+            paths::PRESET_FILE,
+            templates::preset(&units)?,
+            PUBLIC,
+            FileRole::NextBoot,
+        ),
+        file(
+            paths::ALERTS_FILE,
+            monitoring::alert_rules(spec)?,
+            PUBLIC,
+            FileRole::Exported,
+        ),
+        file(
+            paths::DASHBOARD_FILE,
+            monitoring::dashboard(),
+            PUBLIC,
+            FileRole::Exported,
+        ),
+        unit(SERVER_UNIT, templates::server_unit(spec)?),
+        unit("holdfast-defrag.service", templates::defrag_service(spec)?),
+        unit(DEFRAG_TIMER, templates::defrag_timer(spec)?),
+        unit("holdfast-backup.service", backup::backup_service(spec)?),
+        unit(BACKUP_TIMER, backup::backup_timer(spec)?),
+        unit("holdfast-backup-drill.service", backup::drill_service(spec)?),
+        unit(DRILL_TIMER, backup::drill_timer(spec)?),
+        unit("holdfast-check.service", monitoring::check_service()?),
+        unit(CHECK_TIMER, monitoring::check_timer(spec)?),
+        unit("holdfast-metrics.service", monitoring::metrics_service(spec)?),
+        unit(METRICS_TIMER, monitoring::metrics_timer()?),
+    ];
+    if spec.backup.archive.enabled {
+        files.push(unit(ARCHIVE_UNIT, backup::archive_service(spec)?));
+    }
+    if spec.os_updates.enabled {
+        files.push(unit("holdfast-os-update.service", os_update::service(spec)?));
+        files.push(unit(OS_UPDATE_TIMER, os_update::timer(spec)?));
+    }
+    if let Some(disk) = &spec.data_disk {
+        let (name, text) = templates::data_mount(spec, disk)?;
+        files.push(unit(&name, text));
+        let text = templates::data_grow_service(spec)?;
+        files.push(unit("holdfast-data-grow.service", text));
+    }
+    if spec.tls.is_renewed() {
+        files.extend([
+            unit("holdfast-cert-renew.service", templates::cert_renew_service(spec)?),
+            unit(CERT_RENEW_TIMER, templates::cert_renew_timer()?),
+        ]);
+    }
+    if spec.tls.mode == TlsMode::ClusterCa {
+        files.push(unit(PKI_UNIT, templates::pki_service(spec)?));
+    }
+    Ok(DesiredState {
+        data_dir: spec.data_dir.to_string(),
+        folders: dirs,
+        files,
+        units,
+        drop_ins: Vec::new(),
+    })
+}
+
+/// The desired state for a valid configuration.
+#[cfg(test)]
+pub(crate) fn desired_for(config: &str) -> DesiredState {
+    let spec = crate::config::parse(config, None).expect("a valid configuration");
+    desired(&spec, config).expect("rendered")
+}
+
+fn units(spec: &Spec) -> Vec<DesiredUnit> {
+    let unit = |name, enabled| DesiredUnit { name, enabled };
+    let mut units = vec![
+        unit(SERVER_UNIT, true),
+        unit(DEFRAG_TIMER, spec.defrag.enabled),
+        unit(BACKUP_TIMER, spec.backup.enabled),
+        unit(DRILL_TIMER, spec.drill.enabled),
+        unit(CHECK_TIMER, spec.checks.enabled),
+        unit(METRICS_TIMER, spec.alerts.textfile_dir.is_some()),
+    ];
+    if spec.backup.archive.enabled {
+        units.push(unit(ARCHIVE_UNIT, true));
+    }
+    if spec.os_updates.enabled {
+        units.push(unit(OS_UPDATE_TIMER, true));
+    }
+    if spec.tls.is_renewed() {
+        units.push(unit(CERT_RENEW_TIMER, true));
+    }
+    // The signing service can be enabled on every host, because systemd skips it on hosts without the CA's key.
+    if spec.tls.mode == TlsMode::ClusterCa {
+        units.push(unit(PKI_UNIT, true));
+    }
+    if spec.cluster == Cluster::Unset {
+        units.iter_mut().for_each(|unit| unit.enabled = false);
+    }
+    units
+}
+
+fn dirs(spec: &Spec) -> Vec<DesiredDir> {
+    let service = Access {
+        owner: Account::Service,
+        group: Account::Service,
+        mode: 0o700,
+    };
+
+    let dir = |path: &str, access| DesiredDir {
+        path: path.to_owned(),
+        access,
+    };
+    let mut dirs = vec![
+        dir(paths::CONFIG_DIR, SHARED_DIR),
+        dir(paths::PROVISION_DIR, SHARED_DIR),
+        dir(paths::MAINTENANCE_DIR, Access { mode: 0o750, ..service }),
+        dir(spec.data_dir.as_str(), service),
+    ];
+    if spec.tls.is_on() {
+        dirs.insert(1, dir(spec.tls.dir.as_str(), SHARED_DIR));
+    }
+    if let Some(wal_dir) = &spec.wal_dir {
+        dirs.push(dir(wal_dir.as_str(), service));
+    }
+    dirs.push(dir(spec.backup.dir.as_str(), service));
+    dirs.push(dir(paths::SHARE_DIR, Access::root(0o755)));
+    dirs
+}

@@ -1,0 +1,315 @@
+//! Compares whole rendered trees with `provision/tests/golden`, and verifies every unit with systemd.
+//!
+//! After an intended change: `UPDATE_GOLDEN=1 cargo test -p provision golden`, then read the diff.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::quoting_tests::content;
+use super::{DesiredState, FileRole, commented_out_config, desired, desired_for, init_config};
+use crate::config::{self, Profile, Spec, StartMode};
+use crate::host::facts::{Facts, unit_name};
+use crate::host::fake::FakeHost;
+use crate::host::state::ClusterRecord;
+use crate::host::{ChildCommand, Target};
+use crate::paths;
+use crate::setup::plan::{Goal, PlanOptions, plan};
+
+const CASES: [&str; 5] = ["prod", "dev", "full", "tls", "tls-files"];
+/// Cases whose trees contain only the files that differ from `prod`.
+const CLUSTER_CASES: [&str; 12] = [
+    "fleet",
+    "join",
+    "join-known",
+    "kubeadm",
+    "srv",
+    "srv-tls",
+    "static-five",
+    "static-four",
+    "static-one",
+    "static-served",
+    "static-six",
+    "static-three",
+];
+/// The highest exposure score allowed for the server's unit. systemd expects the score times ten, so this requires 2.0
+/// or better.
+const EXPOSURE_MAX: &str = "--threshold=20";
+
+fn golden() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
+}
+
+fn render(case: &str) -> DesiredState {
+    let text = std::fs::read_to_string(golden().join(case).join("config.toml")).expect("a case");
+    let mut spec = config::parse(&text, None).expect("a good configuration");
+    spec.start = StartMode::from_record(record(case).as_ref(), &spec);
+    desired(&spec, &text).expect("rendered")
+}
+
+/// The cluster record of the host in a case.
+fn record(case: &str) -> Option<ClusterRecord> {
+    let bytes = std::fs::read(golden().join(case).join("record.json")).ok()?;
+    Some(serde_json::from_slice(&bytes).expect("a record"))
+}
+
+fn all_cases() -> impl Iterator<Item = &'static str> {
+    CASES.into_iter().chain(CLUSTER_CASES)
+}
+
+/// Compares `text` with a golden file.
+fn check_golden(path: &Path, text: &str) {
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(path, text).expect("file");
+    }
+    let expected = std::fs::read_to_string(path).unwrap_or_default();
+    assert_eq!(text, expected, "{}: UPDATE_GOLDEN=1 updates", path.display());
+}
+
+/// The contents of all files below `dir`, by path.
+fn tree(dir: &Path) -> BTreeMap<String, String> {
+    let mut files = BTreeMap::new();
+    let mut dirs = vec![dir.to_owned()];
+    while let Some(next) = dirs.pop() {
+        for entry in std::fs::read_dir(&next).into_iter().flatten() {
+            let path = entry.expect("entry").path();
+            if path.is_dir() {
+                dirs.push(path);
+            } else {
+                let name = path.strip_prefix(dir).expect("below").display().to_string();
+                files.insert(format!("/{name}"), std::fs::read_to_string(&path).expect("text"));
+            }
+        }
+    }
+    files
+}
+
+#[test]
+fn rendered_trees_match_golden() {
+    let baseline: BTreeMap<String, String> = render("prod")
+        .files
+        .into_iter()
+        .map(|file| (file.path, file.content))
+        .collect();
+    for case in all_cases() {
+        let rendered: BTreeMap<String, String> = render(case)
+            .files
+            .into_iter()
+            .filter(|file| file.role != FileRole::Configuration)
+            // The dashboard is identical to its template, so it needs no golden file.
+            .filter(|file| file.path != paths::DASHBOARD_FILE)
+            .map(|file| (file.path, file.content))
+            .filter(|(path, content)| CASES.contains(&case) || baseline.get(path) != Some(content))
+            .collect();
+        let dir = golden().join(case).join("tree");
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            // The directory does not exist before the first update, so an error is ignored.
+            let _ = std::fs::remove_dir_all(&dir);
+            for (path, content) in &rendered {
+                let path = dir.join(path.trim_start_matches('/'));
+                std::fs::create_dir_all(path.parent().expect("a directory")).expect("directory");
+                std::fs::write(path, content).expect("file");
+            }
+        }
+        let expected = tree(&dir);
+        let names = |files: &BTreeMap<String, String>| files.keys().cloned().collect::<Vec<_>>();
+        assert_eq!(names(&rendered), names(&expected), "{case}: UPDATE_GOLDEN=1 updates");
+        for (path, content) in &rendered {
+            assert_eq!(*content, expected[path], "{case}{path}: UPDATE_GOLDEN=1 updates");
+        }
+    }
+}
+
+#[test]
+fn flags_that_provision_renders_are_reserved_in_server_config_section() {
+    for case in all_cases() {
+        let rendered = render(case);
+        let lines = rendered
+            .files
+            .iter()
+            .filter(|file| file.path.ends_with(".env"))
+            .flat_map(|file| file.content.lines());
+        // The lines after this marker come from the `[server]` section itself, so they are not checked.
+        let lines = lines.take_while(|line| !line.contains("[server]"));
+        for line in lines.filter_map(|line| line.strip_prefix("ETCD_")) {
+            let name = line.split('=').next().unwrap_or_default();
+            let flag = name.to_lowercase().replace('_', "-");
+            // `peer-cert-allowed-cn` is allowed in `[server]` if provision does not issue the certificates.
+            let is_known = flag == "peer-cert-allowed-cn" || !config::is_unreserved_flag(&flag);
+            assert!(is_known, "{case}: {flag}");
+        }
+    }
+}
+
+#[test]
+fn fresh_host_plans_match_golden() {
+    for case in all_cases() {
+        let host = FakeHost::fresh(Target::Live);
+        let desired = render(case);
+        let facts = Facts::gather(&host, &desired).expect("facts");
+        let plan = plan(&desired, &facts, &PlanOptions::for_test(Goal::Serving));
+        let lines: Vec<String> = plan
+            .steps
+            .iter()
+            .map(|step| format!("{:<8} {step}\n", step.phase().name(false)))
+            .collect();
+        check_golden(&golden().join(case).join("plan"), &lines.concat());
+    }
+}
+
+#[test]
+fn operator_notes_match_golden() {
+    let notes: Vec<String> = all_cases()
+        .map(|case| {
+            let text = std::fs::read_to_string(golden().join(case).join("config.toml"));
+            let spec = config::parse(&text.expect("a case"), None).expect("good");
+            format!("{case}: {:?}\n", spec.notes)
+        })
+        .collect();
+    check_golden(&golden().join("../golden-notes"), &notes.concat());
+}
+
+#[test]
+fn test_cases_and_golden_dirs_have_the_same_names() {
+    let entries = std::fs::read_dir(golden()).expect("golden trees");
+    let mut dirs: Vec<String> = entries
+        .map(|entry| entry.expect("entry").file_name().display().to_string())
+        .collect();
+    dirs.sort();
+    let mut cases: Vec<String> = all_cases().map(str::to_owned).collect();
+    cases.sort();
+    assert_eq!(dirs, cases);
+}
+
+#[test]
+fn every_template_is_rendered() {
+    let templates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../templates");
+    // The second case adds the files for the cluster's own CA, the third the log archive and OS updates.
+    let mut rendered: Vec<String> = ["prod", "tls", "full"]
+        .map(render)
+        .into_iter()
+        .flat_map(|desired| desired.files)
+        .map(|file| file.path)
+        .collect();
+    // `provision update-os` writes this unit for a single boot.
+    rendered.push(format!("{}/holdfast-reboot-unlock.service", paths::UNIT_DIR));
+    rendered.sort();
+    rendered.dedup();
+    // A mount unit is named after its directory, so only the unit for the default directory matches the template's
+    // name.
+    rendered.retain(|path| !path.ends_with(".mount") || path.ends_with("/var-lib-holdfast.mount"));
+    assert_eq!(tree(&templates).into_keys().collect::<Vec<_>>(), rendered);
+}
+
+#[test]
+fn generated_config_equals_defaults() {
+    for profile in [Profile::Dev, Profile::Prod] {
+        let text = init_config(profile).expect("rendered");
+        assert_eq!(config::parse(&text, None), Ok(Spec::defaults(profile)), "{text}");
+        let outlined = commented_out_config(Some(profile)).expect("rendered");
+        assert_eq!(config::parse(&outlined, None), Ok(Spec::defaults(profile)));
+        let values = outlined.lines().filter(|line| line.contains(" = "));
+        assert_eq!(values.filter(|line| !line.starts_with('#')).count(), 2);
+    }
+}
+
+/// A directory with all units of a case. The units' programs are replaced with programs that exist, because systemd
+/// checks for them.
+fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let mut paths = Vec::new();
+    for file in render(case).files {
+        if let Some(name) = unit_name(&file.path) {
+            let path = dir.path().join(name);
+            let content = file
+                .content
+                .replace(paths::SERVER_BINARY, "/bin/true")
+                .replace("/usr/bin/provision", "/bin/true");
+            std::fs::write(&path, content).expect("unit");
+            paths.push(path);
+        }
+    }
+    let renewal = match case {
+        "tls" | "fleet" => 3,
+        "kubeadm" => 2,
+        _ => 0,
+    };
+    let data_disk = if ["tls", "full", "fleet"].contains(&case) { 2 } else { 0 };
+    let archive = usize::from(case == "full");
+    let os_update = 2 * usize::from(case == "full");
+    let expected = 11 + renewal + data_disk + archive + os_update;
+    assert_eq!(paths.len(), expected, "server, services, timers");
+    (dir, paths)
+}
+
+#[test]
+fn units_pass_systemd_analyze_verify() {
+    prerequisites::require!(prerequisites::Need::Flag("systemd-analyze", "--recursive-errors"));
+    for case in all_cases() {
+        let (_dir, paths) = units(case);
+        let finished = ChildCommand::new("systemd-analyze")
+            .args(["verify", "--man=no", "--recursive-errors=no"])
+            .args(paths)
+            .run()
+            .expect("systemd-analyze must be installed");
+        assert_eq!((finished.code, finished.message().as_str()), (Some(0), ""), "{case}");
+    }
+}
+
+#[test]
+fn services_stay_within_systemd_analyze_security_exposure_limit() {
+    prerequisites::require!(prerequisites::Need::Flag("systemd-analyze", "--offline"));
+    for case in CASES {
+        let (_dir, paths) = units(case);
+        for path in paths
+            .iter()
+            .filter(|path| path.extension().is_some_and(|e| e == "service"))
+            // Packages may change any part of the host, so their installation has no sandbox.
+            .filter(|path| !path.ends_with("holdfast-os-update.service"))
+        {
+            let finished = ChildCommand::new("systemd-analyze")
+                .args(["security", "--offline=true", EXPOSURE_MAX, "--no-pager"])
+                .arg(path)
+                .run()
+                .expect("systemd-analyze must be installed");
+            assert_eq!(
+                finished.code,
+                Some(0),
+                "{case} {}: {}",
+                path.display(),
+                finished.message()
+            );
+        }
+    }
+}
+
+/// If the server of an image started automatically, two hosts would create two clusters.
+#[test]
+fn cluster_image_enables_no_unit_and_sets_no_initial_cluster() {
+    let text = std::fs::read_to_string(golden().join("../../../images/cluster/provision.toml"))
+        .expect("the image's configuration");
+    let desired = desired_for(&text);
+    assert!(desired.units.iter().all(|unit| !unit.enabled));
+    let cluster_env = content(&desired, paths::CLUSTER_FILE);
+    assert!(
+        cluster_env.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""),
+        "{cluster_env}"
+    );
+    assert!(!cluster_env.contains("ETCD_INITIAL_CLUSTER="), "{cluster_env}");
+}
+
+/// Checks that values that need quoting are quoted.
+#[test]
+fn spaces_and_percent_signs_are_quoted() {
+    let desired = render("full");
+    let environment = content(&desired, paths::ENVIRONMENT_FILE);
+    assert!(
+        environment.contains("ETCD_DATA_DIR=\"/srv/data 100%/holdfast\"\n"),
+        "{environment}"
+    );
+    let unit = content(&desired, "/etc/systemd/system/holdfast.service");
+    assert!(unit.contains("ReadWritePaths=\"/srv/data 100%%/holdfast\"\n"), "{unit}");
+    assert!(
+        unit.contains("ETCD_ADVERTISE_CLIENT_URLS=http://%H:12379,http://127.0.0.1:12378"),
+        "{unit}"
+    );
+}

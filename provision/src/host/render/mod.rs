@@ -1,0 +1,27 @@
+//! Renders the desired files, directories and units of a target from a checked spec. Pure code without side effects.
+
+#[cfg(test)]
+mod alert_tests;
+mod backup;
+pub(crate) mod desired;
+#[cfg(test)]
+mod golden_tests;
+#[cfg(test)]
+mod hostile_tests;
+mod monitoring;
+mod os_update;
+mod packaged;
+mod quote;
+#[cfg(test)]
+mod quoting_tests;
+mod templates;
+
+#[cfg(test)]
+pub(crate) use desired::desired_for;
+pub(crate) use desired::{
+    ARCHIVE_UNIT, Access, Account, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, DesiredFile,
+    DesiredState, DesiredUnit, FileRole, METRICS_TIMER, OS_UPDATE_TIMER, PKI_UNIT, RenderError, desired,
+};
+pub(crate) use os_update::reboot_unlock_service;
+pub(crate) use packaged::{PACKAGED, is_packaged_content};
+pub(crate) use templates::{PEER_COMMON_NAME, commented_out_config, data_mount, init_config};

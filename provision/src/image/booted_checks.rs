@@ -1,0 +1,192 @@
+//! Runs the `[[booted]]` checks of an image on this host.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+
+use provision_base::checks::{Check, CheckResult, Entry, FileSystemView};
+
+use crate::host::ChildCommand;
+
+/// How much of a command's output a verdict shows.
+const SHOWN_CHARACTERS_MAX: usize = 300;
+/// How many final lines of a failed command a verdict shows.
+const SHOWN_LINES_MAX: usize = 30;
+
+/// Runs one check on this host.
+pub(crate) fn image_verdict(check: &Check) -> CheckResult {
+    check.to_result(match check {
+        Check::Entry(check) => check.inspect(&HostFileSystem),
+        Check::Unit { name, active, enabled } => check_unit(name, active.as_deref(), enabled.as_deref()),
+        Check::Port(port) => check_port(*port),
+        Check::Command { argv, exit, output } => check_command(argv, *exit, output.as_deref()),
+        Check::Sysctl { key, value } => check_sysctl(key, value),
+    })
+}
+
+fn check_unit(name: &str, active: Option<&str>, enabled: Option<&str>) -> Result<String, String> {
+    let mut found = Vec::new();
+    for (verb, wanted) in [("is-active", active), ("is-enabled", enabled)] {
+        let Some(wanted) = wanted else { continue };
+        let command = ChildCommand::new("systemctl").args(["--no-pager", verb, name]);
+        let result = command.run().map_err(|error| error.to_string())?;
+        let state = result.stdout.trim();
+        if state != wanted {
+            return Err(format!("{verb}: {state} instead of {wanted}"));
+        }
+        found.push(state.to_owned());
+    }
+    Ok(found.join(", "))
+}
+
+fn check_port(port: u16) -> Result<String, String> {
+    for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
+        let text = fs::read_to_string(table).unwrap_or_default();
+        if listens(&text, port) {
+            return Ok("a process listens".to_owned());
+        }
+    }
+    Err("no process listens".to_owned())
+}
+
+/// Whether `table` lists a socket that listens on `port`. The table has the format of `/proc/net/tcp`: the columns are
+/// `sl local_address rem_address st …`, ports are hexadecimal, and state 0A means listening.
+fn listens(table: &str, port: u16) -> bool {
+    table.lines().skip(1).any(|line| {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let local = words.get(1).and_then(|address| address.rsplit_once(':'));
+        words.get(3) == Some(&"0A") && local.is_some_and(|(_, text)| u16::from_str_radix(text, 16) == Ok(port))
+    })
+}
+
+fn check_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<String, String> {
+    let (program, arguments) = argv.split_first().ok_or("names no program")?;
+    let child = ChildCommand::new(program.clone()).args(arguments);
+    let result = child.run().map_err(|error| error.to_string())?;
+    if result.code != Some(exit) {
+        let code = match result.code {
+            Some(code) => code.to_string(),
+            None => "a signal".to_owned(),
+        };
+        let message = result.message();
+        let mut last: Vec<&str> = message.lines().rev().take(SHOWN_LINES_MAX).collect();
+        last.reverse();
+        return Err(format!("ends with {code} instead of {exit}: {}", last.join("\n")));
+    }
+    let printed = result.stdout.trim();
+    let shown: String = printed.chars().take(SHOWN_CHARACTERS_MAX).collect();
+    match output {
+        Some(wanted) if !printed.contains(wanted) => Err(format!("printed {shown:?} without {wanted:?}")),
+        _ => Ok(shown),
+    }
+}
+
+fn check_sysctl(key: &str, value: &str) -> Result<String, String> {
+    let path = Path::new("/proc/sys").join(key.replace('.', "/"));
+    let found = fs::read_to_string(&path)
+        .map_err(|error| format!("{}: {error}", path.display()))?
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
+    if found == value {
+        Ok(found)
+    } else {
+        Err(format!("is {found} instead of {value}"))
+    }
+}
+
+/// The file system of this host.
+struct HostFileSystem;
+
+impl FileSystemView for HostFileSystem {
+    fn entry(&self, path: &str) -> Result<Option<Entry>, String> {
+        match fs::symlink_metadata(path) {
+            Ok(metadata) => Ok(Some(Entry {
+                mode: metadata.permissions().mode(),
+                owner: format!("{}:{}", user_name(metadata.uid()), group_name(metadata.gid())),
+                bytes: metadata.len(),
+            })),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    fn names(&self, dir: &str) -> Result<Vec<String>, String> {
+        let entries = fs::read_dir(dir).map_err(|error| error.to_string())?;
+        Ok(entries
+            .flatten()
+            .map(|entry| entry.file_name().to_string_lossy().into_owned())
+            .collect())
+    }
+}
+
+fn user_name(id: u32) -> String {
+    let user = nix::unistd::User::from_uid(id.into()).ok().flatten();
+    user.map_or_else(|| id.to_string(), |user| user.name)
+}
+
+fn group_name(id: u32) -> String {
+    let group = nix::unistd::Group::from_gid(id.into()).ok().flatten();
+    group.map_or_else(|| id.to_string(), |group| group.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use provision_base::checks::Checks;
+
+    use super::*;
+
+    /// The verdict on a check as it is written in checks.toml.
+    #[track_caller]
+    fn verdict(check: &str) -> CheckResult {
+        let checks = Checks::parse(&format!("[[booted]]\n{check}")).expect("a check");
+        image_verdict(&checks.booted[0])
+    }
+
+    #[test]
+    fn listening_socket_is_distinguished_from_connection() {
+        let table = "  sl  local_address rem_address   st tx_queue\n\
+            0: 00000000:094B 00000000:0000 0A 00000000:00000000\n\
+            1: 0100007F:094C 0100007F:1234 01 00000000:00000000\n";
+        assert!(listens(table, 2379));
+        assert!(!listens(table, 2380));
+        assert!(!listens(table, 2381));
+    }
+
+    #[test]
+    fn file_checks_reflect_the_file_system() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("file");
+        fs::write(&path, "x").expect("write");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("chmod");
+        let (dir, path) = (dir.path().display(), path.display());
+        for (check, is_true) in [
+            (format!("file = '{path}'\nmode = '0640'\nempty = false"), true),
+            (format!("file = '{path}'\nempty = true"), false),
+            (format!("folder = '{path}'"), false),
+            (format!("absent = '{path}'"), false),
+            (format!("absent = '{path}2'"), true),
+            (format!("folder = '{dir}'\nwithout_prefix = 'fi'"), false),
+            (format!("folder = '{dir}'\nwithout_prefix = 'other'"), true),
+        ] {
+            assert_eq!(verdict(&check).passed, is_true, "{check}");
+        }
+        let wrong = verdict(&format!("file = '{path}'\nmode = '0600'"));
+        assert!(wrong.found.contains("0640"), "{wrong:?}");
+    }
+
+    #[test]
+    fn command_checks_compare_exit_code_and_output() {
+        for (line, wanted, is_true) in [
+            ("echo yes", "output = 'yes'", true),
+            ("echo no", "output = 'yes'", false),
+            ("exit 3", "exit = 3", true),
+            ("exit 3", "", false),
+        ] {
+            let check = format!("command = ['sh', '-c', '{line}']\n{wanted}");
+            assert_eq!(verdict(&check).passed, is_true, "{check}");
+        }
+        let failed = verdict("command = ['sh', '-c', 'echo why >&2; exit 3']");
+        assert_eq!(failed.found, "ends with 3 instead of 0: why");
+    }
+}

@@ -1,0 +1,191 @@
+//! `provision first-boot`: determines the identity of this host. A systemd unit reruns the command until it succeeds.
+//!
+//! The same image boots on many hosts. The configuration of a single host comes from these sources; for each key the
+//! first one that sets it wins:
+//!
+//! 1. credentials of the unit, from SMBIOS, `fw_cfg` or a container manager: `provision.config`, a part of the
+//!    configuration, and `provision.name`;
+//! 2. files in `/etc/holdfast/provision.d` from `write_files`, or a seed's user data or vendor data, if its first line
+//!    is `#provision`;
+//! 3. `local-hostname` in the seed's metadata, or the host name in its user data;
+//! 4. `provision.name=` on the kernel command line, which every user of the host can read.
+//!
+//! cloud-init has applied the rest of the seed before: the network, users and files. The host gets its certificates with
+//! `provision.token`, which is either a credential or a file on the seed disk.
+//!
+//! User data from `provision seeds` has all of this in one text, and its own way to certificates; see [`crate::image::seed`].
+
+mod certificates;
+mod cloud_config;
+mod cloud_init;
+mod cluster_seed;
+mod console;
+mod enrollment;
+pub(crate) mod google;
+pub(crate) mod hostname;
+mod identity;
+mod inputs;
+mod local_disk;
+mod seed;
+pub(crate) mod seed_disk;
+mod static_address;
+mod tuning;
+
+use crate::checks::preflight;
+use crate::command::CommandError;
+use crate::config::{Cluster, Spec, TimeSpan};
+use crate::exit_code::Exit;
+use crate::host::arguments::{BootstrapArguments, GlobalArguments, JoinArguments, MembershipArguments};
+use crate::host::prepare::{WhenMissing, configuration, lock_host, prepare};
+use crate::host::{Host, UnitAction};
+use crate::image::first_boot::hostname::set_host_name;
+use crate::image::seed::SeedDocument;
+use crate::output::Output;
+use crate::paths::{self, SERVER_UNIT};
+use crate::setup::commands::{bootstrap, join};
+use crate::setup::first_boot_state::{clear_announcement, mark_done, write};
+use crate::setup::plan::Goal;
+use crate::setup::planning;
+use certificates::get_certificates;
+use console::{announce, announce_failure, unconfigured};
+use enrollment::{Enrolled, confirm, enroll};
+use identity::{LOCAL_FILES, identify};
+use inputs::{BootInputs, read_boot_inputs};
+use seed::apply_seed;
+use tuning::{forget_quota, tune};
+
+/// How long the initial members of a cluster wait for each other: hosts may be created one after the other.
+const BOOTSTRAP_TIMEOUT: TimeSpan = TimeSpan::from_secs(24 * 3600);
+
+pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+    let mut inputs = read_boot_inputs()?;
+    let cluster_seed = cluster_seed::unpack(&mut inputs)?;
+    apply_seed(&mut inputs, cluster_seed.as_ref(), output)?;
+    let identity = identify(&inputs).map_err(CommandError::Usage)?;
+    for (name, text) in &identity.layers {
+        write(&format!("{}/{name}", paths::CONFIG_LAYERS), text, 0o640)?;
+    }
+    let (mut spec, is_baked_config) = match configuration(global, WhenMissing::Refuse) {
+        Ok(configuration) => (configuration.spec, configuration.drop_ins.is_empty()),
+        // No boot source provided any settings, so the error means that the host has no configuration yet.
+        Err(error) if identity.source == LOCAL_FILES => {
+            return unconfigured(&error.to_string(), output);
+        }
+        Err(error) => {
+            announce_failure(&identity, &error)?;
+            return Err(error);
+        }
+    };
+    if local_disk::choose(&spec, output)? {
+        spec = configuration(global, WhenMissing::Refuse)?.spec;
+    }
+    if spec.cluster == Cluster::Unset {
+        return unconfigured("cluster.mode is not set", output);
+    }
+    output.progress(&format!("This host is configured by {}", identity.source));
+    // This image contains the complete configuration of one host. Everything is installed; it only remains to tune and
+    // check the host, and start the server.
+    let result = if identity.source == LOCAL_FILES && is_baked_config && spec.cluster == Cluster::Single {
+        start_as_baked(global, output)
+    } else {
+        become_member(global, &inputs, cluster_seed.as_ref(), &spec, output)
+    };
+    match &result {
+        Ok(Exit::Done) => {
+            // Again, because the signing host may have been restarting.
+            if let Some(seed) = &cluster_seed {
+                confirm(seed, &spec, output);
+            }
+            mark_done(identity.source)?;
+        }
+        // Another command has taken the host over.
+        Ok(Exit::Deferred) if cluster_seed.is_some() => return Ok(Exit::Done),
+        Ok(Exit::CheckFailed) => announce(
+            "The server does not start, because this host has failed a check. To see which, and what to do: provision check\n\
+             The check is repeated every 30 seconds.",
+        )?,
+        // The command has already logged what failed, so the message only refers to the journal.
+        Ok(_) => announce(
+            "This host is not a member yet. The reason: journalctl -u provision-first-boot\n\
+             If it does not continue by itself: systemctl restart provision-first-boot",
+        )?,
+        Err(error) if cluster_seed.is_some() && error.exit() == Exit::RefusedForSafety => {
+            announce(&format!(
+                "This host is not a member yet: {error}\n{}\nTo try again with this seed: systemctl restart provision-first-boot",
+                cluster_seed::DEPLOY_HINT
+            ))?;
+        }
+        Err(error) => announce_failure(&identity, error)?,
+    }
+    result
+}
+
+fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+    tune(global, output)?;
+    let _lock = lock_host(global)?;
+    let mut prepared = prepare(global, WhenMissing::Refuse)?;
+    // An operator may have started the server since a failed attempt.
+    if !prepared.facts.unit(SERVER_UNIT).active && !preflight::passes(&prepared.configuration.spec, output)? {
+        return Ok(Exit::CheckFailed);
+    }
+    let plan = planning::make(&prepared, Goal::Configured, false);
+    if plan.conflicts.is_empty() {
+        planning::execute_plan(&mut prepared, &plan, output)?;
+    } else {
+        forget_quota()?;
+        output
+            .progress("The image has files that were edited by hand, so its quota stays as it is; see: provision plan");
+        prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Enable)?;
+        prepared.host.reload_manager()?;
+    }
+    prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
+    Ok(Exit::Done)
+}
+
+/// Makes the host a member.
+fn become_member(
+    global: &GlobalArguments,
+    inputs: &BootInputs,
+    cluster_seed: Option<&SeedDocument>,
+    spec: &Spec,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if let Some(name) = spec.fixed_name() {
+        set_host_name(name)?;
+    }
+    match cluster_seed {
+        // An operator who passes a token wants it to be used instead of the seed's.
+        Some(seed) if inputs.token.is_none() => {
+            if enroll(global, seed, spec, output)? == Enrolled::ByAnotherCommand {
+                clear_announcement();
+                output.progress("Another command is setting this host up, so the first boot ends here. If that was provision pki join, continue with: systemctl restart provision-first-boot");
+                return Ok(Exit::Deferred);
+            }
+            confirm(seed, spec, output);
+        }
+        _ => get_certificates(global, inputs.token.as_deref(), spec, output)?,
+    }
+    tune(global, output)?;
+    match &spec.cluster {
+        Cluster::Join { .. } => {
+            // Skip the backup: it would be saved on this host, whose disk may be too small for it.
+            let arguments = JoinArguments {
+                membership: MembershipArguments {
+                    no_backup: true,
+                    ..MembershipArguments::default()
+                },
+                undo: false,
+            };
+            join::run_join(global, &arguments, output)
+        }
+        _ => {
+            let arguments = BootstrapArguments {
+                plan: false,
+                overwrite_drift: false,
+                wait: BOOTSTRAP_TIMEOUT,
+                checked: false,
+            };
+            bootstrap::run(global, &arguments, output)
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! A seed disk ("NoCloud"), with which virtual machine managers pass a host its identity at the first boot. Its file
+//! system has the label `cidata`.
+
+use std::path::{Path, PathBuf};
+
+use crate::host::{ChildCommand, HostError, file_error};
+
+/// The file system label, in the spellings that tools for ISO images and for FAT write.
+const LABELS: [&str; 2] = ["cidata", "CIDATA"];
+const MOUNT_POINT: &str = "/run/provision/seed";
+/// The size limit for a file on the seed disk.
+const FILE_BYTES_MAX: u64 = 256 << 10;
+
+/// The contents of the files `names` on the seed disk, in the same order; `None` without a seed disk.
+///
+/// # Errors
+/// When the seed disk cannot be mounted or read.
+pub(crate) fn read_seed<const COUNT: usize>(
+    names: [&str; COUNT],
+) -> Result<Option<[Option<String>; COUNT]>, HostError> {
+    // During boot, the links to disks may not exist yet, so wait for udev first.
+    let _ = ChildCommand::new("udevadm").args(["settle", "--timeout=30"]).run();
+    let by_label = LABELS.map(|label| PathBuf::from("/dev/disk/by-label").join(label));
+    let Some(device) = by_label.iter().find(|device| device.exists()) else {
+        return Ok(None);
+    };
+    let dir = Path::new(MOUNT_POINT);
+    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
+    ChildCommand::new("mount")
+        .args(["-o", "ro,nosuid,nodev,noexec"])
+        .args([device, dir])
+        .run_checked()?;
+    let texts = names.map(|name| read(&dir.join(name)));
+    ChildCommand::new("umount").arg(dir).run_checked()?;
+    let mut found = [const { None }; COUNT];
+    for (slot, text) in found.iter_mut().zip(texts) {
+        *slot = text?;
+    }
+    Ok(Some(found))
+}
+
+fn read(path: &Path) -> Result<Option<String>, HostError> {
+    match std::fs::metadata(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Ok(metadata) if metadata.len() > FILE_BYTES_MAX => {
+            let error = std::io::Error::other("it is longer than 256 KiB");
+            return Err(file_error("read", path.display())(error));
+        }
+        _ => {}
+    }
+    // cloud-init also accepts compressed data.
+    std::fs::read(path)
+        .map(|bytes| Some(String::from_utf8_lossy(&bytes).into_owned()))
+        .map_err(file_error("read", path.display()))
+}

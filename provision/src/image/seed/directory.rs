@@ -1,0 +1,171 @@
+//! The directory of seeds. `seeds.json` records the secrets of the set, so that a second run writes the same seeds, or
+//! refuses if they would differ.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::SeedError;
+use super::disk::make_disk;
+use super::user_data::{Secrets, SeededHost, check_hosts, render_all};
+use crate::config::MemberName;
+use crate::deploy::HostEntry;
+use crate::host::{Ownership, file_error, lock, remove_if_present, replace_file};
+
+const RECORD_FILE: &str = "seeds.json";
+const SCRATCH_DIR: &str = ".provision-disk";
+
+#[derive(Debug, Serialize, Deserialize)]
+struct SetRecord {
+    hosts: Vec<String>,
+    secrets: Secrets,
+    /// The SHA-256 of all user data.
+    digest: String,
+}
+
+/// The seeds in a directory.
+#[derive(Debug)]
+pub(crate) struct SeedSet {
+    /// Whether the set has new secrets, and so fits no earlier seed.
+    pub(crate) is_new: bool,
+    /// When the first of the seeds expires, in Unix seconds.
+    pub(crate) expires_at: u64,
+    pub(crate) hosts: Vec<SeedFiles>,
+}
+
+/// The files of one host.
+#[derive(Debug, Serialize)]
+pub(crate) struct SeedFiles {
+    pub(crate) name: String,
+    pub(crate) disk: PathBuf,
+    pub(crate) user_data: PathBuf,
+    pub(crate) ssh_keys: usize,
+    /// Whether this run wrote the files.
+    pub(crate) written: bool,
+}
+
+/// Writes the seeds of `entries` into `dir`, or completes those that are there. `base` is the cluster file's directory.
+///
+/// # Errors
+/// When a setting is invalid, a file cannot be written, or, unless `replace` is set, `dir` has other or expired seeds.
+pub(crate) fn write_seeds(
+    (entries, base): (&[HostEntry], &Path),
+    dir: &Path,
+    replace: bool,
+    now: u64,
+) -> Result<SeedSet, SeedError> {
+    // 1. Check everything before anything is written.
+    let hosts = check_hosts(entries, base)?;
+    let names: Vec<String> = entries.iter().map(|host| host.name.to_string()).collect();
+    let mut secrets = Secrets::new(now);
+    let mut texts = render_all(&hosts, &mut secrets)?;
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.map_err(file_error("create", dir.display()))?;
+    let _lock = lock::try_lock_dir(dir)?.ok_or_else(|| SeedError::Locked(dir.display().to_string()))?;
+
+    // 2. Continue the recorded set, or record a new one after removing the files of the old.
+    let is_new = match read_record(dir) {
+        Ok(Some(mut record)) if !replace => {
+            texts = render_all(&hosts, &mut record.secrets)?;
+            refuse_other_set(dir, &record, &hosts, &texts, now)?;
+            secrets = record.secrets;
+            false
+        }
+        Err(error) if !replace => return Err(error),
+        earlier => {
+            let mut old_names = earlier.ok().flatten().map_or_else(Vec::new, |record| record.hosts);
+            // The names become paths.
+            old_names.retain(|name| MemberName::try_from(name.clone()).is_ok());
+            for path in old_names.iter().chain(&names).flat_map(|name| paths(dir, name)) {
+                if !replace && path.exists() {
+                    let why = format!("{} exists, but is not recorded in {RECORD_FILE}", path.display());
+                    return Err(SeedError::Conflict(why));
+                }
+                remove_if_present(&path)?;
+            }
+            let record = SetRecord {
+                hosts: names.clone(),
+                secrets,
+                digest: digest(&texts),
+            };
+            let bytes = serde_json::to_vec_pretty(&record).expect("it has only plain values");
+            write_private(&dir.join(RECORD_FILE), &bytes)?;
+            secrets = record.secrets;
+            true
+        }
+    };
+
+    // 3. Write what is missing. A running guest may have its disk open, so complete seeds stay untouched.
+    let mut files = Vec::new();
+    for ((host, name), text) in hosts.iter().zip(names).zip(&texts) {
+        let [disk, user_data] = paths(dir, &name);
+        let has_text = std::fs::read(&user_data).is_ok_and(|found| found == text.as_bytes());
+        let written = !has_text || !disk.exists();
+        if written {
+            write_private(&disk, &make_disk(&dir.join(SCRATCH_DIR), &name, text)?)?;
+            write_private(&user_data, text.as_bytes())?;
+        }
+        files.push(SeedFiles {
+            name,
+            disk,
+            user_data,
+            ssh_keys: host.settings.ssh_keys.len(),
+            written,
+        });
+    }
+    Ok(SeedSet {
+        is_new,
+        expires_at: first_expiry(&hosts, &secrets),
+        hosts: files,
+    })
+}
+
+fn refuse_other_set(
+    dir: &Path,
+    record: &SetRecord,
+    hosts: &[SeededHost<'_>],
+    texts: &[String],
+    now: u64,
+) -> Result<(), SeedError> {
+    let expires_at = first_expiry(hosts, &record.secrets);
+    let why = if record.digest != digest(texts) {
+        "were written for other hosts, settings or SSH keys".to_owned()
+    } else if expires_at <= now {
+        format!("expired at {}", timespec::format_utc(expires_at))
+    } else {
+        return Ok(());
+    };
+    Err(SeedError::Conflict(format!("the seeds in {} {why}", dir.display())))
+}
+
+fn first_expiry(hosts: &[SeededHost<'_>], secrets: &Secrets) -> u64 {
+    hosts.iter().map(|host| secrets.expiry(host)).min().unwrap_or_default()
+}
+
+fn read_record(dir: &Path) -> Result<Option<SetRecord>, SeedError> {
+    let path = dir.join(RECORD_FILE);
+    let bytes = match std::fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(file_error("read", path.display()))?,
+    };
+    // The parser's own message could quote a secret.
+    let damaged = |_| SeedError::Conflict(format!("{} is damaged", path.display()));
+    serde_json::from_slice(&bytes).map(Some).map_err(damaged)
+}
+
+/// The disk and the user data of a host.
+fn paths(dir: &Path, name: &str) -> [PathBuf; 2] {
+    ["img", "user-data"].map(|ending| dir.join(format!("{name}.{ending}")))
+}
+
+fn digest(texts: &[String]) -> String {
+    let digest = Sha256::digest(texts.concat());
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn write_private(path: &Path, content: &[u8]) -> Result<(), SeedError> {
+    Ok(replace_file(path, content, Ownership::current_user(0o600))?)
+}

@@ -1,0 +1,208 @@
+//! The `[seed]` keys of a cluster file.
+
+use std::io::Read;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::config::{Host, TimeSpan};
+
+const LIFETIME_DEFAULT: TimeSpan = TimeSpan::from_hours(24);
+/// No host boots faster.
+const LIFETIME_MIN: TimeSpan = TimeSpan::from_secs(60);
+/// As for other tokens.
+const LIFETIME_MAX: TimeSpan = TimeSpan::from_hours(24 * 30);
+/// The size limit of a file of keys, which has less than 1 KiB for each.
+const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
+/// The starts of the key types of OpenSSH.
+const KEY_TYPES: [&str; 3] = ["ssh-", "ecdsa-", "sk-"];
+/// Matches the kernel's and systemd's names of Ethernet interfaces.
+const ANY_INTERFACE: &str = "e*";
+/// The kernel's limit.
+const INTERFACE_BYTES_MAX: usize = 15;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawSettings {
+    #[serde(default)]
+    ssh_keys: Vec<String>,
+    lifetime: Option<TimeSpan>,
+    prefix_length: Option<u8>,
+    gateway: Option<IpAddr>,
+    #[serde(default)]
+    dns: Vec<IpAddr>,
+    interface: Option<String>,
+    mac: Option<String>,
+}
+
+/// The checked settings of one host.
+#[derive(Debug)]
+pub(super) struct SeedSettings {
+    /// Lines for root's `authorized_keys`.
+    pub(super) ssh_keys: Vec<String>,
+    pub(super) lifetime: TimeSpan,
+    /// cloud-init's network-config, version 2; absent for DHCP.
+    pub(super) network_config: Option<Value>,
+}
+
+impl SeedSettings {
+    /// Checks the settings of the host at `address`. Paths are relative to `base`.
+    pub(super) fn parse(table: &toml::Table, address: &Host, base: &Path) -> Result<Self, String> {
+        let raw: RawSettings = table.clone().try_into().map_err(|error: toml::de::Error| {
+            let text = error.to_string();
+            if text.contains("PRIVATE KEY") {
+                return private_key_error("a value");
+            }
+            text.trim().replace('\n', " ")
+        })?;
+        let lifetime = raw.lifetime.unwrap_or(LIFETIME_DEFAULT);
+        if !(LIFETIME_MIN..=LIFETIME_MAX).contains(&lifetime) {
+            return Err(format!("lifetime must be between {LIFETIME_MIN} and {LIFETIME_MAX}"));
+        }
+        let mut ssh_keys = Vec::new();
+        for (index, entry) in raw.ssh_keys.iter().enumerate() {
+            ssh_keys.extend(public_keys(entry, index + 1, base)?);
+        }
+        Ok(SeedSettings {
+            ssh_keys,
+            lifetime,
+            network_config: network_config(&raw, address)?,
+        })
+    }
+}
+
+fn private_key_error(what: &str) -> String {
+    format!("{what} is a private key, which must not be in a seed; use the public key, whose file name ends in .pub")
+}
+
+/// The keys in entry `number` of `ssh_keys`: a key, or a file of keys. Errors never quote a key.
+fn public_keys(entry: &str, number: usize, base: &Path) -> Result<Vec<String>, String> {
+    let is_literal = entry.contains('\n')
+        || entry.contains("PRIVATE KEY")
+        || (entry.contains(' ') && KEY_TYPES.iter().any(|start| entry.starts_with(start)));
+    let (what, text) = if is_literal {
+        (format!("entry {number} of ssh_keys"), entry.to_owned())
+    } else {
+        let path = match (entry.strip_prefix("~/"), std::env::var_os("HOME")) {
+            (Some(rest), Some(home)) => PathBuf::from(home).join(rest),
+            _ => base.join(entry),
+        };
+        let mut text = String::new();
+        std::fs::File::open(&path)
+            .and_then(|file| file.take(KEY_FILE_BYTES_MAX + 1).read_to_string(&mut text))
+            .map_err(|error| format!("ssh_keys: cannot read {}: {error}", path.display()))?;
+        if text.len() as u64 > KEY_FILE_BYTES_MAX {
+            return Err(format!(
+                "ssh_keys: {} is too long for a file of public keys",
+                path.display()
+            ));
+        }
+        (format!("{} in ssh_keys", path.display()), text)
+    };
+    if text.contains("PRIVATE KEY") || text.starts_with("PuTTY-User-Key-File") {
+        return Err(private_key_error(&what));
+    }
+    let keys: Vec<String> = text
+        .lines()
+        .map(|line| line.trim().replace('\t', " "))
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .collect();
+    if keys.is_empty() || !keys.iter().all(|key| is_public_key(key)) {
+        return Err(format!(
+            "{what} is not an OpenSSH public key; each line must look like: ssh-ed25519 AAAA... comment"
+        ));
+    }
+    Ok(keys)
+}
+
+/// Whether `line` is `TYPE BASE64 [COMMENT]`, where the data is a sequence of strings that starts with the type
+/// (RFC 4253, section 6.6). This also detects a key that was cut off.
+fn is_public_key(line: &str) -> bool {
+    let mut words = line.split_whitespace();
+    let (Some(kind), Some(Ok(data))) = (words.next(), words.next().map(|it| BASE64_STANDARD.decode(it))) else {
+        return false;
+    };
+    let (mut fields, mut rest) = (Vec::new(), data.as_slice());
+    while let Some((length, tail)) = rest.split_first_chunk::<4>()
+        && let Some((field, tail)) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)
+    {
+        fields.push(field);
+        rest = tail;
+    }
+    rest.is_empty() && fields.len() > 1 && fields[0] == kind.as_bytes() && !line.contains(char::is_control)
+}
+
+fn network_config(raw: &RawSettings, address: &Host) -> Result<Option<Value>, String> {
+    let Some(prefix_length) = raw.prefix_length else {
+        let static_keys = [
+            ("gateway", raw.gateway.is_some()),
+            ("dns", !raw.dns.is_empty()),
+            ("interface", raw.interface.is_some()),
+            ("mac", raw.mac.is_some()),
+        ];
+        return match static_keys.iter().find(|(_, is_set)| *is_set) {
+            Some((key, _)) => Err(format!(
+                "{key} belongs to a static address: set prefix_length too, or remove it to use DHCP"
+            )),
+            None => Ok(None),
+        };
+    };
+    let Host::Ip(ip) = *address else {
+        return Err(format!(
+            "prefix_length needs an IP address, but the host's address is {address}; write the IP address, or use DHCP"
+        ));
+    };
+    let bits = if ip.is_ipv4() { 32 } else { 128 };
+    if !(1..=bits).contains(&prefix_length) {
+        return Err(format!("prefix_length must be between 1 and {bits} for {ip}"));
+    }
+    let matches = match (&raw.interface, &raw.mac) {
+        (Some(_), Some(_)) => return Err("set either interface or mac, not both".to_owned()),
+        (Some(name), None) if is_interface_name(name) => json!({ "name": name }),
+        (Some(name), None) => return Err(format!("interface {name:?} is not a name such as ens3")),
+        (None, Some(mac)) if is_mac_address(mac) => json!({ "macaddress": mac.to_lowercase() }),
+        (None, Some(mac)) => {
+            return Err(format!("mac {mac:?} is not an address such as 52:54:00:12:34:56"));
+        }
+        (None, None) => json!({ "name": ANY_INTERFACE }),
+    };
+    let mut interface = json!({
+        "match": matches,
+        "addresses": [format!("{ip}/{prefix_length}")],
+        "nameservers": { "addresses": raw.dns },
+    });
+    if let Some(gateway) = raw.gateway {
+        if !is_reachable(gateway, ip, prefix_length) {
+            return Err(format!(
+                "gateway {gateway} is not another address in the network of {ip}/{prefix_length}"
+            ));
+        }
+        interface["routes"] = json!([{ "to": "default", "via": gateway }]);
+    }
+    Ok(Some(json!({ "version": 2, "ethernets": { "cluster": interface } })))
+}
+
+/// Whether `gateway` is on the link of the address `ip` with this prefix length, which is at least 1.
+fn is_reachable(gateway: IpAddr, ip: IpAddr, prefix_length: u8) -> bool {
+    let common_bits = match (gateway, ip) {
+        _ if gateway == ip => return false,
+        (IpAddr::V6(gateway), IpAddr::V6(_)) if gateway.is_unicast_link_local() => return true,
+        (IpAddr::V4(gateway), IpAddr::V4(ip)) => (gateway.to_bits() ^ ip.to_bits()).leading_zeros(),
+        (IpAddr::V6(gateway), IpAddr::V6(ip)) => (gateway.to_bits() ^ ip.to_bits()).leading_zeros(),
+        _ => 0,
+    };
+    common_bits >= u32::from(prefix_length)
+}
+
+fn is_interface_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_*".contains(&byte);
+    (1..=INTERFACE_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
+}
+
+fn is_mac_address(text: &str) -> bool {
+    let is_octet = |part: &str| part.len() == 2 && part.bytes().all(|byte| byte.is_ascii_hexdigit());
+    text.split(':').count() == 6 && text.split(':').all(is_octet)
+}

@@ -1,0 +1,45 @@
+//! `provision pki init`: creates the cluster's CA and this host's certificates.
+
+use serde_json::json;
+
+use super::common::{is_first_boot_pending, show_issued};
+use crate::clock;
+use crate::command::CommandError;
+use crate::config::Spec;
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::lock_host;
+use crate::output::Output;
+use crate::pki::{self, CertDir};
+
+pub(super) fn run(global: &GlobalArguments, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
+    let _lock = lock_host(global)?;
+    let cert_dir = CertDir::for_host(&spec.tls);
+    let is_new_ca = !cert_dir.has_authority();
+    let now = clock::unix_seconds();
+    pki::ensure_ca(&cert_dir, spec, now)?;
+    let made = pki::issue_missing(&cert_dir, spec, &pki::host_name(), now)?;
+    let authority = cert_dir.authority()?;
+    show_issued(&made, output);
+    output.result(json!({
+        "founded": is_new_ca,
+        "made": made.len(),
+        "fingerprint": authority.fingerprint(),
+        "dir": cert_dir.path(),
+    }));
+    let key = cert_dir.authority_path("ca.key");
+    output.line(&if is_new_ca {
+        format!(
+            "The CA key is {}; anyone who can read it can join the cluster. Keep an encrypted copy with the backups.",
+            key.display()
+        )
+    } else {
+        format!("The CA already exists: {}", key.display())
+    });
+    output.line(if is_first_boot_pending() {
+        "This host continues by itself. For other hosts: provision token create"
+    } else {
+        "Next: provision bootstrap, and for other hosts: provision token create"
+    });
+    Ok(Exit::Done)
+}

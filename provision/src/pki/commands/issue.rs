@@ -1,0 +1,124 @@
+//! `provision pki issue`: creates certificates for another host or a client.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde_json::json;
+
+use super::common::show_issued;
+use crate::clock;
+use crate::command::CommandError;
+use crate::config::{LeafRole, Spec, is_certificate_name};
+use crate::exit_code::Exit;
+use crate::output::Output;
+use crate::pki::{self, CertDir, CertificateSpec, FileOwner, PkiError};
+
+#[derive(Debug, Args)]
+pub(crate) struct IssueArguments {
+    /// The output directory; created if missing
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// Only these certificates; defaults to all four of a host
+    #[arg(long, value_name = "ROLE")]
+    role: Vec<LeafRole>,
+    /// The client's user name, if authentication is enabled (with --role client)
+    #[arg(long, value_name = "NAME")]
+    common_name: Option<String>,
+    /// Names and addresses under which clients and members reach the host
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+}
+
+pub(super) fn run(spec: &Spec, arguments: &IssueArguments, output: &Output) -> Result<Exit, CommandError> {
+    let roles = match arguments.role.as_slice() {
+        [] => LeafRole::ALL.to_vec(),
+        roles => roles.to_vec(),
+    };
+    let requests = requests(spec, arguments, &roles)?;
+    let own = CertDir::for_host(&spec.tls);
+    let authority = own.authority()?;
+    let trust = own.trust()?.ok_or_else(|| PkiError::NoAuthority(own.bundle_path()))?;
+    let bundle = std::fs::read_to_string(own.bundle_path())
+        .map_err(crate::host::file_error("read", own.bundle_path().display()))?;
+    let out = CertDir::new(&arguments.out, FileOwner::current_user());
+    refuse_existing(&out, &roles)?;
+    out.create(false)?;
+    out.write_bundle(&bundle)?;
+    let now = clock::unix_seconds();
+    let mut made = Vec::new();
+    for request in &requests {
+        let (certificate, key) = authority.issue(request, now)?;
+        made.push(pki::install_certificate(
+            &out,
+            request,
+            pki::RenewalReason::Requested,
+            &certificate,
+            &key,
+            &trust,
+            now,
+        )?);
+    }
+    show_issued(&made, output);
+    output.result(json!({ "made": made.len(), "dir": arguments.out }));
+    let destination = if roles == [LeafRole::Client] {
+        "to where the client reads it".to_owned()
+    } else {
+        format!("to the other host's {} (root:holdfast, keys 0640)", spec.tls.dir)
+    };
+    output.line(&format!(
+        "Next: copy {} {destination} over a secure channel, and remove it here",
+        arguments.out.display()
+    ));
+    Ok(Exit::Done)
+}
+
+fn requests(spec: &Spec, arguments: &IssueArguments, roles: &[LeafRole]) -> Result<Vec<CertificateSpec>, CommandError> {
+    let usage = |message: String| Err(CommandError::Usage(message));
+    if let Some(bad) = arguments.names.iter().find(|it| !is_certificate_name(it)) {
+        return usage(format!("{bad:?} is neither an IP address nor a host name"));
+    }
+    let listens = |role: &LeafRole| matches!(role, LeafRole::Server | LeafRole::Peer);
+    if arguments.names.is_empty() && roles.iter().any(listens) {
+        return usage(
+            "name the host as clients and members reach it, such as: provision pki issue --out DIR node-2 192.0.2.12"
+                .to_owned(),
+        );
+    }
+    if arguments.common_name.is_some() && roles != [LeafRole::Client] {
+        return usage("--common-name requires --role client and no other role".to_owned());
+    }
+    let request = |role: &LeafRole| {
+        let mut names = if listens(role) {
+            arguments.names.clone()
+        } else {
+            Vec::new()
+        };
+        if *role == LeafRole::Server {
+            let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+            names.extend(local.into_iter().filter(|name| !arguments.names.contains(name)));
+        }
+        CertificateSpec {
+            role: *role,
+            common_name: arguments
+                .common_name
+                .clone()
+                .unwrap_or_else(|| pki::common_name(*role, &names)),
+            names,
+            validity: spec.tls.validity,
+        }
+    };
+    Ok(roles.iter().map(request).collect())
+}
+
+/// Refuses to overwrite existing certificates, which may be in use.
+fn refuse_existing(cert_dir: &CertDir, roles: &[LeafRole]) -> Result<(), CommandError> {
+    let existing = |path: &PathBuf| path.exists();
+    let mut paths = roles.iter().map(|role| cert_dir.certificate_path(*role));
+    match paths.find(existing) {
+        None => Ok(()),
+        Some(path) => Err(CommandError::Usage(format!(
+            "{} already exists; choose another directory, or remove the file",
+            path.display()
+        ))),
+    }
+}

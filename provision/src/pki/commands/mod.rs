@@ -1,0 +1,76 @@
+//! `provision pki`: the cluster's own certificates.
+
+mod common;
+mod init;
+mod issue;
+mod join;
+mod renew;
+mod rotate;
+mod serve;
+mod status;
+pub(crate) mod token;
+
+use clap::Subcommand;
+
+use crate::command::CommandError;
+use crate::config::{Spec, TlsMode};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::{WhenMissing, configuration};
+use crate::output::Output;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PkiCommand {
+    /// Create the cluster's CA on this host, and this host's certificates
+    Init,
+    /// Create certificates for another host or a client, in a directory to copy there
+    Issue(issue::IssueArguments),
+    /// Show every certificate: names, days left, who renews it. Exit code 1 if one needs attention
+    Status,
+    /// Renew the certificates that are due; the timer does this every day
+    Renew(renew::RenewArguments),
+    /// Sign certificates for hosts that join with a token or have joined; exits when there are none
+    Serve(serve::ServeArguments),
+    /// Get this host's certificates from the host that signs: TOKEN@HOST:PORT
+    Join(join::JoinArguments),
+    /// Replace the cluster's CA without downtime; run again to resume
+    RotateCa(rotate::RotateArguments),
+    /// Complete an interrupted renewal; the server's unit runs this before each start
+    #[command(hide = true)]
+    FinishRenewal,
+}
+
+pub(crate) fn run(global: &GlobalArguments, command: &PkiCommand, output: &Output) -> Result<Exit, CommandError> {
+    if global.root.is_some() {
+        let message = "certificates belong to a single host and cannot be created in a directory tree".to_owned();
+        return Err(CommandError::Usage(message));
+    }
+    let spec = configuration(global, WhenMissing::Refuse)?.spec;
+    require_tls(&spec, command)?;
+    match command {
+        PkiCommand::Init => init::run(global, &spec, output),
+        PkiCommand::Issue(arguments) => issue::run(&spec, arguments, output),
+        PkiCommand::Status => Ok(status::run(&spec, output)),
+        PkiCommand::Renew(arguments) => renew::run(global, &spec, arguments, output),
+        PkiCommand::Serve(arguments) => serve::run(&spec, arguments, output),
+        PkiCommand::Join(arguments) => join::run(global, &spec, arguments, output),
+        PkiCommand::RotateCa(arguments) => rotate::run(global, &spec, arguments, output),
+        PkiCommand::FinishRenewal => renew::finish_renewal(&spec, output),
+    }
+}
+
+fn require_tls(spec: &Spec, command: &PkiCommand) -> Result<(), CommandError> {
+    let message = match (spec.tls.mode, command) {
+        (TlsMode::ClusterCa, _) | (TlsMode::Files, PkiCommand::Status) => return Ok(()),
+        (TlsMode::Files, PkiCommand::Renew(_) | PkiCommand::FinishRenewal) if spec.tls.is_renewed() => {
+            return Ok(());
+        }
+        (TlsMode::Off, _) => {
+            "[tls] is off; set tls.mode = \"cluster-ca\" in the configuration, and https:// addresses in [listen]"
+        }
+        (TlsMode::Files, _) => {
+            "tls.mode is \"files\": the certificates are created and renewed elsewhere; with tls.mode = \"cluster-ca\" provision does this"
+        }
+    };
+    Err(CommandError::Usage(message.to_owned()))
+}

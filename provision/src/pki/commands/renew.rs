@@ -1,0 +1,102 @@
+//! `provision pki renew`: renews this host's certificates.
+
+use std::path::Path;
+
+use clap::Args;
+use serde_json::json;
+
+use super::common::{PHASE, show_issued};
+use crate::clock;
+use crate::command::CommandError;
+use crate::config::Spec;
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::lock_host;
+use crate::output::{Output, StepStatus};
+use crate::pki::{self, CertDir, KeyPolicy, PkiError};
+
+#[derive(Debug, Args)]
+pub(crate) struct RenewArguments {
+    /// Renew all of them, even if not due
+    #[arg(long)]
+    all: bool,
+    /// Renew all of them with new keys, in case the old keys were exposed. A client that is reading its certificate
+    /// and key at this moment has to read them again
+    #[arg(long)]
+    new_keys: bool,
+}
+
+pub(super) fn run(
+    global: &GlobalArguments,
+    spec: &Spec,
+    arguments: &RenewArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let _lock = lock_host(global)?;
+    let cert_dir = CertDir::for_host(&spec.tls);
+    if let Some(dir) = &spec.tls.kubeadm_dir {
+        return renew_kubeadm(dir.as_path(), &cert_dir, spec, arguments, output);
+    }
+    let (host, now) = (pki::host_name(), clock::unix_seconds());
+    let made = match (arguments.new_keys, arguments.all) {
+        (true, _) => pki::renew_all(&cert_dir, spec, &host, now, KeyPolicy::Regenerate)?,
+        (false, true) => pki::renew_all(&cert_dir, spec, &host, now, KeyPolicy::Reuse)?,
+        (false, false) => pki::renew(&cert_dir, spec, &host, now)?,
+    };
+    show_issued(&made, output);
+    output.result(json!({ "made": made.len() }));
+    if made.is_empty() {
+        output.line("No certificate is due.");
+    } else {
+        output.line("The server reloads the new files by itself.");
+    }
+    Ok(Exit::Done)
+}
+
+fn renew_kubeadm(
+    dir: &Path,
+    cert_dir: &CertDir,
+    spec: &Spec,
+    arguments: &RenewArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if arguments.new_keys {
+        return Err(CommandError::Usage(format!(
+            "--new-keys does not replace kubeadm's keys; replace the keys and certificates in {}, then run: provision pki renew",
+            dir.display()
+        )));
+    }
+    let now = clock::unix_seconds();
+    let renewal = pki::kubeadm::renew(dir, cert_dir, &spec.tls, arguments.all, now);
+    for (path, change) in &renewal.changed {
+        let text = format!("{} {change}", path.display());
+        output.log(StepStatus::Changed, PHASE, &text, json!({ "file": path }));
+    }
+    if !renewal.errors.is_empty() {
+        let mut errors: Vec<String> = renewal.errors.iter().map(ToString::to_string).collect();
+        errors.sort();
+        errors.dedup();
+        return Err(PkiError::Refused(errors.join("\n")).into());
+    }
+    output.result(json!({ "made": renewal.changed.len() }));
+    output.line(if renewal.changed.is_empty() {
+        "No certificate is due."
+    } else {
+        "The server and the Kubernetes API server reload the new files automatically."
+    });
+    Ok(Exit::Done)
+}
+
+/// Completes an interrupted renewal. The server cannot start if its certificate and its key come from different
+/// renewals.
+pub(super) fn finish_renewal(spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
+    let cert_dir = CertDir::for_host(&spec.tls);
+    for role in spec.tls.roles() {
+        if cert_dir.recover_pair(*role)? {
+            let text = format!("the interrupted renewal of {role}.crt is complete now");
+            let facts = json!({ "role": role.to_string() });
+            output.log(StepStatus::Changed, PHASE, &text, facts);
+        }
+    }
+    Ok(Exit::Done)
+}

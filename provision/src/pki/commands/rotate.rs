@@ -1,0 +1,78 @@
+//! `provision pki rotate-ca`: replaces the cluster's CA without downtime.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use super::common::PHASE;
+use crate::client::{MemberAddress, MemberClient, cluster_lock};
+use crate::clock;
+use crate::command::CommandError;
+use crate::config::{Spec, TimeSpan};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::lock_host;
+use crate::output::{Output, StepStatus};
+use crate::pki::{self, CertDir, RotationProgress};
+
+/// How often to check the other members during a rotation.
+const ROTATION_POLL: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Args)]
+pub(crate) struct RotateArguments {
+    /// How long to wait for the other members at each step
+    #[arg(long, value_name = "TIME", default_value = "1m")]
+    wait: TimeSpan,
+}
+
+pub(super) fn run(
+    global: &GlobalArguments,
+    spec: &Spec,
+    arguments: &RotateArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let _lock = lock_host(global)?;
+    // Before the cluster exists, no lock is needed.
+    let endpoint = MemberAddress::local(spec);
+    let _cluster = match MemberClient::connect(&endpoint) {
+        Ok(_) => cluster_lock::acquire(spec, &endpoint, "rotate-ca")?,
+        Err(_) => None,
+    };
+    let cert_dir = CertDir::for_host(&spec.tls);
+    let host = pki::host_name();
+    let mut deadline = clock::now() + arguments.wait.as_duration();
+    let bar = output.bar(PHASE);
+    loop {
+        match pki::advance_rotation(&cert_dir, spec, &host, clock::unix_seconds())? {
+            RotationProgress::Reached(phase) => {
+                bar.clear();
+                let facts = json!({ "reached": phase });
+                output.log(StepStatus::Changed, PHASE, &phase.to_string(), facts);
+                deadline = clock::now() + arguments.wait.as_duration();
+            }
+            RotationProgress::Done => {
+                bar.clear();
+                output.result(json!({ "rotated": true }));
+                output.line("The members now trust only the new CA.");
+                output.line("Clients that have a copy of ca.crt need the new one from this host.");
+                return Ok(Exit::Done);
+            }
+            RotationProgress::Waiting { phase, pending } if clock::now() >= deadline => {
+                bar.clear();
+                for member in &pending {
+                    let facts = json!({ "waiting_for": member });
+                    let text = format!("waiting for {member}");
+                    output.log(StepStatus::Pending, PHASE, &text, facts);
+                }
+                output.result(json!({ "rotated": false, "phase": phase, "waiting": pending.len() }));
+                output.line("They take this step at their next renewal. Next: provision pki renew on each of them (or wait for the timers), then here again: provision pki rotate-ca");
+                return Ok(Exit::PartlyDone);
+            }
+            RotationProgress::Waiting { pending, .. } => {
+                bar.message(&format!("waiting for {}", pending.join(", ")));
+                std::thread::sleep(ROTATION_POLL);
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! `provision token`: manages the tokens with which other hosts get certificates.
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use crate::clock;
+use crate::command::CommandError;
+use crate::config::{Spec, TimeSpan, TlsMode};
+use crate::exit_code::Exit;
+use crate::host::ChildCommand;
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::{WhenMissing, configuration};
+use crate::host::render::PKI_UNIT;
+use crate::output::{Output, StepLine, StepStatus};
+use crate::pki::{self, Admission, CertDir, PkiError, StoredToken, TokenPolicy, TokenStore};
+
+/// The maximum lifetime of a token. Older tokens tend to be forgotten and never revoked.
+const TTL_MAX: TimeSpan = TimeSpan::from_hours(24 * 30);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Create a token; it is printed once
+    Create(CreateArguments),
+    /// List the valid tokens
+    List,
+    /// Revoke a token
+    Revoke(RevokeArguments),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArguments {
+    /// Names that the certificates may contain: a host name, "*.example.org", an address, a network, or * for all
+    #[arg(long, value_name = "NAME", required = true)]
+    allow: Vec<String>,
+    /// How long the token is valid
+    #[arg(long, value_name = "TIME", default_value = "24h")]
+    ttl: TimeSpan,
+    /// How many hosts may join with it
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+    hosts: u32,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RevokeArguments {
+    /// The id, as printed by provision token list
+    #[arg(value_name = "ID")]
+    id: String,
+}
+
+pub(crate) fn run(global: &GlobalArguments, command: &TokenCommand, output: &Output) -> Result<Exit, CommandError> {
+    if global.root.is_some() {
+        let message = "tokens belong to a single host and cannot be created in a directory tree".to_owned();
+        return Err(CommandError::Usage(message));
+    }
+    let spec = configuration(global, WhenMissing::Refuse)?.spec;
+    if spec.tls.mode != TlsMode::ClusterCa {
+        let message = "tokens need the cluster's own CA: set tls.mode = \"cluster-ca\"";
+        return Err(CommandError::Usage(message.to_owned()));
+    }
+    let dir = CertDir::for_host(&spec.tls);
+    let authority = dir.authority()?;
+    match command {
+        TokenCommand::Create(arguments) => create(&dir, &spec, authority.fingerprint(), arguments, output),
+        TokenCommand::List => list(&dir, output),
+        TokenCommand::Revoke(arguments) => revoke(&dir, &arguments.id, output),
+    }
+}
+
+fn create(
+    dir: &CertDir,
+    spec: &Spec,
+    pin: String,
+    arguments: &CreateArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if arguments.ttl > TTL_MAX || arguments.ttl.as_millis() == 0 {
+        let message = format!("--ttl must be greater than 0 and at most {TTL_MAX}");
+        return Err(CommandError::Usage(message));
+    }
+    let now = clock::unix_seconds();
+    let expires_at = now.saturating_add(arguments.ttl.as_duration().as_secs());
+    let policy = TokenPolicy {
+        allowed: arguments.allow.clone(),
+        hosts_max: arguments.hosts,
+        expires_at,
+    };
+    let token = TokenStore::update(dir, |tokens| tokens.create(pin, policy, now))??;
+    let serving = start_serving();
+    let host = pki::names(spec, crate::config::LeafRole::Server, &pki::host_name());
+    let host = host.first().map_or("HOST", String::as_str);
+    output.result(json!({
+        "token": token.to_string(),
+        "id": token.id,
+        "ends": expires_at,
+        "serving": serving.is_ok(),
+    }));
+    output.line(&format!("{token}"));
+    output.line(&format!(
+        "It is valid for {} until {} and is not shown again.",
+        match arguments.hosts {
+            1 => "one host".to_owned(),
+            hosts => format!("{hosts} hosts"),
+        },
+        timespec::format_utc(expires_at)
+    ));
+    if let Err(why) = serving {
+        output.progress(&format!(
+            "{PKI_UNIT} could not be started ({why}). If this host is not set up yet, provision bootstrap starts it and then waits for the others; otherwise run: provision pki serve"
+        ));
+    }
+    output.line(&format!(
+        "Next, on the other host: provision pki join TOKEN@{host}:2382"
+    ));
+    Ok(Exit::Done)
+}
+
+/// Starts signing certificates if there are valid tokens or hosts that have joined.
+pub(crate) fn start_signing(spec: &Spec, output: &Output) {
+    let admission = pki::admission(&CertDir::for_host(&spec.tls), clock::unix_seconds());
+    if matches!(admission, Ok(Admission::Closed)) {
+        return;
+    }
+    // A failure to start the unit does not fail this command, because the other hosts report the problem when they
+    // connect.
+    if let Err(why) = start_serving() {
+        output.progress(&format!("{PKI_UNIT} could not be started: {why}"));
+    }
+}
+
+/// Starts the unit that signs certificates, which exits by itself when it is not needed. The unit is also enabled,
+/// because hosts that have joined still need it after a reboot.
+fn start_serving() -> Result<(), String> {
+    let systemctl = |arguments: &[&str]| ChildCommand::new("systemctl").args(arguments).arg(PKI_UNIT);
+    // Enabling a unit that is already enabled would make systemd reload all units, so check first.
+    let is_enabled = systemctl(&["is-enabled", "--quiet"])
+        .run()
+        .is_ok_and(|result| result.code == Some(0));
+    let start = if is_enabled {
+        systemctl(&["start"])
+    } else {
+        systemctl(&["enable", "--now"])
+    };
+    start.run_checked().map(|_| ()).map_err(|error| error.to_string())
+}
+
+fn list(dir: &CertDir, output: &Output) -> Result<Exit, CommandError> {
+    let now = clock::unix_seconds();
+    let tokens = TokenStore::read(dir)?.tokens;
+    let valid: Vec<&StoredToken> = tokens.iter().filter(|token| token.is_valid(now)).collect();
+    for token in &valid {
+        let hosts: Vec<&str> = token.hosts.iter().map(String::as_str).collect();
+        let detail = format!(
+            "valid until {}, used by {} of {} hosts{}, allows {}",
+            timespec::format_utc(token.ends),
+            hosts.len(),
+            token.hosts_max,
+            if hosts.is_empty() {
+                String::new()
+            } else {
+                format!(" ({})", hosts.join(", "))
+            },
+            token.allowed.join(", ")
+        );
+        output.step(&StepLine {
+            status: StepStatus::Ok,
+            phase: &token.id,
+            detail: &detail,
+            elapsed: None,
+            facts: json!({
+                "id": token.id,
+                "ends": token.ends,
+                "hosts": hosts,
+                "hosts_max": token.hosts_max,
+                "allowed": token.allowed,
+            }),
+        });
+    }
+    output.result(json!({ "tokens": valid.len() }));
+    if valid.is_empty() {
+        output.line("There is no valid token.");
+    }
+    Ok(Exit::Done)
+}
+
+fn revoke(dir: &CertDir, id: &str, output: &Output) -> Result<Exit, CommandError> {
+    let removed = TokenStore::update(dir, |tokens| {
+        let before = tokens.tokens.len();
+        tokens.tokens.retain(|token| token.id != id);
+        tokens.tokens.len() < before
+    })?;
+    if !removed {
+        let why = format!("there is no token {id:?}; see: provision token list");
+        return Err(PkiError::Refused(why).into());
+    }
+    output.result(json!({ "revoked": id }));
+    output.line("The token is revoked. Hosts that joined with it are not affected.");
+    Ok(Exit::Done)
+}

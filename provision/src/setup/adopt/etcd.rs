@@ -1,0 +1,314 @@
+//! An etcd that runs on this host, and the service manager that keeps it running.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
+
+use crate::host::{
+    ChildCommand, HostError, Ownership, Target, UnitAction, file_error, remove_if_present, replace_file, sync_parent,
+    systemd,
+};
+use crate::setup::adopt::EtcdProcess;
+use crate::{clock, paths};
+
+/// The static pod manifest that kubeadm writes for kubelet.
+const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
+/// A drop-in that keeps a unit from starting, by adding a condition that is never true.
+const BLOCKING_DROP_IN: &str = "\
+# Written by provision adopt: holdfast.service runs on this etcd's data. To return to etcd: provision adopt --back
+[Unit]
+ConditionPathExists=!/
+";
+/// The path to which the manifest is moved to stop etcd. Kubelet does not watch this path.
+const MANIFEST_ASIDE: &str = "/etc/kubernetes/etcd.yaml.before-holdfast";
+/// How long to wait for etcd to exit. Kubelet checks the manifests every 20 seconds, and then gives the member 30
+/// seconds to stop.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// An etcd that runs on this host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RunningEtcd {
+    pub(crate) process: EtcdProcess,
+    pub(crate) supervisor: Supervisor,
+    pub(crate) pid: u32,
+}
+
+/// The supervisor that would restart an etcd.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Supervisor {
+    Unit(String),
+    StaticPod,
+    /// There is no supervisor: etcd was started manually or by a script.
+    Hand(Box<ManualProcess>),
+}
+
+/// How a process was started.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ManualProcess {
+    program: PathBuf,
+    process: EtcdProcess,
+    user: u32,
+    group: u32,
+}
+
+impl RunningEtcd {
+    /// All running etcd processes.
+    ///
+    /// # Errors
+    /// When the processes cannot be read, or an etcd runs in a container.
+    pub(crate) fn all() -> Result<Vec<RunningEtcd>, HostError> {
+        let entries = std::fs::read_dir("/proc").map_err(file_error("read", "/proc"))?;
+        let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+        let is_etcd = |pid: &u32| {
+            let read = |name: &str| std::fs::read(format!("/proc/{pid}/{name}"));
+            // Ignore processes that have exited meanwhile, and zombies, which have no arguments.
+            read("comm").is_ok_and(|name| name.trim_ascii() == b"etcd")
+                && read("cmdline").is_ok_and(|arguments| !arguments.is_empty())
+        };
+        pids.filter(is_etcd).map(RunningEtcd::read).collect()
+    }
+
+    fn read(pid: u32) -> Result<RunningEtcd, HostError> {
+        let dir = PathBuf::from(format!("/proc/{pid}"));
+        let parts = |name: &str| {
+            let path = dir.join(name);
+            let content = std::fs::read(&path).map_err(file_error("read", path.display()))?;
+            let content = content.strip_suffix(&[0]).unwrap_or(&content).to_vec();
+            let parts = content.split(|byte| *byte == 0);
+            Ok::<_, HostError>(
+                parts
+                    .map(|part| String::from_utf8_lossy(part).into_owned())
+                    .collect::<Vec<_>>(),
+            )
+        };
+        let link = |path: &Path| std::fs::read_link(path).map_err(file_error("read", path.display()));
+        let variable = |text: &String| {
+            let (name, value) = text.split_once('=')?;
+            Some((name.to_owned(), value.to_owned()))
+        };
+        let process = EtcdProcess {
+            arguments: parts("cmdline")?.into_iter().skip(1).collect(),
+            environment: parts("environ")?.iter().filter_map(variable).collect(),
+            folder: link(&dir.join("cwd"))?,
+        };
+        let group = parts("cgroup")?.concat();
+        let is_in_container = link(&dir.join("ns/pid"))? != link(Path::new("/proc/self/ns/pid"))?;
+        let kind = classify_cgroup(&group, is_in_container, Path::new(MANIFEST).exists());
+        let supervisor = match kind.map_err(HostError::NotServing)? {
+            CgroupKind::Unit(unit) => Supervisor::Unit(unit),
+            CgroupKind::StaticPod => Supervisor::StaticPod,
+            CgroupKind::Unmanaged => {
+                let owner = std::fs::metadata(&dir).map_err(file_error("access", dir.display()))?;
+                Supervisor::Hand(Box::new(ManualProcess {
+                    program: link(&dir.join("exe"))?,
+                    process: process.clone(),
+                    user: owner.uid(),
+                    group: owner.gid(),
+                }))
+            }
+        };
+        Ok(RunningEtcd {
+            process,
+            supervisor,
+            pid,
+        })
+    }
+
+    /// Stops this etcd and keeps it from starting at boot.
+    ///
+    /// # Errors
+    /// When etcd cannot be stopped or disabled.
+    pub(crate) fn stop_and_disable(&self) -> Result<(), HostError> {
+        self.supervisor.stop_and_disable(Some(self.pid))
+    }
+}
+
+fn wait_for_exit(pid: u32, timeout_message: &str) -> Result<(), HostError> {
+    let arguments = format!("/proc/{pid}/cmdline");
+    // The parent may be slow to reap the process, so a zombie also counts as gone. A zombie has an empty command line.
+    let is_gone = || std::fs::read(&arguments).map_or(true, |arguments| arguments.is_empty());
+    clock::wait_for(EXIT_TIMEOUT, || is_gone().then_some(()))
+        .ok_or_else(|| HostError::NotServing(format!("{timeout_message} within {} s", EXIT_TIMEOUT.as_secs())))
+}
+
+impl Supervisor {
+    /// Stops etcd and keeps it from starting at boot. `pid` is etcd's process ID, if etcd is running.
+    ///
+    /// # Errors
+    /// When etcd cannot be stopped or disabled.
+    pub(crate) fn stop_and_disable(&self, pid: Option<u32>) -> Result<(), HostError> {
+        match (self, pid) {
+            (Supervisor::Unit(unit), _) => {
+                block_unit(unit)?;
+                systemd::run_unit_action(&Target::Live, unit, UnitAction::Stop)?;
+                systemd::run_unit_action(&Target::Live, unit, UnitAction::Disable)?;
+                systemd::reload()
+            }
+            (Supervisor::StaticPod, pid) => {
+                move_file(MANIFEST, MANIFEST_ASIDE)?;
+                pid.map_or(Ok(()), |pid| wait_for_exit(pid, "kubelet did not stop etcd"))
+            }
+            (Supervisor::Hand(_), None) => Ok(()),
+            (Supervisor::Hand(_), Some(pid)) => {
+                // The process may have exited in the meantime, so an error is ignored.
+                let _ = kill(Pid::from_raw(i32::try_from(pid).unwrap_or(i32::MAX)), Signal::SIGTERM);
+                wait_for_exit(pid, "etcd did not exit after SIGTERM")
+            }
+        }
+    }
+
+    /// Whether systemd has given up trying to start etcd.
+    pub(crate) fn has_given_up(&self) -> bool {
+        match self {
+            Supervisor::Unit(unit) => systemd::server_state(unit).is_ok_and(|state| state.active_state == "failed"),
+            Supervisor::StaticPod | Supervisor::Hand(_) => false,
+        }
+    }
+
+    /// Starts the etcd again.
+    ///
+    /// # Errors
+    /// When etcd cannot be started.
+    pub(crate) fn restore(&self) -> Result<(), HostError> {
+        match self {
+            Supervisor::Unit(unit) => {
+                unblock_unit(unit)?;
+                systemd::run_unit_action(&Target::Live, unit, UnitAction::Enable)?;
+                systemd::reload()?;
+                systemd::run_unit_action(&Target::Live, unit, UnitAction::Start)
+            }
+            Supervisor::StaticPod => move_file(MANIFEST_ASIDE, MANIFEST),
+            Supervisor::Hand(started) => started.restart(),
+        }
+    }
+}
+
+impl std::fmt::Display for Supervisor {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Supervisor::Unit(unit) => formatter.write_str(unit),
+            Supervisor::StaticPod => write!(formatter, "the static pod of {MANIFEST}"),
+            Supervisor::Hand(_) => formatter.write_str("the etcd that was started by hand"),
+        }
+    }
+}
+
+impl ManualProcess {
+    /// Starts the process again as a transient systemd unit, because its terminal is gone.
+    fn restart(&self) -> Result<(), HostError> {
+        // Escape `$`, because systemd expands variables.
+        let plain = |text: &str| text.replace('$', "$$");
+        let variables = self.process.environment.iter();
+        ChildCommand::new("systemd-run")
+            .args(["--quiet", "--collect", "--unit=etcd-before-holdfast"])
+            .arg(format!("--uid={}", self.user))
+            .arg(format!("--gid={}", self.group))
+            .arg(format!("--working-directory={}", self.process.folder.display()))
+            .args(variables.map(|(name, value)| format!("--setenv={name}={value}")))
+            .arg("--")
+            .arg(&self.program)
+            .args(self.process.arguments.iter().map(|text| plain(text)))
+            .run_checked()?;
+        Ok(())
+    }
+}
+
+/// The kind of cgroup that a process runs in.
+#[derive(Debug, PartialEq, Eq)]
+enum CgroupKind {
+    Unit(String),
+    StaticPod,
+    Unmanaged,
+}
+
+/// Classifies a process by its cgroups, in the format of `/proc/PID/cgroup`.
+///
+/// # Errors
+/// When the process runs in a container, whose paths differ from the host's.
+fn classify_cgroup(groups: &str, is_in_container: bool, has_manifest: bool) -> Result<CgroupKind, String> {
+    if groups.contains("kubepods") && has_manifest {
+        return Ok(CgroupKind::StaticPod);
+    }
+    let last = |line: &str| line.rsplit('/').next().unwrap_or_default().to_owned();
+    if is_in_container {
+        let name = groups.lines().map(last).max_by_key(String::len).unwrap_or_default();
+        return Err(format!(
+            "an etcd on this host runs in a container ({name}), whose paths differ from the host's; only kubeadm's static pod can be taken over from a container. Stop the container, start the same etcd on the same data as a systemd unit of this host, then run this command again"
+        ));
+    }
+    let unit = groups
+        .split(['/', '\n'])
+        // Units below a user's service manager are not units of the host.
+        .take_while(|part| !part.starts_with("user@"))
+        .find(|part| part.ends_with(".service"));
+    Ok(unit.map_or(CgroupKind::Unmanaged, |unit| CgroupKind::Unit(unit.to_owned())))
+}
+
+fn blocking_drop_in_path(unit: &str) -> PathBuf {
+    Path::new(paths::UNIT_DIR)
+        .join(format!("{unit}.d"))
+        .join("50-holdfast.conf")
+}
+
+/// Installs a drop-in that makes systemd skip the unit, so that etcd does not run on the data even if it is enabled or
+/// started again.
+fn block_unit(unit: &str) -> Result<(), HostError> {
+    let path = blocking_drop_in_path(unit);
+    let dir = path.parent().expect("it is in the unit's directory");
+    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
+    let ownership = Ownership::current_user(0o644);
+    replace_file(&path, BLOCKING_DROP_IN.as_bytes(), ownership)
+}
+
+fn unblock_unit(unit: &str) -> Result<(), HostError> {
+    let path = blocking_drop_in_path(unit);
+    remove_if_present(&path)?;
+    // Removal fails if the directory contains other drop-ins, so the error is ignored.
+    let _ = std::fs::remove_dir(path.parent().expect("it is in the unit's directory"));
+    Ok(())
+}
+
+fn move_file(from: &str, to: &str) -> Result<(), HostError> {
+    if !Path::new(from).exists() && Path::new(to).exists() {
+        return Ok(());
+    }
+    std::fs::rename(from, to).map_err(file_error("move", from))?;
+    sync_parent(Path::new(from))?;
+    sync_parent(Path::new(to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn supervisor_is_derived_from_cgroups() {
+        let etcd_unit = Ok(CgroupKind::Unit("etcd.service".to_owned()));
+        let pod = "0::/kubepods.slice/kubepods-burstable.slice/cri-containerd-1f.scope\n";
+        assert_eq!(classify_cgroup(pod, true, true), Ok(CgroupKind::StaticPod));
+        let version_1 = "5:cpu:/\n1:name=systemd:/system.slice/etcd.service\n";
+        let version_2 = "0::/system.slice/etcd.service\n";
+        assert_eq!(classify_cgroup(version_1, false, true), etcd_unit);
+        assert_eq!(classify_cgroup(version_2, false, false), etcd_unit);
+        for groups in [
+            "0::/user.slice/user-0.slice/session-3.scope\n",
+            "0::/user.slice/user-1000.slice/user@1000.service/app.slice/etcd.service\n",
+            "0::/\n",
+        ] {
+            let kind = classify_cgroup(groups, false, false);
+            assert_eq!(kind, Ok(CgroupKind::Unmanaged), "{groups}");
+        }
+        for groups in [
+            "0::/system.slice/docker-1f.scope\n",
+            "0::/system.slice/etcd.service/libpod-payload-1f\n",
+            pod,
+        ] {
+            let error = classify_cgroup(groups, true, false).expect_err(groups);
+            assert!(error.contains("1f"), "{error}");
+        }
+    }
+}

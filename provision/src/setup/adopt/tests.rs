@@ -1,0 +1,236 @@
+//! The processes of three common etcd installations, and the resulting configurations.
+//!
+//! After an intended change: `UPDATE_GOLDEN=1 cargo test -p provision adopt`, then read the diff.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::{EtcdProcess, Settings};
+use crate::client::PeerMember;
+use crate::config::{self, Spec};
+use crate::host::server_tool_built;
+
+fn lines(case: &Path, name: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(case.join(name)).expect(name);
+    text.lines().map(str::to_owned).collect()
+}
+
+fn process(case: &Path) -> EtcdProcess {
+    let variable = |line: String| {
+        let (name, value) = line.split_once('=').expect("a variable");
+        (name.to_owned(), value.to_owned())
+    };
+    EtcdProcess {
+        arguments: lines(case, "arguments"),
+        environment: lines(case, "environment").into_iter().map(variable).collect(),
+        folder: "/".into(),
+    }
+}
+
+fn members(case: &Path) -> Vec<PeerMember> {
+    let member = |(id, line): (u64, String)| {
+        let (name, peer) = line.split_once(' ').expect("a member");
+        PeerMember {
+            id,
+            name: name.to_owned(),
+            peer_urls: vec![peer.to_owned()],
+            ..PeerMember::default()
+        }
+    };
+    (1..).zip(lines(case, "members")).map(member).collect()
+}
+
+fn settings(process: &EtcdProcess) -> Result<Settings, String> {
+    let effective = server_tool_built()
+        .settings(process, Duration::from_secs(30))
+        .map_err(|error| error.to_string())?;
+    Ok(Settings::new(effective, &process.folder))
+}
+
+/// The configuration for a single-member etcd with these arguments.
+fn config_for(arguments: &[&str], environment: &[(&str, &str)]) -> Result<String, String> {
+    let owned = |text: &str| text.to_owned();
+    let process = EtcdProcess {
+        arguments: arguments.iter().map(|text| owned(text)).collect(),
+        environment: environment
+            .iter()
+            .map(|(name, value)| (owned(name), owned(value)))
+            .collect(),
+        folder: "/".into(),
+    };
+    let own = PeerMember {
+        id: 1,
+        name: "a".to_owned(),
+        peer_urls: vec!["http://localhost:2380".to_owned()],
+        ..PeerMember::default()
+    };
+    settings(&process)?.configuration(1, &[own])
+}
+
+fn spec_of(arguments: &[&str], environment: &[(&str, &str)]) -> Spec {
+    let config = config_for(arguments, environment).expect("it has an equivalent");
+    config::parse(&config, None).unwrap_or_else(|errors| panic!("{errors:?} in {config}"))
+}
+
+#[test]
+fn etcd_settings_convert_to_golden_configurations() {
+    let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/adopted");
+    for name in ["debian", "kubeadm", "cookbook"] {
+        let case = cases.join(name);
+        let settings = settings(&process(&case)).expect(name);
+        let config = settings.configuration(1, &members(&case)).expect(name);
+        let golden = case.join("provision.toml");
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            std::fs::write(&golden, &config).expect("file");
+        }
+        let expected = std::fs::read_to_string(&golden).unwrap_or_default();
+        assert_eq!(config, expected, "{name}: UPDATE_GOLDEN=1 updates");
+        let spec = config::parse(&config, None).unwrap_or_else(|errors| panic!("{name}: {errors:?}"));
+        assert_eq!(spec.data_dir.as_path(), settings.data_dir(), "{name}");
+    }
+}
+
+#[test]
+fn kubeadm_dir_is_set_only_for_kubeadm_layout() {
+    let root = tempfile::tempdir().expect("temporary directory");
+    let etcd = root.path().join("etcd");
+    std::fs::create_dir(&etcd).expect("directory");
+    std::fs::write(etcd.join("healthcheck-client.crt"), "").expect("file");
+    let kubeadm_dir = |peer: &str| {
+        let etcd = etcd.display();
+        let arguments = format!(
+            "--listen-client-urls=https://10.0.0.1:2379 --advertise-client-urls=https://10.0.0.1:2379 \
+             --trusted-ca-file={etcd}/ca.crt --cert-file={etcd}/server.crt --key-file={etcd}/server.key \
+             --peer-cert-file={etcd}/{peer}.crt --peer-key-file={etcd}/{peer}.key"
+        );
+        let spec = spec_of(&arguments.split(' ').collect::<Vec<_>>(), &[]);
+        spec.tls.kubeadm_dir.map(|dir| dir.as_path().to_owned())
+    };
+    assert_eq!(kubeadm_dir("peer"), None);
+    std::fs::write(root.path().join("apiserver-etcd-client.crt"), "").expect("file");
+    assert_eq!(kubeadm_dir("peer").as_deref(), Some(root.path()));
+    assert_eq!(kubeadm_dir("other"), None);
+}
+
+#[test]
+fn settings_without_equivalent_are_rejected() {
+    for (arguments, why) in [
+        (
+            &[
+                "--listen-client-urls=https://10.0.0.1:2379",
+                "--advertise-client-urls=https://10.0.0.1:2379",
+                "--auto-tls",
+            ][..],
+            "auto-tls",
+        ),
+        (
+            &[
+                "--listen-client-urls=https://10.0.0.1:2379",
+                "--cert-file=/a.crt",
+                "--key-file=/a.key",
+            ],
+            "trusted-ca-file",
+        ),
+        (&["--snapshot-count=many"], "snapshot-count"),
+        (&["--no-such-flag"], "no-such-flag"),
+        (&["--config-file=/missing.yml"], "/missing.yml"),
+    ] {
+        let error = config_for(arguments, &[]).expect_err(why);
+        assert!(error.contains(why), "{error}");
+    }
+    // Chef's cookbook writes the flags in this notation.
+    config_for(&["-auto-tls=false", "-peer-auto-tls=false"], &[]).expect("the settings are off");
+}
+
+/// Etcd 3.5 to 3.7 require client certificates whenever a trusted CA is set, even with client-cert-auth=false.
+#[test]
+fn client_certificate_requirements_are_preserved() {
+    const SECURE: [&str; 4] = [
+        "--listen-client-urls=https://127.0.0.1:2379",
+        "--advertise-client-urls=https://127.0.0.1:2379",
+        "--cert-file=/pki/a.crt",
+        "--key-file=/pki/a.key",
+    ];
+    let client_auth = |more: &[&str], environment: &[(&str, &str)]| {
+        let tls = spec_of(&[&SECURE, more].concat(), environment).tls;
+        (tls.client_auth, tls.names_users)
+    };
+    let authorities = "--trusted-ca-file=/pki/ca.crt";
+    assert_eq!(client_auth(&[authorities], &[]), (true, false));
+    for off in ["--client-cert-auth=false", "--client-cert-auth=F"] {
+        assert_eq!(client_auth(&[authorities, off], &[]), (true, false), "{off}");
+    }
+    for on in ["--client-cert-auth", "--client-cert-auth=T", "-client-cert-auth=1"] {
+        assert_eq!(client_auth(&[authorities, on], &[]), (true, true), "{on}");
+    }
+    // Jinja templates write booleans with a capital letter.
+    let variable = [("ETCD_CLIENT_CERT_AUTH", "True")];
+    assert_eq!(client_auth(&[authorities], &variable), (true, true));
+    let peer_ca_flag = "--peer-trusted-ca-file=/pki/peer-ca.crt";
+    let spec = spec_of(&[&SECURE[..], &[authorities, peer_ca_flag]].concat(), &[]);
+    assert_eq!(spec.tls.peer_ca.as_deref(), Some("peer-ca.crt"));
+}
+
+#[test]
+fn plaintext_peers_can_be_combined_with_tls_clients() {
+    let secure = [
+        "--listen-client-urls=https://10.0.0.1:2379,http://127.0.0.1:2379",
+        "--advertise-client-urls=https://10.0.0.1:2379",
+        "--cert-file=/pki/a.crt",
+        "--key-file=/pki/a.key",
+        "--trusted-ca-file=/pki/ca.crt",
+        "--client-cert-auth",
+    ];
+    let spec = spec_of(&secure, &[]);
+    assert_eq!(spec.listen.peer[0].to_string(), "http://127.0.0.1:2380");
+    assert_eq!(spec.listen.client.len(), 2);
+}
+
+#[test]
+fn etcd_config_file_overrides_flags_and_environment() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let file = dir.path().join("etcd.yml");
+    let text = "name: a\ndata-dir: /srv/a/\nheartbeat-interval: 200\nclient-transport-security:\n  cert-file: /pki/a.crt\n  key-file: /pki/a.key\n  trusted-ca-file: /pki/ca.crt\nlisten-client-urls: https://127.0.0.1:2379\nadvertise-client-urls: https://127.0.0.1:2379\nclient-cert-allowed-hostname: b\n";
+    std::fs::write(&file, text).expect("file");
+    let file = file.to_str().expect("a path");
+    // With a configuration file etcd ignores flags and environment.
+    let spec = spec_of(&["--config-file", file], &[("ETCD_DATA_DIR", "/srv/b")]);
+    assert_eq!(spec.data_dir.as_str(), "/srv/a");
+    assert_eq!(spec.heartbeat.as_millis(), 200);
+    assert!(spec.tls.client_auth);
+    assert_eq!(spec.flags["client-cert-allowed-hostname"], "b");
+}
+
+#[test]
+fn data_dir_path_is_normalized() {
+    for (written, path) in [("/srv/a/", "/srv/a"), ("srv//a", "/srv/a"), ("./srv/b/../a", "/srv/a")] {
+        let spec = spec_of(&["--data-dir", written], &[]);
+        assert_eq!(spec.data_dir.as_str(), path, "{written}");
+    }
+}
+
+#[test]
+fn log_file_is_not_carried_over() {
+    let outputs = |flag| spec_of(&[flag], &[]).flags.remove("log-outputs");
+    assert_eq!(outputs("--log-outputs=stderr,/var/log/etcd.log"), None);
+    assert_eq!(outputs("--log-outputs=stdout").as_deref(), Some("stdout"));
+}
+
+#[test]
+fn unmapped_settings_become_server_flags() {
+    let spec = spec_of(
+        &["--client-crl-file=/srv/crl.pem", "--log-level=warn", "--logger=zap"],
+        &[("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "5s")],
+    );
+    let flags: Vec<(&str, &str)> = spec
+        .flags
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .collect();
+    let expected = [
+        ("client-crl-file", "/srv/crl.pem"),
+        ("watch-progress-notify-interval", "5s"),
+    ];
+    assert_eq!(flags, expected);
+    assert_eq!(spec.log_level.to_string(), "warn");
+}

@@ -1,0 +1,61 @@
+//! The arguments of `provision adopt`, and the code that the takeover and `--back` share.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::cluster::rolling::RollingError;
+use crate::command::CommandError;
+use crate::config::TimeSpan;
+use crate::host::{ChildError, HostError, ServerTool, ToolError};
+use crate::paths;
+
+#[derive(Debug, Args)]
+pub(crate) struct AdoptArguments {
+    /// Print the configuration and the steps, and change nothing
+    #[arg(long, visible_alias = "dry-run")]
+    pub(super) plan: bool,
+    /// Return this host to the etcd that was taken over, with today's data; lowers the cluster's level if necessary
+    #[arg(long, conflicts_with = "overwrite_drift")]
+    pub(super) back: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(super) yes: bool,
+    /// Overwrite conflicting files; a copy is kept as NAME.orig-TIME
+    #[arg(long)]
+    pub(super) overwrite_drift: bool,
+    /// Confirm that no configuration management tool controls this host's etcd any more
+    #[arg(long)]
+    pub(super) unmanaged: bool,
+    /// How long to wait for this host's turn
+    #[arg(long, value_name = "TIME", default_value = "1h")]
+    pub(super) wait: TimeSpan,
+    /// In a cluster: the pause before the next host gets its turn [default: rolling.pause]
+    #[arg(long, value_name = "TIME")]
+    pub(super) pause: Option<TimeSpan>,
+}
+
+/// The installed server binary or, if the server is not installed yet, the server binary next to this program.
+pub(super) fn server_tool() -> ServerTool {
+    let installed = PathBuf::from(paths::SERVER_BINARY);
+    let beside = || Some(std::env::current_exe().ok()?.with_file_name("holdfast"));
+    let program = if installed.exists() {
+        None
+    } else {
+        beside().filter(|program| program.exists())
+    };
+    ServerTool::new(&program.unwrap_or(installed))
+}
+
+/// The message of the server's tool, without the command line.
+pub(super) fn tool_message(error: ToolError) -> String {
+    match error {
+        ToolError::Child(ChildError::Failed { message, .. }) => message,
+        error => error.to_string(),
+    }
+}
+
+/// Converts the error for the rolling operation.
+pub(super) fn to_rolling_error(error: &CommandError) -> RollingError {
+    HostError::NotServing(error.to_string()).into()
+}

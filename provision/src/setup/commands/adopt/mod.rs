@@ -1,0 +1,42 @@
+//! `provision adopt`: replaces an etcd on this host with holdfast, on the same data.
+//!
+//! In a cluster, the members are replaced one at a time, and each host waits for its turn. If holdfast does not become
+//! healthy, etcd gets its data back. With `--back`, the operator can also return the data to etcd later.
+
+mod back;
+mod common;
+mod discovery;
+mod kubeadm;
+mod rollback;
+mod takeover;
+
+pub(crate) use common::AdoptArguments;
+
+use crate::command::CommandError;
+use crate::command::confirm::reject_root_flag;
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::output::Output;
+use crate::setup::adopt::RunningEtcd;
+
+pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: &Output) -> Result<Exit, CommandError> {
+    reject_root_flag(global, "adopt")?;
+    if arguments.back {
+        back::run(global, arguments, output)
+    } else {
+        takeover::run(global, arguments, output)
+    }
+}
+
+/// The configuration that a takeover would write; `None` if no etcd runs on this host.
+pub(crate) fn derived_config() -> Result<Option<String>, CommandError> {
+    if RunningEtcd::all()?.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(discovery::discover()?.text))
+}
+
+/// Whether a takeover was interrupted.
+pub(crate) fn is_unfinished() -> Result<bool, CommandError> {
+    Ok(rollback::AdoptionRecord::unfinished()?.is_some())
+}

@@ -1,0 +1,116 @@
+//! Rolls back from holdfast to the etcd whose data it took over.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::client::{MemberAddress, health};
+use crate::command::CommandError;
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::{WhenMissing, prepare};
+use crate::host::{Host, HostError, Ownership, SavedOwnership, UnitAction, file_error, replace_file, sync_parent};
+use crate::setup::adopt::Supervisor;
+use crate::{clock, paths};
+
+/// Timeout for etcd to start. Like holdfast, etcd needs minutes to read a large log.
+const ETCD_START_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The state needed to run etcd again on its data. Written to disk before anything is changed.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AdoptionRecord {
+    pub(crate) keeper: Supervisor,
+    /// The version of the etcd that was taken over. Earlier releases of provision did not record the version.
+    #[serde(default)]
+    pub(crate) version: Option<String>,
+    /// The data directories, with their previous owners.
+    pub(crate) folders: Vec<SavedOwnership>,
+}
+
+impl AdoptionRecord {
+    /// The record of an interrupted takeover.
+    pub(crate) fn unfinished() -> Result<Option<AdoptionRecord>, HostError> {
+        AdoptionRecord::read(paths::ADOPTION_FILE)
+    }
+
+    /// The record of the completed takeover that created this host's member.
+    pub(crate) fn completed() -> Result<Option<AdoptionRecord>, HostError> {
+        AdoptionRecord::read(paths::ADOPTED_FILE)
+    }
+
+    fn read(path: &str) -> Result<Option<AdoptionRecord>, HostError> {
+        let read = match std::fs::read(path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(file_error("read", path))?,
+        };
+        let parsed = serde_json::from_slice(&read).map_err(std::io::Error::from);
+        parsed.map(Some).map_err(file_error("parse", path))
+    }
+
+    /// Marks the start of a takeover, or of its rollback.
+    pub(crate) fn write(&self) -> Result<(), HostError> {
+        let text = serde_json::to_vec_pretty(self).expect("paths and numbers serialize");
+        write_private_file(Path::new(paths::ADOPTION_FILE), &text)
+    }
+
+    /// Marks the takeover as complete, and keeps the record for `adopt --back`.
+    pub(crate) fn mark_finished() -> Result<(), HostError> {
+        let (from, to) = (paths::ADOPTION_FILE, paths::ADOPTED_FILE);
+        std::fs::rename(from, to).map_err(file_error("move", from))?;
+        sync_parent(Path::new(to))
+    }
+
+    fn remove_records() -> Result<(), HostError> {
+        for path in [paths::ADOPTED_FILE, paths::ADOPTION_FILE] {
+            match std::fs::remove_file(path) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                removed => removed.map_err(file_error("remove", path))?,
+            }
+        }
+        sync_parent(Path::new(paths::ADOPTION_FILE))
+    }
+
+    /// Returns the data to etcd, and waits until etcd is healthy.
+    pub(crate) fn roll_back(&self, global: &GlobalArguments) -> Result<(), CommandError> {
+        let mut prepared = prepare(global, WhenMissing::Refuse)?;
+        for unit in &prepared.desired.units {
+            let facts = prepared.facts.unit(unit.name);
+            if facts.active {
+                prepared.host.act_on_unit(unit.name, UnitAction::Stop)?;
+            }
+            if facts.enabled {
+                prepared.host.act_on_unit(unit.name, UnitAction::Disable)?;
+            }
+        }
+        prepared.host.reload_manager()?;
+        for dir in &self.folders {
+            dir.restore()?;
+        }
+        self.keeper.restore()?;
+        let endpoint = MemberAddress::local(&prepared.configuration.spec);
+        let is_healthy = || health(&endpoint).is_ok_and(|health| health.is_healthy());
+        let came_up = clock::wait_for(ETCD_START_TIMEOUT, || {
+            if is_healthy() {
+                Some(true)
+            } else {
+                self.keeper.has_given_up().then_some(false)
+            }
+        });
+        if came_up != Some(true) {
+            let text = format!("etcd does not become healthy ({})", self.keeper);
+            return Err(HostError::NotServing(text).into());
+        }
+        Ok(AdoptionRecord::remove_records()?)
+    }
+}
+
+/// Writes a file that only root can read, because the service's group may not exist yet.
+pub(crate) fn write_private_file(path: &Path, content: &[u8]) -> Result<(), HostError> {
+    let dir = path.parent().unwrap_or(Path::new("/"));
+    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
+    let ownership = Ownership {
+        ids: Some((0, 0)),
+        mode: 0o600,
+    };
+    replace_file(path, content, ownership)
+}

@@ -1,0 +1,324 @@
+//! Stops etcd and starts holdfast on its data, or resumes an interrupted takeover.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::common::{AdoptArguments, to_rolling_error};
+use super::discovery::{DiscoveredEtcd, discover};
+use super::kubeadm::{self, ConfigUpdate};
+use super::rollback::{AdoptionRecord, write_private_file};
+use crate::backup::{MaintenanceError, commands};
+use crate::client::{MemberAddress, MemberClient, MemberStatus, health};
+use crate::clock;
+use crate::cluster::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
+use crate::command::CommandError;
+use crate::command::confirm::{finish_plan_only, prompt_yes_no};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
+use crate::host::{Host, HostError, Ownership, SavedOwnership, Target, file_error, replace_file};
+use crate::output::{Output, StepStatus};
+use crate::paths::{self, SERVER_UNIT};
+use crate::setup::adopt::{ConfigManager, FileToCopy, RunningEtcd, Supervisor, detect_config_managers};
+use crate::setup::plan::Goal;
+use crate::setup::{planning, sandbox, wait_for_members};
+
+const PHASE: &str = "adopt";
+/// How long to wait for a member that an earlier run started to become healthy.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: &Output) -> Result<Exit, CommandError> {
+    if let Some(rollback) = AdoptionRecord::unfinished()? {
+        if arguments.plan {
+            let text = "an earlier run was interrupted: complete it if holdfast is healthy, otherwise give the data back to etcd";
+            output.log(StepStatus::Pending, PHASE, text, json!({}));
+            return Ok(finish_plan_only(Exit::ChangesPending, output));
+        }
+        if let Some(exit) = resume(global, &rollback, output)? {
+            return Ok(exit);
+        }
+    }
+    if RunningEtcd::all()?.is_empty()
+        && let Some(status) = own_member(global)
+    {
+        output.result(json!({ "changed": false, "member_id": format!("{:x}", status.member_id) }));
+        output.line("Nothing changed: no etcd runs on this host, and holdfast is running. Next: provision status");
+        return Ok(Exit::Done);
+    }
+    let discovered = discover()?;
+    show(&discovered, output);
+    if arguments.plan {
+        return Ok(finish_plan_only(Exit::ChangesPending, output));
+    }
+    refuse_managed(arguments, &discovered.etcd.supervisor)?;
+    let prompt = format!("This replaces {} with holdfast.", discovered.etcd.supervisor);
+    if !arguments.yes && !prompt_yes_no(&prompt)? {
+        output.line("Nothing was changed.");
+        return Ok(Exit::Done);
+    }
+    write_configuration(&discovered)?;
+    let prepared = prepare(global, WhenMissing::Refuse)?;
+    let pending = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
+    if !pending.conflicts.is_empty() {
+        return Ok(planning::show(&pending, output, "provision adopt"));
+    }
+    let (spec, endpoint) = (&discovered.spec, &discovered.endpoint);
+    let lock = turn::wait_for_turn(spec, endpoint, arguments.wait.as_duration(), PHASE, output)?;
+    commands::before_change(global, endpoint, paths::SERVER_BINARY.as_ref(), output)?;
+    let _host = lock_host(global)?;
+    let dirs = [Some(&spec.data_dir), spec.wal_dir.as_ref()]
+        .into_iter()
+        .flatten()
+        .map(|dir| SavedOwnership::capture(dir.as_path()));
+    let rollback = AdoptionRecord {
+        keeper: discovered.etcd.supervisor.clone(),
+        version: Some(discovered.version.clone()),
+        folders: dirs.collect::<Result<_, _>>()?,
+    };
+    let mut takeover = Takeover {
+        global,
+        discovered: &discovered,
+        rollback,
+        overwrite_drift: arguments.overwrite_drift,
+        output,
+    };
+    let mut cluster = LiveCluster::new(spec, endpoint, &lock, output, &mut takeover);
+    let pause = arguments.pause.unwrap_or(prepared.configuration.spec.rolling_pause);
+    rolling::restart_or_roll_back(&mut cluster, pause.as_duration())?;
+    finish(global, output)
+}
+
+/// Refuses the takeover if a configuration management tool controls etcd. The tool would chown the data back to etcd's
+/// user at its next run, and the member would stop.
+fn refuse_managed(arguments: &AdoptArguments, supervisor: &Supervisor) -> Result<(), CommandError> {
+    let managers = detect_config_managers(supervisor);
+    if arguments.unmanaged || managers.is_empty() {
+        return Ok(());
+    }
+    let lines = managers.iter().map(manager_warning);
+    Err(MaintenanceError::Refused(format!(
+        "{}\nThen run this again with --unmanaged",
+        lines.collect::<Vec<_>>().join("\n")
+    ))
+    .into())
+}
+
+fn manager_warning(manager: &ConfigManager) -> String {
+    format!(
+        "{} manages this host, and would take the data back for etcd: first {}",
+        manager.name, manager.advice
+    )
+}
+
+/// The status of the holdfast member on this host, if there is one.
+fn own_member(global: &GlobalArguments) -> Option<MemberStatus> {
+    let spec = configuration(global, WhenMissing::Refuse).ok()?.spec;
+    MemberClient::status_at(&MemberAddress::local(&spec)).ok()
+}
+
+/// Records that this host's member now runs holdfast.
+fn finish(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+    let mut prepared = prepare(global, WhenMissing::Refuse)?;
+    let spec = prepared.configuration.spec.clone();
+    let mut client = MemberClient::connect(&MemberAddress::local(&spec))?;
+    let status = client.status()?;
+    wait_for_members::record_member(&mut prepared, &status, output)?;
+    commands::fix_ownership(&spec)?;
+    if let Some(AdoptionRecord {
+        keeper: Supervisor::StaticPod,
+        ..
+    }) = AdoptionRecord::unfinished()?
+    {
+        let endpoints = client.members()?.into_iter().flat_map(|member| member.client_urls);
+        // kubeadm accepts only https endpoints.
+        let endpoints: Vec<String> = endpoints.filter(|url| url.starts_with("https://")).collect();
+        update_kubeadm(&endpoints, output);
+    }
+    AdoptionRecord::mark_finished()?;
+    output.result(json!({ "changed": true, "member_id": format!("{:x}", status.member_id) }));
+    output.line(&format!(
+        "Member {:x} of cluster {:x} runs holdfast on the data in {}. Keep that directory when you remove etcd's package: purging the package would delete it. Next: provision status",
+        status.member_id, status.cluster_id, spec.data_dir
+    ));
+    Ok(Exit::Done)
+}
+
+/// Records in kubeadm's configuration that etcd is no longer a static pod.
+fn update_kubeadm(endpoints: &[String], output: &Output) {
+    let (status, text) = match kubeadm::set_external_etcd(endpoints) {
+        ConfigUpdate::Changed => (
+            StepStatus::Changed,
+            "kubeadm's configuration has an external etcd now, so that kubeadm upgrade and join go on working"
+                .to_owned(),
+        ),
+        ConfigUpdate::Unchanged => return,
+        ConfigUpdate::Failed(why) => (
+            StepStatus::Warning,
+            format!(
+                "kubeadm's configuration could not be changed ({why}). Before the next kubeadm upgrade or join, run kubectl --namespace=kube-system edit configmap kubeadm-config, keep a copy of the section etcd for provision adopt --back, and replace it by:\n{}",
+                kubeadm::section(endpoints)
+            ),
+        ),
+    };
+    output.log(status, PHASE, &text, json!({}));
+}
+
+/// Resumes an interrupted takeover. If the member is healthy, the takeover is completed. Otherwise the data is returned
+/// to etcd, and the takeover can start again.
+fn resume(global: &GlobalArguments, rollback: &AdoptionRecord, output: &Output) -> Result<Option<Exit>, CommandError> {
+    let _host = lock_host(global)?;
+    let prepared = prepare(global, WhenMissing::Refuse)?;
+    let endpoint = MemberAddress::local(&prepared.configuration.spec);
+    output.progress("An earlier run was interrupted; checking whether holdfast is healthy");
+    // The member may still be reading its log, or waiting for other members.
+    let served = clock::wait_for(START_TIMEOUT, || {
+        let is_healthy = || health(&endpoint).is_ok_and(|health| health.is_healthy());
+        match prepared.host.unit(SERVER_UNIT) {
+            Ok(unit) if unit.active => is_healthy().then_some(true),
+            _ => Some(false),
+        }
+    });
+    if served == Some(true) {
+        start_remaining_units(global, output)?;
+        return finish(global, output).map(Some);
+    }
+    output.progress("holdfast is not healthy: etcd gets its data back first");
+    rollback.roll_back(global)?;
+    Ok(None)
+}
+
+/// Starts the timers that the interrupted run had not started yet. Does not overwrite files that were edited by hand,
+/// and leaves any restart of the server to `provision apply`.
+fn start_remaining_units(global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
+    let mut prepared = prepare(global, WhenMissing::Refuse)?;
+    let plan = planning::make(&prepared, Goal::Serving, false);
+    if plan.conflicts.is_empty() && !plan.restarts_server() {
+        planning::execute_plan(&mut prepared, &plan, output)?;
+    } else {
+        output.progress("This host does not fully match its configuration. Next: provision apply");
+    }
+    Ok(())
+}
+
+fn show(discovered: &DiscoveredEtcd, output: &Output) {
+    let DiscoveredEtcd { etcd, spec, .. } = discovered;
+    output.line(&discovered.text);
+    let managers = detect_config_managers(&etcd.supervisor);
+    let mut steps: Vec<String> = managers.iter().map(manager_warning).collect();
+    steps.push(format!("write this to {}", paths::CONFIG_FILE));
+    if let Some(dir) = &spec.tls.kubeadm_dir {
+        steps.push(format!(
+            "copy its certificates to {}; holdfast-cert-renew.timer renews them and that of the API server in {dir}, because kubeadm no longer will",
+            spec.tls.dir
+        ));
+    } else if !discovered.certificates.is_empty() {
+        steps.push(format!(
+            "copy its certificates to {}; copy them again when they are renewed",
+            spec.tls.dir
+        ));
+    }
+    if !discovered.ignored.is_empty() {
+        steps.push(format!(
+            "drop settings that have no effect in holdfast: {}",
+            discovered.ignored.join(", ")
+        ));
+    }
+    if !discovered.log_files.is_empty() {
+        let files = discovered.log_files.join(", ");
+        steps.push(format!("log to the journal instead of {files}"));
+    }
+    let conflicts = sandbox::conflicts(spec, &Target::Live).into_iter();
+    steps.extend(conflicts.map(|conflict| format!("stop here: {conflict}")));
+    steps.extend([
+        "wait for this host's turn, and make a backup".to_owned(),
+        format!("stop and disable {}", etcd.supervisor),
+        format!("start holdfast.service on the data in {}", spec.data_dir),
+        match etcd.supervisor {
+            Supervisor::StaticPod => "record an external etcd in kubeadm's configuration".to_owned(),
+            Supervisor::Unit(_) | Supervisor::Hand(_) => String::new(),
+        },
+        format!(
+            "give the data back to {} if holdfast does not become healthy",
+            etcd.supervisor
+        ),
+    ]);
+    for step in steps.iter().filter(|step| !step.is_empty()) {
+        output.log(StepStatus::Pending, PHASE, step, json!({}));
+    }
+    output.event(json!({ "configuration": discovered.text }));
+}
+
+fn write_configuration(discovered: &DiscoveredEtcd) -> Result<(), CommandError> {
+    let path = Path::new(paths::CONFIG_FILE);
+    match std::fs::read(path) {
+        Ok(existing) if existing == discovered.text.as_bytes() => {}
+        Ok(_) => {
+            return Err(CommandError::Usage(format!(
+                "{} already exists; move it away, then run this again",
+                path.display()
+            )));
+        }
+        Err(_) => write_private_file(path, discovered.text.as_bytes())?,
+    }
+    for FileToCopy { from, name } in &discovered.certificates {
+        let content = std::fs::read(from).map_err(file_error("read", from.display()))?;
+        write_private_file(&discovered.spec.tls.dir.as_path().join(name), &content)?;
+    }
+    Ok(())
+}
+
+struct Takeover<'a> {
+    global: &'a GlobalArguments,
+    discovered: &'a DiscoveredEtcd,
+    rollback: AdoptionRecord,
+    overwrite_drift: bool,
+    output: &'a Output,
+}
+
+impl Takeover<'_> {
+    fn apply(&self, goal: Goal) -> Result<PreparedTarget, CommandError> {
+        let mut prepared = prepare(self.global, WhenMissing::Refuse)?;
+        let plan = planning::make(&prepared, goal, self.overwrite_drift);
+        planning::execute_plan(&mut prepared, &plan, self.output)?;
+        Ok(prepared)
+    }
+
+    fn take_over(&self) -> Result<(), CommandError> {
+        self.rollback.write()?;
+        self.discovered.etcd.stop_and_disable()?;
+        let prepared = self.apply(Goal::Configured)?;
+        let ids = prepared
+            .host
+            .service_ids()?
+            .ok_or(HostError::NoServiceAccount(paths::SERVICE_ACCOUNT))?;
+        for dir in &self.rollback.folders {
+            dir.chown((ids.user, ids.group))?;
+        }
+        let dir = self.discovered.spec.tls.dir.as_path();
+        for certificate in &self.discovered.certificates {
+            let path = dir.join(&certificate.name);
+            let content = std::fs::read(&path).map_err(file_error("read", path.display()))?;
+            let ownership = Ownership {
+                ids: Some((0, ids.group)),
+                mode: 0o640,
+            };
+            replace_file(&path, &content, ownership)?;
+        }
+        self.apply(Goal::Serving)?;
+        Ok(())
+    }
+}
+
+impl LocalOperation for Takeover<'_> {
+    fn execute(&mut self) -> Result<(), RollingError> {
+        self.take_over().map_err(|error| to_rolling_error(&error))
+    }
+
+    fn roll_back(&mut self) -> Result<(), RollingError> {
+        self.rollback
+            .roll_back(self.global)
+            .map_err(|error| to_rolling_error(&error))
+    }
+}

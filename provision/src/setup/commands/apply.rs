@@ -1,0 +1,115 @@
+//! `provision apply`: makes the plan and executes it.
+
+use serde_json::json;
+
+use super::bootstrap;
+use crate::checks;
+use crate::client::{MemberAddress, MemberClient, MemberStatus};
+use crate::command::CommandError;
+use crate::config::CheckId;
+use crate::exit_code::Exit;
+use crate::host::arguments::{ApplyArguments, GlobalArguments};
+use crate::host::attach_data_disk;
+use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
+use crate::host::state::Stage;
+use crate::output::Output;
+use crate::setup::plan::Goal;
+use crate::setup::rolling_apply::{self, ReadyPlan, RestartPolicy};
+use crate::setup::{drop_ins, planning, wait_for_members};
+use crate::status::commands::metrics;
+
+pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: &Output) -> Result<Exit, CommandError> {
+    // With `--root`, a directory tree can be prepared before it has a configuration, so the defaults are used.
+    let when_missing = if global.root.is_some() {
+        WhenMissing::Defaults
+    } else {
+        WhenMissing::Refuse
+    };
+    if arguments.plan {
+        let prepared = prepare(global, when_missing)?;
+        let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
+        drop_ins::show_ineffective(&prepared, output);
+        return Ok(planning::show(&plan, output, "provision apply"));
+    }
+    if global.root.is_none() {
+        attach_data_disk(&configuration(global, when_missing)?.spec)?;
+    }
+    let make = || {
+        let prepared = prepare(global, when_missing)?;
+        let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
+        Ok((prepared, plan))
+    };
+    let when = if arguments.now {
+        RestartPolicy::Now
+    } else {
+        RestartPolicy::InTurn(arguments.wait.as_duration())
+    };
+    let mut ready = rolling_apply::prepare_plan(global, when, &make, output)?;
+    drop_ins::show_ineffective(&ready.prepared, output);
+    if !ready.plan.conflicts.is_empty() {
+        return Ok(planning::show(&ready.plan, output, "provision apply"));
+    }
+    refuse_taken_port(&ready)?;
+    ready.execute(output)?;
+    record_bootstrapped_member(&mut ready.prepared, output)?;
+    let plan = &ready.plan;
+    output.result(json!({ "changed": plan.steps.len(), "in_sync": true }));
+    if plan.is_empty() {
+        output.line("In sync: nothing changed.");
+    } else {
+        let next = match &global.root {
+            None => "provision status",
+            Some(_) => "boot the tree, or the image made from it",
+        };
+        output.line(&format!("{} steps done. Next: {next}", plan.steps.len()));
+    }
+    if global.root.is_none() {
+        let spec = &ready.prepared.configuration.spec;
+        if !planning::is_server_running_if_enabled(&ready.prepared) {
+            output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");
+        } else if plan.restarts_server() {
+            output.line(&bootstrap::client_usage_hint(&MemberAddress::local(spec)));
+        }
+        if let Some(status) = status_with_leader(&MemberAddress::local(spec)) {
+            wait_for_members::update_peer_urls(spec, &status, output);
+        }
+        if let Some(missing) = metrics::missing_dir(spec) {
+            output.progress(&missing);
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// Refuses the plan if another process uses one of the server's ports. The running server would otherwise be stopped,
+/// and the restarted server could not listen.
+fn refuse_taken_port(ready: &ReadyPlan) -> Result<(), CommandError> {
+    let spec = &ready.prepared.configuration.spec;
+    let mut skipped_ids = spec.skipped_checks.iter().map(|skipped| skipped.id);
+    let matters = ready.plan.restarts_server() && !skipped_ids.any(|id| id == CheckId::NetPorts);
+    match checks::taken_port(spec).filter(|_| matters) {
+        Some(taken) => Err(CommandError::Usage(format!(
+            "{taken}, so the server could not start again; nothing was changed. Choose another port in [listen], or stop the process that uses this one"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Records the membership of a running member that an interrupted bootstrap left unrecorded. Without the record, a
+/// member that lost its data would start again as an empty member.
+fn record_bootstrapped_member(prepared: &mut PreparedTarget, output: &Output) -> Result<(), CommandError> {
+    let record = prepared.facts.state.cluster.as_ref();
+    if record.is_none_or(|record| record.stage != Stage::Founding) {
+        return Ok(());
+    }
+    let endpoint = MemberAddress::local(&prepared.configuration.spec);
+    if let Some(status) = status_with_leader(&endpoint) {
+        wait_for_members::record_member(prepared, &status, output)?;
+    }
+    Ok(())
+}
+
+/// The member's status, if it has a leader.
+fn status_with_leader(endpoint: &MemberAddress) -> Option<MemberStatus> {
+    let status = MemberClient::status_at(endpoint);
+    status.ok().filter(|status| status.leader_id.is_some())
+}

@@ -1,0 +1,200 @@
+//! `provision bootstrap`: turns a fresh host into a running member.
+
+use serde_json::json;
+
+use crate::checks::preflight;
+use crate::client::{self, MemberAddress, MemberClient};
+use crate::clock;
+use crate::command::CommandError;
+use crate::config::{self, TlsMode};
+use crate::exit_code::Exit;
+use crate::host::arguments::{BootstrapArguments, GlobalArguments};
+use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
+use crate::host::{Entry, Host, HostError, UnitAction, attach_data_disk};
+use crate::output::{Output, StepLine, StepStatus};
+use crate::paths::{self, SERVER_UNIT};
+use crate::pki::commands::token;
+use crate::pki::{self, CertDir};
+use crate::setup::plan::{Goal, Plan};
+use crate::setup::rolling_apply::{self, RestartPolicy};
+use crate::setup::{planning, wait_for_members};
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &BootstrapArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if global.root.is_some() {
+        let message = "bootstrap works on this host only; for a directory tree use apply --root".to_owned();
+        return Err(CommandError::Usage(message));
+    }
+    if arguments.plan {
+        let prepared = prepare(global, WhenMissing::Defaults)?;
+        let plan = planning::make(&prepared, Goal::Serving, arguments.overwrite_drift);
+        show_notes(&prepared, output);
+        show_check(&prepared, &plan, output);
+        return Ok(planning::show(&plan, output, "provision bootstrap"));
+    }
+    let make = || {
+        // Mount the data disk before any step looks for data.
+        attach_data_disk(&configuration(global, WhenMissing::Defaults)?.spec)?;
+        let prepared = prepare(global, WhenMissing::Defaults)?;
+        let plan = planning::make(&prepared, Goal::Serving, arguments.overwrite_drift);
+        Ok((prepared, plan))
+    };
+    let policy = RestartPolicy::InTurn(arguments.wait.as_duration());
+    let mut ready = rolling_apply::prepare_plan(global, policy, &make, output)?;
+    require_binary(&ready.prepared)?;
+    show_notes(&ready.prepared, output);
+    let must_bootstrap = wait_for_members::must_bootstrap(&ready.prepared)?;
+    if !ready.plan.conflicts.is_empty() {
+        return Ok(planning::show(&ready.plan, output, "provision bootstrap"));
+    }
+    let needs_check = !ready.plan.is_empty() && !arguments.checked;
+    if needs_check && !preflight::passes(&ready.prepared.configuration.spec, output)? {
+        return Ok(Exit::CheckFailed);
+    }
+    if !ready.plan.is_empty() {
+        if must_bootstrap {
+            let prepared = &mut ready.prepared;
+            wait_for_members::resolve_srv_members(prepared)?;
+            ensure_certificates(prepared, arguments.overwrite_drift, output)?;
+            wait_for_members::wait_for_others(prepared, arguments.wait.as_duration(), output)?;
+            ready.plan = planning::make(prepared, Goal::Serving, arguments.overwrite_drift);
+        }
+        ready.execute(output)?;
+    }
+    verify_serving(&mut ready.prepared, &ready.plan, output)
+}
+
+/// Ensures that this host has its certificates, because hosts authenticate each other by certificate when they report
+/// that they are ready. The other hosts may get their certificates from this host, so everything except the server is
+/// installed before this host waits for them.
+fn ensure_certificates(
+    prepared: &mut PreparedTarget,
+    overwrite_drift: bool,
+    output: &Output,
+) -> Result<(), CommandError> {
+    let spec = &prepared.configuration.spec;
+    if spec.tls.mode != TlsMode::ClusterCa {
+        return Ok(());
+    }
+    let dir = CertDir::for_host(&spec.tls);
+    if !dir.has_authority() {
+        let (host, now) = (pki::host_name(), clock::unix_seconds());
+        if pki::missing_certificates(spec, &dir, &host, now).is_some() {
+            pki::issue_missing(&dir, spec, &host, now)?;
+        }
+        return Ok(());
+    }
+    wait_for_members::refuse_existing_cluster(spec)?;
+    let plan = planning::make(prepared, Goal::Configured, overwrite_drift);
+    planning::execute_plan(prepared, &plan, output)?;
+    token::start_signing(&prepared.configuration.spec, output);
+    Ok(prepared.refresh()?)
+}
+
+/// Shows the host check as the first step of the plan. A host that already matches its configuration is not checked.
+fn show_check(prepared: &PreparedTarget, plan: &Plan, output: &Output) {
+    if plan.is_empty() {
+        return;
+    }
+    output.step(&StepLine {
+        status: StepStatus::Pending,
+        phase: "check",
+        detail: &format!(
+            "run {} checks of this host with profile {}",
+            config::CheckId::ALL.len(),
+            prepared.configuration.spec.profile
+        ),
+        elapsed: None,
+        facts: json!({ "action": "check" }),
+    });
+}
+
+/// Shows the warnings about the configuration.
+fn show_notes(prepared: &PreparedTarget, output: &Output) {
+    for note in &prepared.configuration.spec.notes {
+        output.step(&StepLine {
+            status: StepStatus::Warning,
+            phase: "config",
+            detail: note,
+            elapsed: None,
+            facts: json!({ "note": note }),
+        });
+    }
+}
+
+fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {
+    match prepared.host.entry(paths::SERVER_BINARY)? {
+        Entry::Missing => Err(CommandError::Usage(format!(
+            "{} is missing; install the package or copy the binary there first",
+            paths::SERVER_BINARY
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// An example of how clients connect to the member.
+pub(crate) fn client_usage_hint(url: &MemberAddress) -> String {
+    // Only root and the service can read the certificates.
+    let sudo = if url.tls.is_some() { "sudo " } else { "" };
+    format!(
+        "Clients connect to {url}. Try it: {sudo}holdfast put hello world (for etcdctl, source {})",
+        paths::CLIENT_FILE
+    )
+}
+
+/// Verifies that the server is healthy, even if nothing was changed.
+fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<Exit, CommandError> {
+    let url = MemberAddress::local(&prepared.configuration.spec);
+    let health = client::health(&url).map_err(|error| {
+        HostError::NotServing(format!(
+            "everything is installed, but {error}; see: systemctl status {SERVER_UNIT}, journalctl -u {SERVER_UNIT}"
+        ))
+    })?;
+    if !health.is_healthy() {
+        let text = format!("{url} answers, {}", health.problem());
+        return Err(HostError::NotServing(text).into());
+    }
+    let mut client = MemberClient::connect(&url)?;
+    let status = client.status()?;
+    if let Err(refusal) = wait_for_members::require_own_cluster(prepared, &mut client, &status) {
+        if plan.starts_server() {
+            // This run started the server, so stop and disable it again. The server must not be mistaken for a member
+            // of the configured cluster.
+            prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
+            prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Disable)?;
+            prepared.host.reload_manager()?;
+        }
+        return Err(refusal.into());
+    }
+    wait_for_members::record_member(prepared, &status, output)?;
+    wait_for_members::update_peer_urls(&prepared.configuration.spec, &status, output);
+    let spec = &prepared.configuration.spec;
+    output.result(json!({
+        "changed": plan.steps.len(),
+        "in_sync": true,
+        "url": url.to_string(),
+        "member_id": format!("{:x}", status.member_id),
+        "cluster_id": format!("{:x}", status.cluster_id),
+        "revision": status.revision,
+    }));
+    if plan.is_empty() {
+        output.line("Nothing changed: the host matches the configuration, and the server is healthy.");
+    } else {
+        output.line(&format!("{} steps done, and the server is healthy.", plan.steps.len()));
+    }
+    output.line(&format!(
+        "  member {:x} of cluster {:x}, etcd {} at {url}, revision {}",
+        status.member_id, status.cluster_id, status.version, status.revision
+    ));
+    output.line(&format!(
+        "  data in {}, configuration in {}",
+        spec.data_dir,
+        paths::CONFIG_FILE
+    ));
+    output.line("Next: provision status");
+    output.line(&client_usage_hint(&url));
+    Ok(Exit::Done)
+}

@@ -1,0 +1,510 @@
+//! `provision join` and `provision replace`: execute the steps of [`join_cluster`] on this host and in its cluster.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::backup::commands as backup;
+use crate::checks::{DataState, data_state, preflight};
+use crate::client::contact::{ClusterContact, contact, contact_any, own_peer};
+use crate::client::{ClusterLock, MemberAddress, MemberClient, MemberError, MembershipClient, cluster_lock, health};
+use crate::clock;
+use crate::command::CommandError;
+use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, reject_root_flag, show_steps};
+use crate::config::{HttpUrl, MemberName, size_warning};
+use crate::exit_code::Exit;
+use crate::host::arguments::{GlobalArguments, JoinArguments, MembershipArguments, ReplaceArguments};
+use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
+use crate::host::state::{ClusterRecord, RecordedMember, Stage};
+use crate::host::{Host, UnitAction, attach_data_disk, set_aside};
+use crate::output::{Output, StepLine, StepStatus};
+use crate::paths::{self, SERVER_UNIT};
+use crate::setup::execute::record_cluster;
+use crate::setup::membership::{
+    ClusterError, DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_removal, join_cluster,
+    plan_steps,
+};
+use crate::setup::plan::Goal;
+use crate::setup::wait_for_members::has_data;
+use crate::setup::{first_boot_state, planning};
+
+/// How long a learner may take to catch up: a large database on a slow network needs minutes.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1800);
+/// Pause between two attempts to promote a learner.
+const PROMOTE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) fn run_join(
+    global: &GlobalArguments,
+    arguments: &JoinArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    reject_root_flag(global, "join")?;
+    let _lock = lock_host(global)?;
+    if !arguments.membership.plan {
+        attach_data_disk(&configuration(global, WhenMissing::Refuse)?.spec)?;
+    }
+    let prepared = prepare(global, WhenMissing::Refuse)?;
+    let mut environment = HostJoinEnvironment::new(global, prepared, &arguments.membership, output)?;
+    if arguments.undo {
+        return environment.undo();
+    }
+    let pending = environment.show_plan(JoinMode::Join)?;
+    if arguments.membership.plan {
+        return Ok(finish_plan_only(pending, output));
+    }
+    run_steps(&mut environment, JoinMode::Join)
+}
+
+pub(crate) fn run_replace(
+    global: &GlobalArguments,
+    arguments: &ReplaceArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    reject_root_flag(global, "replace")?;
+    let _lock = lock_host(global)?;
+    let prepared = prepare(global, WhenMissing::Refuse)?;
+    if prepared.configuration.spec.fixed_name() != Some(&arguments.name) {
+        return remove_other(global, &prepared, arguments, output);
+    }
+    let mut environment = HostJoinEnvironment::new(global, prepared, &arguments.membership, output)?;
+    let pending = environment.show_plan(JoinMode::Replace)?;
+    if arguments.membership.plan {
+        return Ok(finish_plan_only(pending, output));
+    }
+    let prompt = format!(
+        "This host replaces member {}; its old data on this host is moved aside.",
+        arguments.name
+    );
+    if pending != Exit::Done && !arguments.yes && !prompt_yes_no(&prompt)? {
+        output.line("Nothing was changed.");
+        return Ok(Exit::Done);
+    }
+    // The disk for the data may be blank, and is formatted here.
+    attach_data_disk(&environment.prepared.configuration.spec)?;
+    environment.prepared.refresh()?;
+    run_steps(&mut environment, JoinMode::Replace)
+}
+
+fn run_steps(environment: &mut HostJoinEnvironment<'_>, mode: JoinMode) -> Result<Exit, CommandError> {
+    let taken = join_cluster(environment, mode)?;
+    let state = environment.observe()?;
+    first_boot_state::mark_done("an operator")?;
+    backup::fix_ownership(&environment.prepared.configuration.spec)?;
+    let output = environment.output;
+    let id = state.serving.unwrap_or_default();
+    output.result(json!({
+        "changed": taken,
+        "cluster_id": format!("{:x}", state.cluster_id),
+        "member_id": format!("{id:x}"),
+        "members": state.members.len(),
+    }));
+    let summary = match taken {
+        0 => "Nothing changed: this host is a voting member",
+        _ => "This host is a voting member",
+    };
+    let voters = state.members.iter().filter(|member| !member.is_learner);
+    if let Some(note) = size_warning(voters.count()) {
+        output.progress(&note);
+    }
+    output.line(&format!(
+        "{summary}: {id:x} of cluster {:x}, with {} members. Next: provision members",
+        state.cluster_id,
+        state.members.len()
+    ));
+    Ok(Exit::Done)
+}
+
+/// Handles `provision replace` on a host other than the lost member's host. There, the command only removes the lost
+/// member.
+fn remove_other(
+    global: &GlobalArguments,
+    prepared: &PreparedTarget,
+    arguments: &ReplaceArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let ReplaceArguments { name, membership, yes } = arguments;
+    let spec = &prepared.configuration.spec;
+    let refresh = || contact_any(spec, prepared.record(), membership.peer.as_ref());
+    let contact = refresh()?;
+    let next = format!("On the rebuilt host: provision replace {name}");
+    let Some(old) = contact.list.members.iter().find(|it| it.name == *name) else {
+        output.result(json!({ "changed": 0 }));
+        output.line(&format!("There is no member {name}. {next}"));
+        return Ok(Exit::Done);
+    };
+    let check = |contact: &ClusterContact| check_removal(&contact.list.members, &contact.serving(), old);
+    check(&contact)?;
+    let remove = JoinStep::Remove { id: old.id };
+    let mut steps = preparations(membership);
+    steps.push((remove.phase(), remove.to_string()));
+    show_steps(&steps, output);
+    if membership.plan {
+        return Ok(finish_plan_only(Exit::ChangesPending, output));
+    }
+    let prompt = format!("This removes member {name} from its cluster.");
+    if !yes && !prompt_yes_no(&prompt)? {
+        output.line("Nothing was changed.");
+        return Ok(Exit::Done);
+    }
+    let lock = cluster_lock::acquire(&prepared.configuration.spec, &contact.via, "replace")?;
+    if !membership.no_backup {
+        backup::before_change(global, &contact.via, paths::SERVER_BINARY.as_ref(), output)?;
+        // The lost member may have come back meanwhile, so check again that the removal is safe.
+        check(&refresh()?)?;
+        cluster_lock::ensure_held(lock.as_ref())?;
+    }
+    MembershipClient::connect(&contact.via)?.remove(old.id)?;
+    report_step(output, &remove, None);
+    output.result(json!({ "changed": 1, "removed": format!("{:x}", old.id) }));
+    output.line(&next);
+    Ok(Exit::Done)
+}
+
+fn lock_step() -> PlannedStep {
+    ("lock", "take the cluster's lock".to_owned())
+}
+
+/// The steps that precede a membership change.
+pub(crate) fn preparations(membership: &MembershipArguments) -> Vec<PlannedStep> {
+    let mut steps = vec![lock_step()];
+    if !membership.no_backup {
+        steps.push(("backup", "make a backup".to_owned()));
+    }
+    steps
+}
+
+fn report_step(output: &Output, next: &JoinStep, elapsed: Option<Duration>) {
+    output.step(&StepLine {
+        status: StepStatus::Changed,
+        phase: next.phase(),
+        detail: &next.to_string(),
+        elapsed,
+        facts: json!({ "action": next.phase() }),
+    });
+}
+
+struct HostJoinEnvironment<'a> {
+    global: &'a GlobalArguments,
+    prepared: PreparedTarget,
+    name: String,
+    peer: String,
+    membership: &'a MembershipArguments,
+    /// The member that the last `observe` used.
+    via: Option<MemberAddress>,
+    /// The cluster that the first `observe` found.
+    cluster_id: Option<u64>,
+    checked: bool,
+    has_backup: bool,
+    /// The cluster's lock, taken before the first step. `Some(None)` means that the cluster is out of space and cannot
+    /// grant a lock.
+    lock: Option<Option<ClusterLock>>,
+    output: &'a Output,
+}
+
+impl<'a> HostJoinEnvironment<'a> {
+    fn new(
+        global: &'a GlobalArguments,
+        prepared: PreparedTarget,
+        membership: &'a MembershipArguments,
+        output: &'a Output,
+    ) -> Result<HostJoinEnvironment<'a>, ClusterError> {
+        let spec = &prepared.configuration.spec;
+        let needs = |key: &str| {
+            ClusterError::Usage(format!(
+                "a member of a cluster needs {key}, which is not configured on this host; see cluster.mode"
+            ))
+        };
+        let name = spec.fixed_name().ok_or_else(|| needs("node.name"))?.to_owned();
+        let peer = own_peer(spec).ok_or_else(|| needs("listen.advertise_peer"))?;
+        Ok(HostJoinEnvironment {
+            global,
+            prepared,
+            name,
+            peer,
+            membership,
+            via: None,
+            cluster_id: None,
+            checked: membership.checked,
+            has_backup: membership.no_backup,
+            lock: None,
+            output,
+        })
+    }
+
+    /// Shows the remaining steps, if any.
+    fn show_plan(&mut self, mode: JoinMode) -> Result<Exit, ClusterError> {
+        let left = plan_steps(&self.observe()?, mode)?;
+        if left.is_empty() {
+            return Ok(Exit::Done);
+        }
+        let mut planned = vec![("check", "check this host".to_owned())];
+        if left.iter().any(JoinStep::changes_membership) {
+            planned.extend(preparations(self.membership));
+        } else {
+            planned.push(lock_step());
+        }
+        planned.extend(left.iter().map(|next| (next.phase(), next.to_string())));
+        show_steps(&planned, self.output);
+        Ok(Exit::ChangesPending)
+    }
+
+    fn via(&self) -> &MemberAddress {
+        self.via.as_ref().expect("observe runs before each step")
+    }
+
+    fn cluster(&self) -> Result<MembershipClient, MemberError> {
+        MembershipClient::connect(self.via())
+    }
+
+    /// Holds the cluster's lock: two hosts that join or replace members at the same time could cause a loss of quorum.
+    fn hold_cluster_lock(&mut self) -> Result<(), ClusterError> {
+        let spec = &self.prepared.configuration.spec;
+        let held = match &self.lock {
+            Some(Some(lock)) => lock.still_held(),
+            Some(None) => Ok(()),
+            None => cluster_lock::acquire(spec, self.via(), "a new member")
+                .map(|lock| self.lock = Some(lock))
+                .map_err(|error| error.to_string()),
+        };
+        held.map_err(ClusterError::Busy)
+    }
+
+    fn back_up(&mut self) -> Result<(), ClusterError> {
+        let server = paths::SERVER_BINARY.as_ref();
+        backup::before_change(self.global, self.via(), server, self.output).map_err(|error| {
+            ClusterError::Unsafe(format!(
+                "the backup before the change failed: {error}. To continue without a backup: --no-backup"
+            ))
+        })?;
+        self.has_backup = true;
+        Ok(())
+    }
+
+    fn record_membership(&mut self, stage: Stage, id: u64) -> Result<(), ClusterError> {
+        let list = self.cluster()?.list()?;
+        let mut members = Vec::new();
+        for member in &list.members {
+            let name = match MemberName::try_from(member.name.clone()) {
+                _ if member.id == id => self.name.clone(),
+                Ok(name) => name.to_string(),
+                // The server compares only the members' addresses, so a member without a valid name is listed under its
+                // id.
+                Err(_) => format!("{:x}", member.id),
+            };
+            for peer in &member.peer_urls {
+                // Validate the URL, because it is written to the server's member list, in a file that every command
+                // reads.
+                let peer: HttpUrl = peer.parse().map_err(|why| {
+                    ClusterError::Unsafe(format!(
+                        "member {:x} of the cluster has a peer URL that this host cannot use: {why}; correct it with etcdctl member update",
+                        member.id
+                    ))
+                })?;
+                members.push(RecordedMember {
+                    name: name.clone(),
+                    peer: peer.to_string(),
+                });
+            }
+        }
+        let record = ClusterRecord {
+            stage,
+            cluster_id: Some(format!("{:x}", list.cluster_id)),
+            member_id: Some(format!("{id:x}")),
+            members,
+        };
+        record_cluster(&mut self.prepared.host, Some(record))?;
+        self.prepared.refresh()
+    }
+
+    fn start(&mut self) -> Result<(), ClusterError> {
+        planning::apply(&mut self.prepared, Goal::Serving, self.output)?;
+        self.prepared.refresh()
+    }
+
+    fn move_data_aside(&mut self) -> Result<(), ClusterError> {
+        let prepared = &mut self.prepared;
+        if prepared.host.unit(SERVER_UNIT)?.active {
+            prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
+        }
+        let spec = &prepared.configuration.spec;
+        let seconds = clock::unix_seconds();
+        let mut dirs: Vec<(&Path, &str)> = vec![(spec.data_dir.as_path(), "member")];
+        dirs.extend(spec.wal_dir.as_ref().map(|dir| (dir.as_path(), "wal")));
+        for (dir, inner) in dirs {
+            if let Some(to) = set_aside(dir, inner, seconds)? {
+                self.output.progress(&format!("The old data is in {}", to.display()));
+            }
+        }
+        if has_data(spec) {
+            return Err(ClusterError::Unsafe(format!(
+                "{} is not empty; move its content away and run the command again",
+                spec.data_dir
+            )));
+        }
+        prepared.refresh()
+    }
+
+    fn promote(&mut self, id: u64) -> Result<(), ClusterError> {
+        let deadline = clock::now() + CATCH_UP_TIMEOUT;
+        let mut last_error = String::new();
+        let bar = self.output.bar("catch up");
+        loop {
+            // Only the leader knows whether the learner has caught up, so attempt the promotion to find out.
+            let error = match self.cluster().and_then(|mut cluster| cluster.promote(id)) {
+                Ok(()) => return Ok(()),
+                Err(error) => error,
+            };
+            if clock::now() >= deadline {
+                return Err(error.into());
+            }
+            if error.to_string() != last_error {
+                last_error = error.to_string();
+                bar.clear();
+                self.output.progress(&format!("Not yet: {last_error}"));
+            }
+            if bar.is_shown()
+                && let Some((own, total)) = self.applied()
+            {
+                bar.count("reading the cluster's log", own, total);
+            }
+            std::thread::sleep(PROMOTE_RETRY_INTERVAL);
+        }
+    }
+
+    /// The applied indexes of this host's member and of the contacted member.
+    fn applied(&self) -> Option<(u64, u64)> {
+        let own = MemberAddress::local(&self.prepared.configuration.spec);
+        let applied = |address| Some(MemberClient::status_at(address).ok()?.applied_index);
+        Some((applied(&own)?, applied(self.via.as_ref()?)?))
+    }
+
+    /// Cancels the addition of a member that never started.
+    fn undo(&mut self) -> Result<Exit, CommandError> {
+        let state = self.observe()?;
+        let own = state
+            .members
+            .iter()
+            .find(|member| member.peer_urls.contains(&state.peer) && member.client_urls.is_empty());
+        let is_joining = state
+            .record
+            .as_ref()
+            .is_some_and(|record| record.stage == Stage::Joining);
+        if state.data != DataDirContent::Empty || state.serving.is_some() {
+            return Err(ClusterError::Unsafe(
+                "this host has already started as a member, so its addition cannot be cancelled; to remove it, run on another host: provision replace NAME".to_owned(),
+            )
+            .into());
+        }
+        if let Some(own) = own {
+            self.cluster()?.remove(own.id)?;
+        }
+        if is_joining {
+            record_cluster(&mut self.prepared.host, None)?;
+            self.prepared.refresh()?;
+        }
+        self.output.result(json!({ "removed": own.is_some() }));
+        self.output.line(match own {
+            Some(_) => "This host was removed from the cluster's members.",
+            None => "Nothing to cancel: this host is not among the cluster's members.",
+        });
+        Ok(Exit::Done)
+    }
+}
+
+impl JoinEnvironment for HostJoinEnvironment<'_> {
+    fn observe(&mut self) -> Result<JoinState, ClusterError> {
+        let spec = &self.prepared.configuration.spec;
+        let record = self.prepared.record();
+        let contact = contact(spec, record, self.membership.peer.as_ref())?;
+        let wal = spec.wal_dir.as_ref().map(|dir| dir.as_path());
+        let other = |what: &str| DataDirContent::Other(format!("{} {what}", spec.data_dir));
+        let data = match data_state(spec.data_dir.as_path(), wal) {
+            DataState::Empty => DataDirContent::Empty,
+            DataState::Member => DataDirContent::Member,
+            DataState::Incomplete(what) => other(&format!("has incomplete member data, without {what}")),
+            DataState::NotADatabase => other("has another file in place of the database"),
+            DataState::Foreign(name) => other(&format!("has {name}")),
+            DataState::Unreadable => other("cannot be read"),
+        };
+        let url = MemberAddress::local(spec);
+        let own = MemberClient::status_at(&url).ok();
+        let cluster_id = contact.list.cluster_id;
+        if let Some(own) = own.as_ref().filter(|own| own.cluster_id != cluster_id)
+            && own.leader_id.is_some()
+        {
+            return Err(ClusterError::Unsafe(format!(
+                "this host's member serves cluster {:x}, but {} belongs to cluster {cluster_id:x}. If the member's data is not needed: systemctl stop holdfast.service, and run this again",
+                own.cluster_id, contact.via
+            )));
+        }
+        if *self.cluster_id.get_or_insert(cluster_id) != cluster_id {
+            return Err(ClusterError::Unsafe(format!(
+                "{} belongs to cluster {cluster_id:x}, but the member contacted earlier belongs to another; name a member of the right cluster with --peer URL",
+                contact.via
+            )));
+        }
+        let own = own.filter(|own| own.cluster_id == cluster_id);
+        // An unhealthy member does not count as serving, whatever its status says.
+        let own = own.filter(|own| own.is_learner || health(&url).is_ok_and(|health| health.is_serving()));
+        let healthy = contact.serving();
+        self.via = Some(contact.via);
+        Ok(JoinState {
+            name: self.name.clone(),
+            peer: self.peer.clone(),
+            data,
+            record: self.prepared.facts.state.cluster.clone(),
+            pending: self
+                .prepared
+                .facts
+                .is_pending(&self.prepared.desired, paths::CLUSTER_FILE),
+            serving: own.map(|own| own.member_id),
+            cluster_id: contact.list.cluster_id,
+            members: contact.list.members,
+            healthy,
+        })
+    }
+
+    fn execute(&mut self, next: &JoinStep) -> Result<(), ClusterError> {
+        if !self.checked {
+            let output = self.output;
+            output.progress("Checking this host (the disk probe takes up to ten seconds)");
+            let findings = preflight::findings(&self.prepared.configuration.spec, output)
+                .map_err(|error| ClusterError::Unsafe(error.to_string()))?;
+            if preflight::has_failed(&findings) {
+                return Err(ClusterError::Unsafe(
+                    "a check failed, so nothing was changed; fix what is named above, or override the check in [preflight] skip".to_owned(),
+                ));
+            }
+            self.checked = true;
+        }
+        self.hold_cluster_lock()?;
+        if next.changes_membership() && !self.has_backup {
+            // The backup may take long, so observe the state again before the next step.
+            return self.back_up();
+        }
+        let start_time = clock::now();
+        match next {
+            JoinStep::Remove { id } => self.cluster()?.remove(*id)?,
+            JoinStep::MoveDataAside => self.move_data_aside()?,
+            JoinStep::Add => {
+                let id = self.cluster()?.add_learner(&self.peer)?;
+                self.record_membership(Stage::Joining, id)?;
+            }
+            JoinStep::RecordJoining { id } => self.record_membership(Stage::Joining, *id)?,
+            JoinStep::Start { id } => {
+                // Record the membership again, because the server must start with the current list of members.
+                self.record_membership(Stage::Joining, *id)?;
+                self.start()?;
+            }
+            JoinStep::Promote { id } => self.promote(*id)?,
+            JoinStep::RecordMember { id } => {
+                self.record_membership(Stage::Member, *id)?;
+                self.start()?;
+            }
+            JoinStep::Done => {}
+        }
+        report_step(self.output, next, Some(start_time.elapsed()));
+        Ok(())
+    }
+}

@@ -1,0 +1,20 @@
+//! `provision plan`: shows what apply would do, step by step.
+
+use crate::command::CommandError;
+use crate::exit_code::Exit;
+use crate::host::arguments::{GlobalArguments, PlanArguments};
+use crate::host::prepare::{WhenMissing, prepare};
+use crate::output::Output;
+use crate::setup::plan::Goal;
+use crate::setup::{drop_ins, planning};
+
+pub(crate) fn run(global: &GlobalArguments, arguments: &PlanArguments, output: &Output) -> Result<Exit, CommandError> {
+    let prepared = prepare(global, WhenMissing::Refuse)?;
+    let plan = planning::make(&prepared, Goal::Configured, arguments.overwrite_drift);
+    drop_ins::show_ineffective(&prepared, output);
+    let exit = planning::show(&plan, output, "provision apply");
+    if plan.conflicts.is_empty() && !planning::is_server_running_if_enabled(&prepared) {
+        output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");
+    }
+    Ok(exit)
+}

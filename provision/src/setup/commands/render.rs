@@ -1,0 +1,59 @@
+//! `provision render`: writes all files into a directory, for inspection and for golden trees.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::command::CommandError;
+use crate::config::Origin;
+use crate::exit_code::Exit;
+use crate::host::arguments::{GlobalArguments, RenderArguments};
+use crate::host::prepare::{WhenMissing, configuration};
+use crate::host::{self, file_error, render};
+use crate::output::{Output, StepLine, StepStatus};
+use crate::setup::sandbox;
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &RenderArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let configuration = configuration(global, WhenMissing::Defaults)?;
+    if arguments.show_origin {
+        for (key, Origin { layer, value }) in &configuration.origins {
+            output.step(&StepLine {
+                status: StepStatus::Ok,
+                phase: "config",
+                detail: &format!("{key} = {value}  # {layer}"),
+                elapsed: None,
+                facts: json!({ "key": key, "value": value, "layer": layer }),
+            });
+        }
+    }
+    let Some(out) = &arguments.out else {
+        output.result(json!({ "values": configuration.origins.len() }));
+        return Ok(Exit::Done);
+    };
+    let target = host::Target::Tree(global.root.clone().unwrap_or_else(|| "/".into()));
+    if let Some(conflict) = sandbox::conflicts(&configuration.spec, &target).first() {
+        return Err(CommandError::Usage(conflict.to_string()));
+    }
+    let desired = render::desired(&configuration.spec, &configuration.text)?;
+    for file in &desired.files {
+        let path = out.join(file.path.trim_start_matches('/'));
+        let dir = path.parent().unwrap_or(Path::new("."));
+        std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
+        // The files are readable by all users, because the tree is only for inspection and no server runs from it.
+        let ownership = host::Ownership { ids: None, mode: 0o644 };
+        host::replace_file(&path, file.content.as_bytes(), ownership)?;
+        output.step(&StepLine {
+            status: StepStatus::Ok,
+            phase: "render",
+            detail: &path.display().to_string(),
+            elapsed: None,
+            facts: json!({ "path": file.path, "access": file.access.to_string() }),
+        });
+    }
+    output.result(json!({ "files": desired.files.len(), "source": configuration.source.to_string() }));
+    Ok(Exit::Done)
+}

@@ -1,0 +1,165 @@
+//! Reports settings in the drop-ins of the server's unit that do not do what they seem to.
+//!
+//! systemd applies `Environment=` first, then provision's environment files, then those of drop-ins.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::host::prepare::PreparedTarget;
+use crate::host::{ChildError, DropInSetting, ServerTool, ToolError, server_drop_ins};
+use crate::output::{Output, StepStatus};
+use crate::paths::{CLUSTER_FILE, CONFIG_FILE, ENVIRONMENT_FILE, SERVER_BINARY};
+use crate::setup::adopt::EtcdProcess;
+
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The key of `provision.toml` for each part of a variable's name. The first match counts.
+const KEYS: [(&str, &str); 21] = [
+    ("ETCD_NAME", "node.name"),
+    ("ETCD_DATA_DIR", "node.data_dir"),
+    ("ETCD_WAL_DIR", "node.wal_dir"),
+    ("ETCD_LISTEN_CLIENT_URLS", "listen.client"),
+    ("ETCD_LISTEN_PEER_URLS", "listen.peer"),
+    ("ETCD_LISTEN_METRICS_URLS", "listen.metrics"),
+    ("ADVERTISE_CLIENT", "listen.advertise_client"),
+    ("ADVERTISE_PEER", "listen.advertise_peer"),
+    ("ETCD_INITIAL_CLUSTER", "[cluster]"),
+    ("ETCD_QUOTA", "storage.quota"),
+    ("ETCD_AUTO_COMPACTION", "storage.compaction"),
+    ("ETCD_SNAPSHOT_COUNT", "storage.snapshot_count"),
+    ("ETCD_HEARTBEAT", "timing.heartbeat"),
+    ("ETCD_ELECTION", "timing.election"),
+    ("ETCD_MAX_REQUEST", "limits.request"),
+    ("ETCD_MAX_TXN", "limits.operations_per_txn"),
+    ("ETCD_LOG_LEVEL", "log.level"),
+    ("ETCD_LOG_FORMAT", "log.format"),
+    ("_CERT_", "[tls]"),
+    ("_KEY_FILE", "[tls]"),
+    ("_CA_FILE", "[tls]"),
+];
+
+/// A variable from a drop-in, or from an environment file that a drop-in names.
+struct Variable {
+    name: String,
+    value: String,
+    file: String,
+    overrides_provision: bool,
+}
+
+/// Prints warnings. They have no values, which may be secrets.
+pub(crate) fn show_ineffective(prepared: &PreparedTarget, output: &Output) {
+    let warn = |text: &str, facts| output.log(StepStatus::Warning, "drop-in", text, facts);
+    let settings = server_drop_ins(&prepared.facts.target);
+    let ours: BTreeMap<_, _> = prepared
+        .desired
+        .files
+        .iter()
+        .filter(|file| [CLUSTER_FILE, ENVIRONMENT_FILE].contains(&file.path.as_str()))
+        .flat_map(|file| assignments(&file.content))
+        .collect();
+    let theirs = variables(prepared, &settings);
+    for Variable {
+        name,
+        value,
+        file,
+        overrides_provision,
+    } in &theirs
+    {
+        if ours.get(name).is_none_or(|own| own == value) {
+            continue;
+        }
+        let effect = if *overrides_provision {
+            "overrides the configuration, by which provision checks and maintains this member"
+        } else {
+            "has no effect, because provision sets it too"
+        };
+        let setting = setting_for(name, prepared);
+        let advice = setting.map(|key| format!(", and set {key} in {CONFIG_FILE}"));
+        warn(
+            &format!(
+                "{name} in {file} {effect}; remove it there{}",
+                advice.unwrap_or_default()
+            ),
+            json!({ "path": file, "variable": name, "setting": setting }),
+        );
+    }
+
+    let arguments: Vec<String> = settings
+        .iter()
+        .filter(|it| it.key == "ExecStart")
+        .skip(1)
+        .map(|it| it.value.clone())
+        .collect();
+    if !prepared.facts.is_live() || theirs.is_empty() && arguments.is_empty() {
+        return;
+    }
+    let names = theirs.iter().map(|it| (it.name.clone(), it.value.clone()));
+    let process = EtcdProcess {
+        // systemd would expand variables and specifiers.
+        arguments: arguments
+            .into_iter()
+            .take_while(|it| !it.starts_with(['$', '%']))
+            .collect(),
+        environment: ours.into_iter().chain(names).collect(),
+        folder: "/".into(),
+    };
+    match ServerTool::new(SERVER_BINARY.as_ref()).settings(&process, SETTINGS_TIMEOUT) {
+        Ok(found) => {
+            for Variable { name, file, .. } in theirs.iter().filter(|it| found.ignored.contains(&it.name)) {
+                let text = format!("{name} in {file} has no effect: the server has no such setting");
+                warn(&text, json!({ "path": file, "variable": name }));
+            }
+        }
+        Err(ToolError::Child(ChildError::Failed { message, .. })) => warn(
+            &format!("with its drop-ins, the server will not start: {message}; see: systemctl cat holdfast"),
+            json!({}),
+        ),
+        // A missing or hanging binary is reported elsewhere.
+        Err(_) => {}
+    }
+}
+
+fn variables(prepared: &PreparedTarget, settings: &[DropInSetting]) -> Vec<Variable> {
+    let mut variables = Vec::new();
+    for DropInSetting { file, key, value } in settings {
+        let (file, text, overrides_provision) = match key.as_str() {
+            "Environment" => (file.as_str(), value.clone(), false),
+            "EnvironmentFile" => {
+                let path = value.trim_start_matches('-');
+                let text = std::fs::read_to_string(prepared.facts.target.path(path));
+                (path, text.unwrap_or_default(), true)
+            }
+            _ => continue,
+        };
+        variables.extend(assignments(&text).map(|(name, value)| Variable {
+            name,
+            value,
+            file: file.to_owned(),
+            overrides_provision,
+        }));
+    }
+    variables
+}
+
+/// The server's variables in the text of an environment file.
+fn assignments(text: &str) -> impl Iterator<Item = (String, String)> {
+    text.lines()
+        .map(str::trim)
+        .filter(|line| line.starts_with("ETCD_"))
+        .filter_map(|line| {
+            let (name, value) = line.split_once('=')?;
+            let value = value.trim().trim_matches(['"', '\'']);
+            Some((name.trim().to_owned(), value.to_owned()))
+        })
+}
+
+fn setting_for(variable: &str, prepared: &PreparedTarget) -> Option<&'static str> {
+    let flag = variable.trim_start_matches("ETCD_").replace('_', "-");
+    if prepared.configuration.spec.flags.contains_key(&flag.to_lowercase()) {
+        return Some("server.flags");
+    }
+    let known = KEYS.iter().find(|(part, _)| variable.contains(part));
+    known.map(|(_, setting)| *setting)
+}

@@ -1,0 +1,403 @@
+//! Executes the steps of a plan in order, and rolls them back if one fails before the server is touched.
+
+use std::time::Duration;
+
+use crate::host::facts::{FactsError, recorded_state};
+use crate::host::render::{Access, DesiredState};
+use crate::host::state::{ClusterRecord, Sha256Hex, State, UnfinishedRun};
+use crate::host::{Entry, FileAttributes, Host, HostError, UnitAction};
+use crate::setup::plan::{Phase, Plan, Step, WriteReason};
+use crate::{clock, paths};
+
+/// Only root can read the state file.
+const STATE_ACCESS: Access = Access::root(0o640);
+
+/// The outcome of one step.
+#[derive(Debug)]
+pub(crate) struct ExecutedStep<'a> {
+    pub(crate) step: &'a Step,
+    pub(crate) failed: bool,
+    pub(crate) elapsed: Duration,
+}
+
+/// Why a run stopped, and which of its changes remain on the host.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ApplyError {
+    /// All changes of the run were rolled back.
+    #[error("cannot {step}: {cause}\nThe earlier changes of this run were rolled back{}; correct the cause and run the command again", kept_suffix(.kept))]
+    RolledBack {
+        step: Box<Step>,
+        cause: HostError,
+        kept: Vec<String>,
+    },
+    /// Some changes of the run were not rolled back and remain on the host.
+    #[error(transparent)]
+    PartlyDone(Box<PartlyDone>),
+    /// The state file cannot be read or written.
+    #[error(transparent)]
+    State(#[from] FactsError),
+}
+
+/// The completed and the missing steps of a run that stopped.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {step}: {cause}\nDone and kept:\n{}\nNot done:\n{}\n{hint}", bullet_list(.done), bullet_list(.not_done))]
+pub(crate) struct PartlyDone {
+    step: Step,
+    cause: HostError,
+    done: Vec<String>,
+    not_done: Vec<String>,
+    hint: &'static str,
+}
+
+fn kept_suffix(kept: &[String]) -> String {
+    if kept.is_empty() {
+        String::new()
+    } else {
+        format!(" (kept: {})", kept.join(", "))
+    }
+}
+
+fn bullet_list(items: &[String]) -> String {
+    if items.is_empty() {
+        return "  (nothing)".to_owned();
+    }
+    items
+        .iter()
+        .map(|item| format!("  - {item}"))
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+/// How to undo a step.
+#[derive(Debug)]
+enum Undo {
+    RestoreFile { path: String, before: Entry },
+    RestoreAttributes { path: String, attributes: FileAttributes },
+    RemoveDir { path: String },
+    ActOnUnit { unit: String, action: UnitAction },
+    ReloadManager,
+}
+
+/// Executes the steps of `plan`, which must have no conflicts, and records the written files.
+///
+/// Calls `report` after every step.
+///
+/// # Errors
+/// When a step fails. The [`ApplyError`] describes which changes remain on the host.
+pub(crate) fn execute(
+    host: &mut dyn Host,
+    desired: &DesiredState,
+    plan: &Plan,
+    report: &mut dyn FnMut(&ExecutedStep<'_>),
+) -> Result<(), ApplyError> {
+    assert!(plan.conflicts.is_empty(), "a plan with conflicts must not be executed");
+    let before = recorded_state(host)?;
+    if !plan.steps.is_empty() {
+        record_intent(host, &before, plan)?;
+    }
+    let mut undos = Vec::new();
+    for (index, step) in plan.steps.iter().enumerate() {
+        let start_time = clock::now();
+        let result = execute_step(host, step, &mut undos);
+        report(&ExecutedStep {
+            step,
+            failed: result.is_err(),
+            elapsed: start_time.elapsed(),
+        });
+        if let Err(cause) = result {
+            let failure = StepFailure { step, cause, index };
+            return Err(handle_failure(host, desired, plan, &before, undos, failure));
+        }
+    }
+    let inputs = Some(plan.server_inputs.clone());
+    finish(host, desired, plan, &before, inputs).map_err(|error| {
+        let has_started = plan.steps.iter().any(|step| step.phase() >= Phase::Start);
+        if !has_started {
+            undo_all(host, undos);
+            // This error can be ignored: the state file then keeps the record of the unfinished run, which identifies
+            // the files that the run wrote.
+            let _ = restore_state(host, &before);
+        }
+        error.into()
+    })
+}
+
+/// Records the files to be written, so that the next run recognises them after an interruption.
+fn record_intent(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(), FactsError> {
+    let unfinished = before.unfinished.clone();
+    let mut files = unfinished.map(|run| run.files).unwrap_or_default();
+    for step in &plan.steps {
+        if let Step::WriteFile { file, .. } = step {
+            files.insert(file.path.clone(), Sha256Hex::of(file.content.as_bytes()));
+        }
+    }
+    let state = State {
+        unfinished: Some(UnfinishedRun { files }),
+        ..before.clone()
+    };
+    let mut undos = Vec::new();
+    make_state_dir(host, &mut undos)
+        .and_then(|()| write_state(host, &state))
+        .map_err(|error| {
+            // Only directories have been created so far. An empty directory does no harm, so a failed rollback is ignored.
+            undo_all(host, undos);
+            error.into()
+        })
+}
+
+fn make_state_dir(host: &mut dyn Host, undos: &mut Vec<Undo>) -> Result<(), HostError> {
+    if host.entry(paths::PROVISION_DIR)? == Entry::Missing {
+        // The service group does not exist yet, so the directory's owner and mode are provisional. A step of the plan
+        // sets the final values.
+        make_parents(host, paths::PROVISION_DIR, undos)?;
+        undos.push(Undo::RemoveDir {
+            path: paths::PROVISION_DIR.to_owned(),
+        });
+        host.make_dir(paths::PROVISION_DIR, Access::root(0o750))?;
+    }
+    Ok(())
+}
+
+/// Records this host's cluster membership in the state file.
+pub(crate) fn record_cluster(host: &mut dyn Host, cluster: Option<ClusterRecord>) -> Result<(), FactsError> {
+    let before = recorded_state(host)?;
+    make_state_dir(host, &mut Vec::new())?;
+    write_state(host, &State { cluster, ..before })?;
+    Ok(())
+}
+
+/// Restores the state file to the content that it had before [`record_intent`].
+fn restore_state(host: &mut dyn Host, before: &State) -> Result<(), HostError> {
+    if *before != State::default() {
+        return write_state(host, before);
+    }
+    host.remove_file(paths::STATE_FILE)?;
+    host.remove_empty_dir(paths::PROVISION_DIR)
+}
+
+/// Records in the state file which files the run has written.
+fn finish(
+    host: &mut dyn Host,
+    desired: &DesiredState,
+    plan: &Plan,
+    before: &State,
+    server_started_with: Option<Sha256Hex>,
+) -> Result<(), FactsError> {
+    let files = desired
+        .files
+        .iter()
+        .map(|file| (file.path.clone(), Sha256Hex::of(file.content.as_bytes())))
+        .collect();
+    let after = State {
+        files,
+        server_started_with,
+        unfinished: None,
+        ..before.clone()
+    };
+    if after != *before || !plan.steps.is_empty() {
+        write_state(host, &after)?;
+    }
+    Ok(())
+}
+
+fn write_state(host: &mut dyn Host, state: &State) -> Result<(), HostError> {
+    host.replace_file(paths::STATE_FILE, &state.to_bytes(), STATE_ACCESS)
+}
+
+fn execute_step(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Result<(), HostError> {
+    match step {
+        Step::VerifyUnits { units } => host.verify_units(units),
+        Step::CreateAccounts => host.create_accounts(paths::SYSUSERS_FILE),
+        Step::MakeDir { path, access } => {
+            make_parents(host, path, undos)?;
+            undos.push(Undo::RemoveDir { path: path.clone() });
+            host.make_dir(path, *access)
+        }
+        Step::WriteFile { file, reason } => {
+            make_parents(host, &file.path, undos)?;
+            let before = host.entry(&file.path)?;
+            if *reason == WriteReason::Overwrite
+                && let Entry::File { content, .. } = &before
+            {
+                let kept = format!("{}.orig-{}", file.path, clock::unix_seconds());
+                undos.push(Undo::RestoreFile {
+                    path: kept.clone(),
+                    before: Entry::Missing,
+                });
+                host.replace_file(&kept, content, file.access)?;
+            }
+            undos.push(Undo::RestoreFile {
+                path: file.path.clone(),
+                before,
+            });
+            host.replace_file(&file.path, file.content.as_bytes(), file.access)
+        }
+        Step::SetAccess { path, access, .. } => {
+            if let Entry::File { attributes, .. } | Entry::Dir { attributes } = host.entry(path)? {
+                undos.push(Undo::RestoreAttributes {
+                    path: path.clone(),
+                    attributes,
+                });
+            }
+            host.set_access(path, *access)
+        }
+        // A rollback keeps the certificates: nothing uses them before the server starts.
+        Step::MakeCertificates(wanted) => {
+            let dir = wanted.spec.tls.ca_file().to_string();
+            host.make_certificates(&dir, &|| Ok(wanted.issue()?))
+        }
+        Step::SetKernelSettings => host.set_kernel_settings(paths::SYSCTL_FILE),
+        Step::RemoveFile { path } => {
+            undos.push(Undo::RestoreFile {
+                path: path.clone(),
+                before: host.entry(path)?,
+            });
+            host.remove_file(path)
+        }
+        Step::ReloadManager => {
+            undos.push(Undo::ReloadManager);
+            host.reload_manager()
+        }
+        Step::UnitCommand { unit, action, .. } => {
+            host.act_on_unit(unit, *action)?;
+            if let Some(action) = inverse(*action) {
+                undos.push(Undo::ActOnUnit {
+                    unit: unit.clone(),
+                    action,
+                });
+            }
+            Ok(())
+        }
+        Step::WaitUntilServing { client, timeout } => host.wait_until_serving(client, *timeout),
+    }
+}
+
+/// Creates the missing directories above `path`, with the usual owner and mode of system directories.
+fn make_parents(host: &mut dyn Host, path: &str, undos: &mut Vec<Undo>) -> Result<(), HostError> {
+    for (end, _) in path.match_indices('/').filter(|(index, _)| *index > 0) {
+        if host.entry(&path[..end])? == Entry::Missing {
+            undos.push(Undo::RemoveDir {
+                path: path[..end].to_owned(),
+            });
+            host.make_dir(&path[..end], Access::root(0o755))?;
+        }
+    }
+    Ok(())
+}
+
+fn inverse(action: UnitAction) -> Option<UnitAction> {
+    match action {
+        UnitAction::Enable => Some(UnitAction::Disable),
+        UnitAction::Disable => Some(UnitAction::Enable),
+        UnitAction::Start => Some(UnitAction::Stop),
+        UnitAction::Stop => Some(UnitAction::Start),
+        UnitAction::Restart => None,
+    }
+}
+
+struct StepFailure<'a> {
+    step: &'a Step,
+    cause: HostError,
+    index: usize,
+}
+
+fn handle_failure(
+    host: &mut dyn Host,
+    desired: &DesiredState,
+    plan: &Plan,
+    before: &State,
+    undos: Vec<Undo>,
+    failure: StepFailure<'_>,
+) -> ApplyError {
+    let StepFailure { step, cause, index } = failure;
+    if step.phase() < Phase::Start {
+        let failed = undo_all(host, undos);
+        // If the state file cannot be restored, it keeps the record of the unfinished run, which identifies the files
+        // that the run wrote.
+        let state_kept = restore_state(host, before).is_err();
+        if failed.is_empty() && !state_kept {
+            let made_user = plan.steps[..index].contains(&Step::CreateAccounts);
+            let kept = made_user.then(|| format!("the user {}", paths::SERVICE_ACCOUNT));
+            let certificates = plan.steps[..index].iter().find_map(|step| match step {
+                Step::MakeCertificates(wanted) => Some(format!("the certificates in {}", wanted.spec.tls.dir)),
+                _ => None,
+            });
+            let kept = kept.into_iter().chain(certificates).collect();
+            return ApplyError::RolledBack {
+                step: Box::new(step.clone()),
+                cause,
+                kept,
+            };
+        }
+        return ApplyError::PartlyDone(Box::new(PartlyDone {
+            step: step.clone(),
+            cause,
+            done: failed,
+            not_done: plan.steps[index..].iter().map(Step::to_string).collect(),
+            hint: "These changes could not be rolled back. Correct the cause and run the command again: it resumes here",
+        }));
+    }
+    // The server may not have been started with the new inputs, so keep the previously recorded inputs.
+    let inputs = before.server_started_with.clone();
+    let hint = match finish(host, desired, plan, before, inputs) {
+        Ok(()) => "Correct the cause (journalctl -u holdfast), then run: provision bootstrap. It resumes here",
+        // The state file still has the record of the unfinished run, so the next run recognises the files that this run
+        // wrote.
+        Err(_) => "The completed steps could not be recorded. Correct the cause, then run: provision bootstrap",
+    };
+    ApplyError::PartlyDone(Box::new(PartlyDone {
+        step: step.clone(),
+        cause,
+        done: plan.steps[..index].iter().map(Step::to_string).collect(),
+        not_done: plan.steps[index..].iter().map(Step::to_string).collect(),
+        hint,
+    }))
+}
+
+/// Rolls the steps back in reverse order. Returns the changes that could not be rolled back.
+fn undo_all(host: &mut dyn Host, undos: Vec<Undo>) -> Vec<String> {
+    let mut failed = Vec::new();
+    let reload = undos.iter().any(|undo| matches!(undo, Undo::ReloadManager));
+    for undo in undos.into_iter().rev() {
+        let (what, result) = match undo {
+            Undo::RestoreFile { path, before } => {
+                let result = restore(host, &path, &before);
+                (format!("{path} has new content"), result)
+            }
+            Undo::RestoreAttributes { path, attributes } => {
+                let result = host.restore_attributes(&path, attributes);
+                (format!("{path} has another owner or mode"), result)
+            }
+            Undo::RemoveDir { path } => {
+                let result = host.remove_empty_dir(&path);
+                (format!("the directory {path}"), result)
+            }
+            Undo::ActOnUnit { unit, action } => {
+                let result = host.act_on_unit(&unit, action);
+                (format!("{unit} needs: systemctl {}", action.verb()), result)
+            }
+            Undo::ReloadManager => continue,
+        };
+        if let Err(error) = result {
+            failed.push(format!("{what} ({error})"));
+        }
+    }
+    if reload && let Err(error) = host.reload_manager() {
+        failed.push(format!("systemd needs: systemctl daemon-reload ({error})"));
+    }
+    failed
+}
+
+fn restore(host: &mut dyn Host, path: &str, before: &Entry) -> Result<(), HostError> {
+    if host.entry(path)? == *before {
+        // The step failed before it changed anything.
+        return Ok(());
+    }
+    match before {
+        Entry::File { content, attributes } => {
+            host.replace_file(path, content, Access::root(attributes.mode))?;
+            host.restore_attributes(path, *attributes)
+        }
+        _ => host.remove_file(path),
+    }
+}

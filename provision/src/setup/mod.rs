@@ -1,0 +1,18 @@
+//! Turns a host into a member, and keeps it as configured: plans, their execution, bootstrap, join and adoption.
+//!
+//! One engine serves a live host, a directory tree (an image being baked) and a dry run: it derives a [`plan`] from the
+//! configuration and the facts about the host, and executes it.
+
+pub(crate) mod adopt;
+pub(crate) mod commands;
+pub(crate) mod drop_ins;
+pub(crate) mod execute;
+#[cfg(test)]
+mod execute_tests;
+pub(crate) mod first_boot_state;
+pub(crate) mod membership;
+pub(crate) mod plan;
+pub(crate) mod planning;
+mod rolling_apply;
+mod sandbox;
+pub(crate) mod wait_for_members;

@@ -1,0 +1,417 @@
+//! Derives the steps from the desired state and the facts about the target.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::compare::{Conflict, ConflictKind, FileState, access_matches, compare};
+use super::diff::FileDiff;
+use super::step::{Phase, Step, WriteReason};
+use crate::client::MemberAddress;
+use crate::host::facts::{Facts, unit_name};
+use crate::host::read_only_usr::relocated;
+use crate::host::render::{DesiredFile, DesiredState, DesiredUnit, FileRole};
+use crate::host::state::Sha256Hex;
+use crate::host::{Entry, UnitAction};
+use crate::paths::SERVER_UNIT;
+use crate::pki::MissingCertificates;
+
+/// Timeout for a started server to respond. Replaying a long log takes minutes on a slow disk.
+const SERVING_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The goal of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Goal {
+    /// All files are in place. A running server is restarted if necessary; a stopped one stays stopped.
+    Configured,
+    /// All files are in place, the server responds, and the timers are active.
+    Serving,
+}
+
+/// Options of a run.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct PlanOptions {
+    pub(crate) goal: Goal,
+    pub(crate) overwrite_drift: bool,
+    /// The client URL at which a started server must respond.
+    pub(crate) client: MemberAddress,
+    /// Certificates that the server needs and the host lacks.
+    pub(crate) certificates: Option<MissingCertificates>,
+}
+
+#[cfg(test)]
+impl PlanOptions {
+    /// The options for the default configuration.
+    pub(crate) fn for_test(goal: Goal) -> PlanOptions {
+        let spec = crate::config::Spec::defaults(crate::config::Profile::Prod);
+        PlanOptions {
+            goal,
+            overwrite_drift: false,
+            client: MemberAddress::local(&spec),
+            certificates: None,
+        }
+    }
+}
+
+/// The steps of a run.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Plan {
+    pub(crate) steps: Vec<Step>,
+    /// The files in conflict. No step is executed while any conflict remains.
+    pub(crate) conflicts: Vec<Conflict>,
+    /// The changes of existing files, by path.
+    pub(crate) changes: BTreeMap<String, FileDiff>,
+    /// The hash of all files that the server reads at startup.
+    pub(crate) server_inputs: Sha256Hex,
+    /// Whether the steps complete the work of an earlier run that was interrupted.
+    pub(crate) resumes: bool,
+}
+
+impl Plan {
+    /// Whether the plan starts the stopped server.
+    pub(crate) fn starts_server(&self) -> bool {
+        self.has_server_action(UnitAction::Start)
+    }
+
+    /// Whether the plan restarts the running server.
+    pub(crate) fn restarts_server(&self) -> bool {
+        self.has_server_action(UnitAction::Restart)
+    }
+
+    fn has_server_action(&self, wanted: UnitAction) -> bool {
+        self.steps.iter().any(
+            |step| matches!(step, Step::UnitCommand { unit, action, .. } if unit == SERVER_UNIT && *action == wanted),
+        )
+    }
+
+    /// Whether there is nothing to do.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.steps.is_empty() && self.conflicts.is_empty()
+    }
+}
+
+/// The steps from the current to the desired state of the target, in the order of execution.
+pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions) -> Plan {
+    let mut builder = PlanBuilder {
+        facts,
+        options,
+        steps: Vec::new(),
+        conflicts: Vec::new(),
+        changes: BTreeMap::new(),
+    };
+    builder.accounts(desired);
+    builder.dirs(desired);
+    builder.data(desired);
+    builder.files(desired);
+    builder.drop_ins(desired);
+    builder.certificates();
+    builder.unit_files(desired);
+    builder.start_server(desired);
+    builder.timers(desired);
+    builder.verification();
+    Plan {
+        steps: builder.steps,
+        conflicts: builder.conflicts,
+        changes: builder.changes,
+        server_inputs: server_inputs(desired),
+        resumes: facts.state.unfinished.is_some(),
+    }
+}
+
+struct PlanBuilder<'a> {
+    facts: &'a Facts,
+    options: &'a PlanOptions,
+    steps: Vec<Step>,
+    conflicts: Vec<Conflict>,
+    changes: BTreeMap<String, FileDiff>,
+}
+
+impl PlanBuilder<'_> {
+    fn accounts(&mut self, desired: &DesiredState) {
+        for file in desired.files.iter().filter(|file| file.role == FileRole::Accounts) {
+            self.file(file);
+        }
+        if self.facts.service_ids.is_none() {
+            self.steps.push(Step::CreateAccounts);
+        }
+    }
+
+    fn dirs(&mut self, desired: &DesiredState) {
+        for dir in &desired.folders {
+            match self.facts.entries.get(&dir.path).unwrap_or(&Entry::Missing) {
+                Entry::Missing => self.steps.push(Step::MakeDir {
+                    path: dir.path.clone(),
+                    access: dir.access,
+                }),
+                Entry::Dir { attributes } => {
+                    if !access_matches(*attributes, dir.access, self.facts) {
+                        self.steps.push(Step::SetAccess {
+                            phase: Phase::Dirs,
+                            path: dir.path.clone(),
+                            access: dir.access,
+                        });
+                    }
+                }
+                Entry::File { .. } => self.not_a_dir(&dir.path, "a file"),
+                Entry::Other { kind } => self.not_a_dir(&dir.path, kind),
+            }
+        }
+    }
+
+    fn data(&mut self, desired: &DesiredState) {
+        if let Some(old) = &self.facts.abandoned_data_dir {
+            self.conflict(&desired.data_dir, ConflictKind::WithoutData(old.clone()));
+        }
+        if let Some((old, new)) = &self.facts.abandoned_wal_dir {
+            self.conflict(new, ConflictKind::WithoutLog(old.clone()));
+        }
+    }
+
+    fn not_a_dir(&mut self, path: &str, kind: &str) {
+        let kind = ConflictKind::NotAFile(format!("{kind}, but a directory is needed"));
+        self.conflict(path, kind);
+    }
+
+    fn conflict(&mut self, path: &str, kind: ConflictKind) {
+        let path = path.to_owned();
+        self.conflicts.push(Conflict { path, kind });
+    }
+
+    fn files(&mut self, desired: &DesiredState) {
+        for file in &desired.files {
+            match file.role {
+                FileRole::Accounts | FileRole::Unit { .. } => {}
+                FileRole::KernelSettings => {
+                    self.file(file);
+                    let was_interrupted = self
+                        .facts
+                        .state
+                        .unfinished
+                        .as_ref()
+                        .is_some_and(|run| run.files.contains_key(&file.path));
+                    let writes = self.writes(|role| role == FileRole::KernelSettings);
+                    if self.facts.is_live() && (writes || was_interrupted) {
+                        self.steps.push(Step::SetKernelSettings);
+                    }
+                }
+                FileRole::Configuration
+                | FileRole::ServerInput
+                | FileRole::FirstStart
+                | FileRole::NextBoot
+                | FileRole::Exported => {
+                    self.file(file);
+                }
+            }
+        }
+    }
+
+    fn drop_ins(&mut self, desired: &DesiredState) {
+        for drop_in in &desired.drop_ins {
+            let attributes = match self.facts.entries.get(&drop_in.path) {
+                Some(Entry::File { attributes, .. } | Entry::Dir { attributes }) => *attributes,
+                // Symlinks are skipped, because provision does not manage the files that they point to.
+                _ => continue,
+            };
+            if !access_matches(attributes, drop_in.access, self.facts) {
+                self.steps.push(Step::SetAccess {
+                    phase: Phase::Files,
+                    path: drop_in.path.clone(),
+                    access: drop_in.access,
+                });
+            }
+        }
+    }
+
+    /// Plans certificates only on a live host: an offline tree may be the image for many hosts, and each needs its own
+    /// certificates.
+    fn certificates(&mut self) {
+        if let Some(wanted) = &self.options.certificates
+            && self.facts.is_live()
+        {
+            self.steps.push(Step::MakeCertificates(wanted.clone()));
+        }
+    }
+
+    fn unit_files(&mut self, desired: &DesiredState) {
+        let mut removed = self.removals(desired);
+        let is_unit = |role| matches!(role, FileRole::Unit { .. });
+        for file in desired.files.iter().filter(|file| is_unit(file.role)) {
+            self.file(file);
+        }
+        self.steps.append(&mut removed);
+        for unit in &desired.units {
+            self.enablement(unit);
+        }
+        let changed = self.writes(is_unit)
+            || self.steps.iter().any(|step| match step {
+                Step::RemoveFile { .. } => true,
+                Step::UnitCommand { action, .. } => action.is_enablement(),
+                _ => false,
+            });
+        let stale = self.facts.units.values().any(|unit| unit.needs_reload);
+        if self.facts.is_live() && (changed || stale) {
+            self.steps.push(Step::ReloadManager);
+        }
+    }
+
+    /// Removes files of an earlier version or configuration that are no longer needed.
+    fn removals(&mut self, desired: &DesiredState) -> Vec<Step> {
+        let mut steps = Vec::new();
+        for path in self.facts.state.files.keys() {
+            let is_desired = |path: &str| desired.files.iter().any(|file| file.path == path);
+            // A file that has moved out of a read-only /usr cannot be removed there.
+            if is_desired(path) || relocated(path).is_some_and(|moved| is_desired(&moved)) {
+                continue;
+            }
+            let Some(Entry::File { content, .. }) = self.facts.entries.get(path) else {
+                continue;
+            };
+            let ours = self.facts.state.wrote(path, &Sha256Hex::of(content));
+            if !ours && !self.options.overwrite_drift {
+                self.conflict(path, ConflictKind::Drifted);
+                continue;
+            }
+            if let Some(name) = unit_name(path) {
+                let unit = self.facts.unit(name);
+                let mut act = |action| steps.push(unit_command(Phase::Units, name, action));
+                if unit.active {
+                    act(UnitAction::Stop);
+                }
+                if unit.enabled {
+                    act(UnitAction::Disable);
+                }
+            }
+            steps.push(Step::RemoveFile { path: path.clone() });
+        }
+        steps
+    }
+
+    fn start_server(&mut self, desired: &DesiredState) {
+        if !self.facts.is_live() {
+            return;
+        }
+        let active = self.facts.unit(SERVER_UNIT).active;
+        let inputs = server_inputs(desired);
+        let started_with = self.facts.state.server_started_with.as_ref();
+        let stale = self.writes(is_server_input) || started_with.is_some_and(|started_with| *started_with != inputs);
+        let action = match (active, self.options.goal) {
+            (true, _) if stale => UnitAction::Restart,
+            (false, Goal::Serving) => UnitAction::Start,
+            _ => return,
+        };
+        self.steps.push(unit_command(Phase::Start, SERVER_UNIT, action));
+        self.steps.push(Step::WaitUntilServing {
+            client: self.options.client.clone(),
+            timeout: SERVING_TIMEOUT,
+        });
+    }
+
+    fn timers(&mut self, desired: &DesiredState) {
+        let running = self.facts.unit(SERVER_UNIT).active || self.options.goal == Goal::Serving;
+        for unit in desired.units.iter().filter(|unit| unit.name != SERVER_UNIT) {
+            if !unit.is_long_running() {
+                continue;
+            }
+            let active = self.facts.unit(unit.name).active;
+            let action = match (unit.enabled, active) {
+                (true, false) if running && self.facts.is_live() => UnitAction::Start,
+                // The timer's schedule may have changed, and a timer applies a new schedule only when it is restarted.
+                (true, true) if self.writes_unit(unit.name) => UnitAction::Restart,
+                (false, true) => UnitAction::Stop,
+                _ => continue,
+            };
+            self.steps.push(unit_command(Phase::Timers, unit.name, action));
+        }
+    }
+
+    fn enablement(&mut self, unit: &DesiredUnit) {
+        let action = match (unit.enabled, self.facts.unit(unit.name).enabled) {
+            (true, false) => UnitAction::Enable,
+            (false, true) => UnitAction::Disable,
+            _ => return,
+        };
+        self.steps.push(unit_command(Phase::Units, unit.name, action));
+    }
+
+    /// Verifies changed units before all other steps, so that a rejected unit leaves the host unchanged.
+    fn verification(&mut self) {
+        if !self.facts.is_live() || !self.writes(|role| matches!(role, FileRole::Unit { .. })) {
+            return;
+        }
+        let unit = |step: &Step| match step {
+            Step::WriteFile { file, .. } => unit_name(&file.path).map(|name| (name.to_owned(), file.content.clone())),
+            _ => None,
+        };
+        let units = self.steps.iter().filter_map(unit).collect();
+        self.steps.insert(0, Step::VerifyUnits { units });
+    }
+
+    fn file(&mut self, file: &DesiredFile) {
+        let state = compare(file, self.facts);
+        if let Some(Entry::File { content, .. }) = self.facts.entries.get(&file.path)
+            && !matches!(state, FileState::InSync | FileState::WrongAccess)
+        {
+            let changes = FileDiff::between(content, &file.content);
+            self.changes.insert(file.path.clone(), changes);
+        }
+        let reason = match state {
+            FileState::InSync => return,
+            FileState::WrongAccess => {
+                self.steps.push(Step::SetAccess {
+                    phase: Phase::for_file(file.role),
+                    path: file.path.clone(),
+                    access: file.access,
+                });
+                return;
+            }
+            FileState::Missing => WriteReason::Missing,
+            FileState::Pending => WriteReason::Changed,
+            FileState::Conflict(ConflictKind::Drifted | ConflictKind::Foreign) if self.options.overwrite_drift => {
+                WriteReason::Overwrite
+            }
+            FileState::Conflict(kind) => {
+                self.conflict(&file.path, kind);
+                return;
+            }
+        };
+        self.steps.push(Step::WriteFile {
+            file: file.clone(),
+            reason,
+        });
+    }
+
+    fn writes(&self, role: impl Fn(FileRole) -> bool) -> bool {
+        self.steps
+            .iter()
+            .any(|step| matches!(step, Step::WriteFile { file, .. } if role(file.role)))
+    }
+
+    fn writes_unit(&self, name: &str) -> bool {
+        let is = |path: &str| unit_name(path) == Some(name);
+        self.steps
+            .iter()
+            .any(|step| matches!(step, Step::WriteFile { file, .. } if is(&file.path)))
+    }
+}
+
+fn unit_command(phase: Phase, unit: &str, action: UnitAction) -> Step {
+    Step::UnitCommand {
+        phase,
+        unit: unit.to_owned(),
+        action,
+    }
+}
+
+fn is_server_input(role: FileRole) -> bool {
+    matches!(role, FileRole::ServerInput | FileRole::Unit { server: true })
+}
+
+fn server_inputs(desired: &DesiredState) -> Sha256Hex {
+    let mut bytes = Vec::new();
+    for file in desired.files.iter().filter(|file| is_server_input(file.role)) {
+        bytes.extend_from_slice(file.path.as_bytes());
+        bytes.push(0);
+        bytes.extend_from_slice(file.content.as_bytes());
+        bytes.push(0);
+    }
+    Sha256Hex::of(&bytes)
+}

@@ -1,0 +1,125 @@
+//! A three-way comparison of the desired file, the version that we last wrote, and the existing file.
+
+use std::fmt;
+
+use crate::host::facts::Facts;
+use crate::host::render::{Access, Account, DesiredFile, is_packaged_content};
+use crate::host::state::Sha256Hex;
+use crate::host::{Entry, FileAttributes};
+
+/// The state of a desired file on the target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum FileState {
+    InSync,
+    /// The content is correct, but the owner or the mode is not.
+    WrongAccess,
+    Missing,
+    /// The file is unchanged since provision or the Debian package wrote it, but the configuration now requires
+    /// different content.
+    Pending,
+    Conflict(ConflictKind),
+}
+
+/// A file that provision does not change without permission.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Conflict {
+    pub(crate) path: String,
+    pub(crate) kind: ConflictKind,
+}
+
+/// Why the file is in conflict.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ConflictKind {
+    /// Provision wrote the file, and someone has changed it since.
+    Drifted,
+    /// The file exists, but provision did not write it.
+    Foreign,
+    /// The path is a link or a directory, which provision never overwrites.
+    NotAFile(String),
+    /// The configured data directory is empty, and the member's data is in the directory that this variant names, so
+    /// the server would start without its data. This conflict cannot be overridden.
+    WithoutData(String),
+    /// Like `WithoutData`, for the directory of the log.
+    WithoutLog(String),
+    /// A server flag names a path that the server's unit cannot use; the text says why.
+    OutsideSandbox(String),
+}
+
+impl Conflict {
+    /// Whether `--overwrite-drift` resolves the conflict.
+    pub(crate) fn can_be_overwritten(&self) -> bool {
+        matches!(self.kind, ConflictKind::Drifted | ConflictKind::Foreign)
+    }
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.kind {
+            ConflictKind::Drifted => write!(formatter, "{} was edited by hand", self.path),
+            ConflictKind::Foreign => {
+                write!(formatter, "{} exists and was not written by provision", self.path)
+            }
+            ConflictKind::WithoutData(old) => write!(
+                formatter,
+                "{0} is empty, and this member's data is in {old}. To move it: systemctl stop holdfast.service; mkdir -p {0}; mv {old}/member {0}/ (or correct node.data_dir)",
+                self.path
+            ),
+            ConflictKind::WithoutLog(old) => write!(
+                formatter,
+                "{0} has no log, and this member's log is in {old}. To move it: systemctl stop holdfast.service; mkdir -p {0}; mv {old}/*.wal {0}/ (or correct node.wal_dir)",
+                self.path
+            ),
+            ConflictKind::OutsideSandbox(why) => formatter.write_str(why),
+            ConflictKind::NotAFile(kind) => {
+                write!(
+                    formatter,
+                    "{} is {kind}; if you do not need it, remove it yourself",
+                    self.path
+                )
+            }
+        }
+    }
+}
+
+pub(super) fn compare(file: &DesiredFile, facts: &Facts) -> FileState {
+    match facts.entries.get(&file.path).unwrap_or(&Entry::Missing) {
+        Entry::Missing => FileState::Missing,
+        Entry::Dir { .. } => FileState::Conflict(ConflictKind::NotAFile("a directory".to_owned())),
+        Entry::Other { kind } => FileState::Conflict(ConflictKind::NotAFile(kind.clone())),
+        Entry::File { content, attributes } if content == file.content.as_bytes() => {
+            if access_matches(*attributes, file.access, facts) {
+                FileState::InSync
+            } else {
+                FileState::WrongAccess
+            }
+        }
+        Entry::File { content, .. } => {
+            if facts.state.wrote(&file.path, &Sha256Hex::of(content)) || is_packaged_content(&file.path, content) {
+                FileState::Pending
+            } else if facts.state.manages(&file.path) {
+                FileState::Conflict(ConflictKind::Drifted)
+            } else {
+                FileState::Conflict(ConflictKind::Foreign)
+            }
+        }
+    }
+}
+
+/// Whether owner, group and mode are correct.
+pub(super) fn access_matches(attributes: FileAttributes, access: Access, facts: &Facts) -> bool {
+    if attributes.mode != access.mode {
+        return false;
+    }
+    if !facts.can_set_owners {
+        return true;
+    }
+    let user = match access.owner {
+        Account::Root => Some(0),
+        Account::Service => facts.service_ids.map(|ids| ids.user),
+    };
+    let group = match access.group {
+        Account::Root => Some(0),
+        Account::Service => facts.service_ids.map(|ids| ids.group),
+    };
+    user == Some(attributes.user) && group == Some(attributes.group)
+}

@@ -1,0 +1,188 @@
+//! Makes, prints and executes the plan for a prepared target.
+
+use serde_json::json;
+
+use crate::client::{MemberAddress, peer_address};
+use crate::clock;
+use crate::exit_code::Exit;
+use crate::host::Host;
+use crate::host::prepare::PreparedTarget;
+use crate::output::{Output, StepLine, StepStatus};
+use crate::paths::SERVER_UNIT;
+use crate::pki::{self, CertDir, MissingCertificates};
+use crate::setup::execute::{ApplyError, ExecutedStep, execute};
+use crate::setup::membership::ClusterError;
+use crate::setup::plan::{Conflict, FileDiff, Goal, Plan, PlanOptions, Step, plan};
+use crate::setup::sandbox;
+
+/// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
+/// file of alert rules.
+const CHANGED_LINES_MAX: usize = 40;
+
+/// Whether this host's server is running. Also true if the server is not meant to run.
+pub(crate) fn is_server_running_if_enabled(prepared: &PreparedTarget) -> bool {
+    let mut wanted = prepared
+        .desired
+        .units
+        .iter()
+        .filter(|unit| unit.name == SERVER_UNIT && unit.enabled);
+    !prepared.facts.is_live()
+        || wanted.next().is_none()
+        || prepared.host.unit(SERVER_UNIT).is_ok_and(|unit| unit.active)
+}
+
+/// The plan for a prepared target.
+pub(crate) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool) -> Plan {
+    let client = MemberAddress::local(&prepared.configuration.spec);
+    let mut plan = plan(
+        &prepared.desired,
+        &prepared.facts,
+        &PlanOptions {
+            goal,
+            overwrite_drift,
+            client,
+            certificates: certificates(prepared),
+        },
+    );
+    let (spec, target) = (&prepared.configuration.spec, &prepared.facts.target);
+    plan.conflicts.extend(sandbox::conflicts(spec, target));
+    plan
+}
+
+/// The certificates that the host lacks. Applies only to a live host, because a directory tree has no certificates.
+fn certificates(prepared: &PreparedTarget) -> Option<MissingCertificates> {
+    if !prepared.facts.is_live() {
+        return None;
+    }
+    let spec = &prepared.configuration.spec;
+    let dir = CertDir::for_host(&spec.tls);
+    pki::missing_certificates(spec, &dir, &pki::host_name(), clock::unix_seconds())
+}
+
+/// Prints a plan; `next` is the command that executes it.
+pub(crate) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
+    for step in &plan.steps {
+        let changes = match step {
+            Step::WriteFile { file, .. } => plan.changes.get(&file.path),
+            _ => None,
+        };
+        let mut facts = step.to_json();
+        if let Some(changes) = changes {
+            facts["changes"] = changes.to_json();
+        }
+        output.step(&StepLine {
+            status: StepStatus::Pending,
+            phase: step.phase().name(output.is_json()),
+            detail: &step.to_string(),
+            elapsed: None,
+            facts,
+        });
+        show_changes(changes, output);
+    }
+    show_conflicts(plan, output);
+    output.result(json!({
+        "in_sync": plan.is_empty(),
+        "steps": plan.steps.len(),
+        "conflicts": plan.conflicts.len(),
+        "resumes": plan.resumes,
+    }));
+    if plan.is_empty() {
+        output.line("In sync: nothing to do.");
+        return Exit::Done;
+    }
+    if plan.resumes {
+        output.line("An earlier run was interrupted; these steps complete it.");
+    }
+    let steps = plan.steps.len();
+    match plan.conflicts.is_empty() {
+        true => output.line(&format!("{steps} steps pending. Next: {next}")),
+        false if plan.conflicts.iter().all(Conflict::can_be_overwritten) => output.line(&format!(
+            "{steps} steps pending, {} conflicting files. Next: move the changes into the configuration, or: {next} --overwrite-drift",
+            plan.conflicts.len()
+        )),
+        false => output.line(&format!(
+            "{steps} steps pending, blocked by the conflicts above. Resolve them, then: {next}"
+        )),
+    }
+    Exit::ChangesPending
+}
+
+/// Prints the lines of a file that would change.
+fn show_changes(changes: Option<&FileDiff>, output: &Output) {
+    let Some(changes) = changes else {
+        return;
+    };
+    let mut lines = changes.lines();
+    for (mark, line) in lines.by_ref().take(CHANGED_LINES_MAX) {
+        let colour = if mark == '+' { "32" } else { "31" };
+        output.line(&format!("         {}", output.paint(colour, &line)));
+    }
+    let more = lines.count();
+    if more > 0 {
+        output.line(&format!(
+            "               and {more} more lines; all of them: provision plan --json"
+        ));
+    }
+}
+
+/// Prints the conflicts that block a plan.
+pub(crate) fn show_conflicts(plan: &Plan, output: &Output) {
+    for conflict in &plan.conflicts {
+        let changes = plan.changes.get(&conflict.path);
+        let mut facts = json!({
+            "path": conflict.path,
+            "can_be_overwritten": conflict.can_be_overwritten(),
+        });
+        if let Some(changes) = changes {
+            facts["changes"] = changes.to_json();
+        }
+        output.step(&StepLine {
+            status: StepStatus::Warning,
+            phase: "drift",
+            detail: &conflict.to_string(),
+            elapsed: None,
+            facts,
+        });
+        show_changes(changes, output);
+    }
+}
+
+/// Makes a plan and executes it. If the plan has conflicts, prints them and fails.
+pub(crate) fn apply(prepared: &mut PreparedTarget, goal: Goal, output: &Output) -> Result<(), ClusterError> {
+    let plan = make(prepared, goal, false);
+    if !plan.conflicts.is_empty() {
+        show_conflicts(&plan, output);
+        return Err(ClusterError::Conflicts);
+    }
+    Ok(execute_plan(prepared, &plan, output)?)
+}
+
+/// Executes a plan that has no conflicts, and prints each step.
+pub(crate) fn execute_plan(prepared: &mut PreparedTarget, plan: &Plan, output: &Output) -> Result<(), ApplyError> {
+    if plan.resumes && !plan.steps.is_empty() {
+        output.progress("An earlier run was interrupted; resuming it.");
+    }
+    let spec = &prepared.configuration.spec;
+    let others = spec
+        .cluster
+        .listed()
+        .iter()
+        .filter(|member| Some(member.name.as_str()) != spec.fixed_name())
+        .map(|member| peer_address(spec, member.peer.clone()))
+        .collect();
+    prepared.host.enable_progress(output, others);
+    let mut report = |executed: &ExecutedStep<'_>| {
+        output.step(&StepLine {
+            status: if executed.failed {
+                StepStatus::Failed
+            } else {
+                StepStatus::Changed
+            },
+            phase: executed.step.phase().name(output.is_json()),
+            detail: &executed.step.to_string(),
+            elapsed: Some(executed.elapsed),
+            facts: executed.step.to_json(),
+        });
+    };
+    execute(&mut prepared.host, &prepared.desired, plan, &mut report)
+}

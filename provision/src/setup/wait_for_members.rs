@@ -1,0 +1,347 @@
+//! Starting a new cluster: waits for the other initial members, never creates a second cluster,
+//! and records that this host is a member.
+
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use crate::backup::local_member::OwnUrls;
+use crate::checks::{DataState, data_state};
+use crate::client::{
+    BootstrapReady, MemberAddress, MemberClient, MemberError, MemberStatus, MembershipClient, ProbeResult,
+    listed_by_dns, parallel_map, peer_address, probe_peer,
+};
+use crate::clock;
+use crate::command::CommandError;
+use crate::config::{Cluster, ListedMember, Spec, StartMode, initial_cluster_id, quorum};
+use crate::host::facts::{Facts, recorded_state};
+use crate::host::prepare::PreparedTarget;
+use crate::host::state::{ClusterRecord, RecordedMember, Stage};
+use crate::output::{Output, StepLine, StepStatus};
+use crate::setup::execute::record_cluster;
+use crate::setup::membership::{
+    BootstrapDecision, BootstrapRefusal, BootstrapSpec, ClusterError, ReadyListener, decide_bootstrap, unknown_members,
+};
+use crate::setup::plan::Goal;
+use crate::setup::planning;
+
+/// Timeout for probing a member. It is short, because another host either responds at once or is down.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Pause between two rounds of queries: short at first, longer after a minute, as the others may start much later.
+const ROUND_PAUSE_MIN: Duration = Duration::from_millis(300);
+const ROUND_PAUSE_MAX: Duration = Duration::from_secs(3);
+
+/// Whether the host has to take part in creating the cluster before its server may start.
+///
+/// # Errors
+/// When the host has lost its member's data, or is configured to become a member in another way.
+pub(crate) fn must_bootstrap(prepared: &PreparedTarget) -> Result<bool, ClusterError> {
+    let spec = &prepared.configuration.spec;
+    if spec.cluster == Cluster::Unset {
+        return Err(ClusterError::Usage(
+            "cluster.mode is \"unset\": set it in the configuration. See: provision explain cluster.mode".to_owned(),
+        ));
+    }
+    if spec.cluster == Cluster::Single || has_data(spec) {
+        return Ok(false);
+    }
+    let name = spec.fixed_name().unwrap_or_default();
+    let known = |id: &Option<String>| id.clone().unwrap_or_else(|| "of unknown id".to_owned());
+    match &prepared.facts.state.cluster {
+        Some(record) if record.stage == Stage::Member => Err(BootstrapRefusal::LostOwnData {
+            name: name.to_owned(),
+            member: known(&record.member_id),
+            cluster: known(&record.cluster_id),
+            data_dir: spec.data_dir.to_string(),
+        }
+        .into()),
+        Some(record) if record.stage == Stage::Joining => Err(ClusterError::Usage(
+            "this host has started to join a running cluster. To resume: provision join".to_owned(),
+        )),
+        _ if matches!(spec.cluster, Cluster::Join { .. }) => Err(ClusterError::Usage(
+            "cluster.mode is \"join\": this host joins a running cluster. Next: provision join --peer URL, with the peer URL of one of its members".to_owned(),
+        )),
+        _ => Ok(matches!(
+            spec.cluster,
+            Cluster::Static { .. } | Cluster::Srv { .. }
+        )),
+    }
+}
+
+/// Looks up the initial members in DNS if the configuration uses DNS discovery. From then on, these members are treated
+/// as if the configuration listed them.
+///
+/// # Errors
+/// When DNS lists no members, or does not list this host.
+pub(crate) fn resolve_srv_members(prepared: &mut PreparedTarget) -> Result<(), ClusterError> {
+    let spec = &mut prepared.configuration.spec;
+    if let Cluster::Srv { domain, size } = &spec.cluster {
+        let members = listed_by_dns(spec, domain.as_str())?;
+        if let Some(size) = size.filter(|size| *size != members.len()) {
+            return Err(ClusterError::Unavailable(format!(
+                "DNS lists {} members of {}, but cluster.size is {size}; no cluster was created. Correct the records, and run provision bootstrap again",
+                members.len(),
+                domain.as_str()
+            )));
+        }
+        spec.cluster = Cluster::Static {
+            expect: quorum(members.len()),
+            names_known: false,
+            members,
+        };
+    }
+    Ok(())
+}
+
+pub(crate) fn has_data(spec: &Spec) -> bool {
+    let wal = spec.wal_dir.as_ref().map(|dir| dir.as_path());
+    data_state(spec.data_dir.as_path(), wal) != DataState::Empty
+}
+
+/// Waits until enough initial members are ready, then records that this host's member may start.
+///
+/// # Errors
+/// When the cluster already exists, or not enough members are ready within `limit`.
+pub(crate) fn wait_for_others(
+    prepared: &mut PreparedTarget,
+    limit: Duration,
+    output: &Output,
+) -> Result<(), ClusterError> {
+    let start_time = clock::now();
+    let spec = &prepared.configuration.spec;
+    let Some(bootstrap) = bootstrap_spec(spec) else {
+        return Ok(());
+    };
+    let members = bootstrap.members;
+    let ready = BootstrapReady {
+        name: bootstrap.own.name.to_string(),
+        founds: format!("{:x}", bootstrap.cluster_id),
+    };
+    let cluster_id = bootstrap.cluster_id;
+    let own = peer_address(spec, bootstrap.own.peer.clone());
+    let tls = own
+        .tls
+        .map(|files| files.server_config())
+        .transpose()
+        .map_err(MemberError::from)?;
+    let listener = ReadyListener::bind(&spec.listen.peer, &ready, tls.as_ref())?;
+    let ready = poll_until_ready(spec, &bootstrap, start_time + limit, output)?;
+    drop(listener);
+    let record = ClusterRecord {
+        stage: Stage::Founding,
+        cluster_id: Some(format!("{:x}", bootstrap.cluster_id)),
+        member_id: None,
+        members: members.iter().map(recorded).collect(),
+    };
+    record_cluster(&mut prepared.host, Some(record))?;
+    let of = members.len();
+    prepared.refresh()?;
+    output.step(&StepLine {
+        status: StepStatus::Ok,
+        phase: "cluster",
+        detail: &format!("{ready} of {of} members are ready to create cluster {cluster_id:x}"),
+        elapsed: Some(start_time.elapsed()),
+        facts: json!({ "ready": ready, "members": of }),
+    });
+    Ok(())
+}
+
+fn bootstrap_spec(spec: &Spec) -> Option<BootstrapSpec<'_>> {
+    let Cluster::Static {
+        members,
+        names_known,
+        expect,
+    } = &spec.cluster
+    else {
+        return None;
+    };
+    let is_own = |member: &&ListedMember| Some(member.name.as_str()) == spec.fixed_name();
+    Some(BootstrapSpec {
+        own: members
+            .iter()
+            .find(is_own)
+            .expect("a checked list contains this member"),
+        members,
+        names_known: *names_known,
+        expect: *expect,
+        cluster_id: initial_cluster_id(members, &spec.token),
+    })
+}
+
+fn others<'a>(bootstrap: &BootstrapSpec<'a>) -> Vec<&'a ListedMember> {
+    bootstrap
+        .members
+        .iter()
+        .filter(|member| member.name != bootstrap.own.name)
+        .collect()
+}
+
+/// Queries the other members once, before anything is changed, and refuses to continue if the cluster already exists.
+///
+/// # Errors
+/// When the cluster already exists, or the hosts are configured for different clusters.
+pub(crate) fn refuse_existing_cluster(spec: &Spec) -> Result<(), ClusterError> {
+    if let Some(bootstrap) = bootstrap_spec(spec) {
+        decide_bootstrap(&bootstrap, &probe_all(spec, &others(&bootstrap)))?;
+    }
+    Ok(())
+}
+
+fn poll_until_ready(
+    spec: &Spec,
+    bootstrap: &BootstrapSpec<'_>,
+    deadline: Instant,
+    output: &Output,
+) -> Result<usize, ClusterError> {
+    let others = others(bootstrap);
+    let start_time = clock::now();
+    let mut last_reported = String::new();
+    loop {
+        let probes = probe_all(spec, &others);
+        let (ready, missing) = match decide_bootstrap(bootstrap, &probes)? {
+            BootstrapDecision::Create { ready } => return Ok(ready),
+            BootstrapDecision::Wait { ready, missing } => (ready, missing),
+        };
+        let missing: Vec<String> = missing.iter().map(|(name, why)| format!("{name} ({why})")).collect();
+        let text = format!(
+            "{ready} of {} members are ready, {} are needed; no response from: {}",
+            bootstrap.members.len(),
+            bootstrap.expect,
+            missing.join(", ")
+        );
+        if clock::now() >= deadline {
+            return Err(ClusterError::Unavailable(format!(
+                "{text}. No server was started. Run provision bootstrap on the other hosts too, in any order; it waits for them (--wait)"
+            )));
+        }
+        if text != last_reported {
+            output.progress(&text);
+            last_reported = text;
+        }
+        std::thread::sleep((start_time.elapsed() / 20).clamp(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX));
+    }
+}
+
+fn probe_all<'a>(spec: &Spec, members: &[&'a ListedMember]) -> Vec<(&'a ListedMember, ProbeResult)> {
+    parallel_map(members, |&member| {
+        let address = peer_address(spec, member.peer.clone());
+        (member, probe_peer(&address, PROBE_TIMEOUT))
+    })
+}
+
+fn recorded(member: &ListedMember) -> RecordedMember {
+    RecordedMember {
+        name: member.name.to_string(),
+        peer: member.peer.to_string(),
+    }
+}
+
+/// Verifies that this host's member belongs to the configured cluster. Existing data may belong to another cluster, for
+/// example from a time when this host was a single member.
+///
+/// # Errors
+/// When the configuration lists members that are not in the cluster of this host's member.
+pub(crate) fn require_own_cluster(
+    prepared: &PreparedTarget,
+    client: &mut MemberClient,
+    status: &MemberStatus,
+) -> Result<(), ClusterError> {
+    let cluster = format!("{:x}", status.cluster_id);
+    let record = prepared.facts.state.cluster.as_ref();
+    // An earlier run already verified this cluster. Its members may have changed since, so they are not compared again.
+    if record.is_some_and(|record| record.cluster_id.as_ref() == Some(&cluster)) {
+        return Ok(());
+    }
+    let spec = &prepared.configuration.spec;
+    let unknown = unknown_members(spec.cluster.listed(), &client.members()?);
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    Err(BootstrapRefusal::AnotherCluster {
+        cluster,
+        unknown_members: unknown.join(", "),
+        data_dir: spec.data_dir.to_string(),
+    }
+    .into())
+}
+
+/// Records that this host is a member: from now on its server does not start without its data.
+///
+/// # Errors
+/// When the record or the server's file cannot be written.
+pub(crate) fn record_member(
+    prepared: &mut PreparedTarget,
+    status: &MemberStatus,
+    output: &Output,
+) -> Result<(), ClusterError> {
+    let spec = &prepared.configuration.spec;
+    if spec.cluster == Cluster::Single || status.is_learner {
+        return Ok(());
+    }
+    let before = recorded_state(&prepared.host)?.cluster;
+    let members = match &before {
+        Some(record) => record.members.clone(),
+        None => spec.cluster.listed().iter().map(recorded).collect(),
+    };
+    let record = ClusterRecord {
+        stage: Stage::Member,
+        cluster_id: Some(format!("{:x}", status.cluster_id)),
+        member_id: Some(format!("{:x}", status.member_id)),
+        members,
+    };
+    if before.as_ref() != Some(&record) {
+        record_cluster(&mut prepared.host, Some(record))?;
+    }
+    prepared.refresh()?;
+    planning::apply(prepared, Goal::Configured, output)
+}
+
+/// Updates this member's peer URLs in the cluster if they differ from the configuration, because the other members
+/// connect to those URLs. A failed update does not keep this member from serving.
+pub(crate) fn update_peer_urls(spec: &Spec, status: &MemberStatus, output: &Output) {
+    if let Err(error) = try_update_peer_urls(spec, status, output) {
+        output.progress(&format!(
+            "The peer URLs of this member could not be updated in the cluster: {error}"
+        ));
+    }
+}
+
+fn try_update_peer_urls(spec: &Spec, status: &MemberStatus, output: &Output) -> Result<(), CommandError> {
+    let wanted: Vec<String> = OwnUrls::from_spec(spec)?
+        .advertised
+        .split(',')
+        .map(str::to_owned)
+        .collect();
+    let mut membership = MembershipClient::connect(&MemberAddress::local(spec))?;
+    let members = membership.list()?.members;
+    if spec.cluster == Cluster::Single && members.len() > 1 {
+        output.progress(&format!(
+            "cluster.mode is \"single\", but the cluster has {} members: set it to \"join\", so that this host does not create a cluster of its own if its data is lost",
+            members.len()
+        ));
+    }
+    let own = members.iter().find(|member| member.id == status.member_id);
+    let Some(own) = own.filter(|own| !wanted.iter().all(|url| own.peer_urls.contains(url))) else {
+        return Ok(());
+    };
+    let text = format!(
+        "this member's peer URLs in the cluster are now {} instead of {}",
+        wanted.join(", "),
+        own.peer_urls.join(", ")
+    );
+    membership.update(own.id, wanted)?;
+    output.log(StepStatus::Changed, "members", &text, json!({}));
+    Ok(())
+}
+
+impl PreparedTarget {
+    /// Renders the files and gathers the facts again, after the recorded cluster has changed.
+    pub(crate) fn refresh(&mut self) -> Result<(), ClusterError> {
+        let state = recorded_state(&self.host)?;
+        let configuration = &mut self.configuration;
+        configuration.spec.start = StartMode::from_record(state.cluster.as_ref(), &configuration.spec);
+        self.desired = crate::host::read_only_usr::relocate(configuration.desired()?, &self.host)?;
+        self.facts = Facts::gather(&self.host, &self.desired)?;
+        Ok(())
+    }
+}

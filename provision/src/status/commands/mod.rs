@@ -1,0 +1,7 @@
+//! The commands that only report.
+
+pub(crate) mod greet;
+pub(crate) mod metrics;
+pub(crate) mod report;
+pub(crate) mod status;
+mod status_archive;

@@ -1,0 +1,311 @@
+//! `provision report`: collects diagnostics into one file.
+
+use std::fmt::Write as _;
+use std::fs::OpenOptions;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use crate::command::CommandError;
+use crate::command::confirm::reject_root_flag;
+use crate::deploy::commands::all_hosts::{self, ClusterArgument};
+use crate::exit_code::Exit;
+use crate::host::arguments::GlobalArguments;
+use crate::host::{ChildCommand, file_error};
+use crate::output::{Output, sanitize};
+use crate::{clock, paths};
+
+/// Timeout for collecting each section.
+const SECTION_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Args)]
+pub(crate) struct ReportArguments {
+    /// The new file, or - for stdout; defaults to holdfast-report-HOST-TIME.txt in this directory
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// Skip the checks of this host, which test its disk for ten seconds
+    #[arg(long)]
+    no_checks: bool,
+    /// Lines of the server's log
+    #[arg(long, value_name = "NUMBER", default_value_t = 1000)]
+    lines: u32,
+    #[command(flatten)]
+    all_hosts: ClusterArgument,
+}
+
+struct ReportSection {
+    title: &'static str,
+    source: SectionSource,
+}
+
+enum SectionSource {
+    /// A subcommand of `provision`.
+    Subcommand(&'static [&'static str]),
+    Program(&'static str, Vec<String>),
+    File(&'static str),
+}
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &ReportArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    reject_root_flag(global, "report")?;
+    let host = nix::unistd::gethostname()
+        .map(|name| name.to_string_lossy().into_owned())
+        .map_err(|error| file_error("read", "the host name")(error.into()))?;
+    let cluster = arguments.all_hosts.cluster.as_deref().and_then(Path::file_stem);
+    let host = cluster.map_or(host, |name| name.display().to_string());
+    let time = timespec::format_utc(clock::unix_seconds());
+    let out = match &arguments.out {
+        Some(out) => out.clone(),
+        None => format!("holdfast-report-{host}-{}.txt", time.replace(':', "")).into(),
+    };
+    let is_printed = out == Path::new("-");
+    // Create the file before collecting anything, so that an unwritable directory is reported at once.
+    let file = if is_printed {
+        None
+    } else {
+        let mut options = OpenOptions::new();
+        let options = options.write(true).create_new(true).mode(0o600);
+        let file = options.open(&out);
+        Some(file.map_err(file_error("create", out.display()))?)
+    };
+
+    let text = match &arguments.all_hosts.cluster {
+        Some(cluster) => cluster_report(global, cluster, arguments, output),
+        None => host_report(global, &format!("{host}, {time}"), arguments, output),
+    };
+    let text = text.inspect_err(|_| {
+        if file.is_some() {
+            // The file is empty.
+            let _ = std::fs::remove_file(&out);
+        }
+    })?;
+    if let Some(mut file) = file {
+        file.write_all(text.as_bytes())
+            .and_then(|()| file.sync_all())
+            .map_err(file_error("write", out.display()))?;
+        output.line(&format!("{} is ready to be read and sent", out.display()));
+        output.result(json!({ "report": out, "bytes": text.len() }));
+    } else if output.is_json() {
+        output.result(json!({ "report": text }));
+    } else {
+        output.raw(&text);
+    }
+    Ok(Exit::Done)
+}
+
+fn host_report(
+    global: &GlobalArguments,
+    host_and_time: &str,
+    arguments: &ReportArguments,
+    output: &Output,
+) -> Result<String, CommandError> {
+    let own_binary = std::env::current_exe().map_err(file_error("find", "this program"))?;
+    let mut contents = String::new();
+    let mut body = String::new();
+    for section in sections(arguments) {
+        output.progress(&format!("Report: {}", section.title));
+        let (text, failure) = section.source.collect(&own_binary, global);
+        let failure = failure.map(|failure| format!(": {failure}"));
+        // Writing to a String cannot fail.
+        let _ = writeln!(contents, "  {}{}", section.title, failure.unwrap_or_default());
+        let _ = writeln!(body, "\n=== {}\n{}", section.title, text.trim_end());
+    }
+    let text = format!(
+        "Holdfast on {host_and_time}, provision {}\n\
+         Contains no passwords and no private keys. Logs and settings name hosts, addresses and some keys of the store.\n\n\
+         {contents}{body}",
+        env!("CARGO_PKG_VERSION")
+    );
+    let lines = text.lines().map(|line| redact_secrets(&sanitize(line)) + "\n");
+    Ok(lines.collect())
+}
+
+/// The reports of all hosts, or why a host has none.
+fn cluster_report(
+    global: &GlobalArguments,
+    cluster: &Path,
+    arguments: &ReportArguments,
+    output: &Output,
+) -> Result<String, CommandError> {
+    let lines = format!("--lines={}", arguments.lines);
+    let mut line = vec!["report", "--out=-", &lines];
+    line.extend(arguments.no_checks.then_some("--no-checks"));
+    output.progress("Collecting the report of each host");
+    let mut text = String::new();
+    for (name, reply) in all_hosts::collect(global, cluster, &line)? {
+        let report = match reply {
+            Ok(reply) if reply.code == 0 => Ok(reply.stdout),
+            Ok(reply) => Err(format!("{name}: {}", reply.stderr.trim_end())),
+            Err(error) => Err(error.to_string()),
+        };
+        let report = report.unwrap_or_else(|why| {
+            output.progress(&format!("No report from {why}"));
+            format!("No report from {why}\n")
+        });
+        text += &format!("##### {name}\n{}\n", sanitize(&report));
+    }
+    Ok(text)
+}
+
+/// The sections of the report, most informative first.
+fn sections(arguments: &ReportArguments) -> Vec<ReportSection> {
+    let own = |title, command| ReportSection {
+        title,
+        source: SectionSource::Subcommand(command),
+    };
+    let program = |title, program, arguments: &[&str]| ReportSection {
+        title,
+        source: SectionSource::Program(program, arguments.iter().map(ToString::to_string).collect()),
+    };
+    let file = |title, path| ReportSection {
+        title,
+        source: SectionSource::File(path),
+    };
+    let lines = arguments.lines.to_string();
+    let journal = ["--no-pager", "--output=short-iso", "--lines"];
+    let log = |title, lines: &str, of: &[&str]| program(title, "journalctl", &[&journal[..], &[lines], of].concat());
+    let systemctl = |title, arguments: &[&str]| program(title, "systemctl", &[&["--no-pager"], arguments].concat());
+    let mut sections = vec![
+        own("status", &["status"]),
+        own("members", &["members"]),
+        own("checks of this host", &["check"]),
+        own("pending changes", &["plan"]),
+        own("backups", &["backup", "list"]),
+        own("settings and where they come from", &["render", "--show-origin"]),
+        program("version of the server", paths::SERVER_BINARY, &["--version"]),
+        systemctl("units", &["--all", "list-units", "holdfast*", "provision*"]),
+        systemctl("timers", &["--all", "list-timers", "holdfast*"]),
+        systemctl("unit of the server", &["cat", "holdfast.service"]),
+        log("log of the server", &lines, &["--unit=holdfast.service"]),
+        log(
+            "logs of maintenance",
+            "300",
+            &["--unit=holdfast-*", "--unit=provision-*"],
+        ),
+        log("warnings of the kernel", "100", &["--dmesg", "--priority=warning"]),
+        program("space on the disks", "df", &["--human-readable"]),
+        program("disks", "lsblk", &[]),
+        program("clock", "timedatectl", &[]),
+        program("addresses", "ip", &["-brief", "address"]),
+        file("memory", "/proc/meminfo"),
+        file("load", "/proc/loadavg"),
+        file("waiting for the disk", "/proc/pressure/io"),
+        file("waiting for memory", "/proc/pressure/memory"),
+        file("operating system", "/etc/os-release"),
+        file("kernel", "/proc/version"),
+    ];
+    if arguments.no_checks {
+        sections.retain(|section| !matches!(section.source, SectionSource::Subcommand(["check"])));
+    }
+    sections
+}
+
+impl SectionSource {
+    /// Returns the output, and a short description of any failure. A failing source does not abort the report, which is
+    /// needed most when things fail.
+    fn collect(self, own_binary: &Path, global: &GlobalArguments) -> (String, Option<String>) {
+        let child = match self {
+            SectionSource::File(path) => {
+                return match std::fs::read_to_string(path) {
+                    Ok(text) => (text, None),
+                    Err(error) => (format!("{path}: {error}"), Some("not readable".to_owned())),
+                };
+            }
+            SectionSource::Program(program, arguments) => ChildCommand::new(program).args(arguments),
+            SectionSource::Subcommand(command) => {
+                let profile = global.profile.map(|profile| format!("--profile={profile}"));
+                ChildCommand::new(own_binary.to_string_lossy().into_owned())
+                    .without_variables("JOURNAL_STREAM")
+                    .args(command)
+                    .arg("--config")
+                    .arg(&global.config)
+                    .args(profile)
+            }
+        };
+        match child.limit(SECTION_TIMEOUT).run() {
+            Ok(result) => {
+                let failure = match result.code {
+                    Some(0) => None,
+                    Some(code) => Some(format!("exit code {code}")),
+                    None => Some("ended by a signal".to_owned()),
+                };
+                let streams = [result.stdout.trim_end(), result.stderr.trim_end()]
+                    .into_iter()
+                    .filter(|text| !text.is_empty());
+                (streams.collect::<Vec<_>>().join("\n"), failure)
+            }
+            Err(error) => (error.to_string(), Some("not available".to_owned())),
+        }
+    }
+}
+
+/// Redacts anything that looks like a password. The provisioner writes no passwords, but operators may add them to
+/// units and URLs.
+fn redact_secrets(line: &str) -> String {
+    const HIDDEN: &str = "[hidden]";
+    // ASCII lowercasing preserves byte offsets, so positions in the lowercase copy are valid in `line`.
+    let lowercase = line.to_ascii_lowercase();
+    let name = ["password", "passwd", "secret", "private key"]
+        .into_iter()
+        .filter_map(|word| lowercase.find(word).map(|at| at + word.len()));
+    for end in name {
+        let rest = line[end..].find(|c: char| !c.is_alphanumeric() && !"_-\"'".contains(c));
+        if let Some(sign) = rest.map(|rest| end + rest)
+            && line[sign..].starts_with(['=', ':'])
+        {
+            return format!("{}{HIDDEN}", &line[..=sign]);
+        }
+    }
+    let mut shown = String::new();
+    let mut rest = line;
+    while let Some(at) = rest.find("://") {
+        let (before, address) = rest.split_at(at + 3);
+        shown.push_str(before);
+        let is_end = |c: char| c == '/' || c.is_whitespace();
+        let host = address.find(is_end).unwrap_or(address.len());
+        rest = match address[..host].rfind('@') {
+            None => address,
+            Some(user) => {
+                shown.push_str(HIDDEN);
+                &address[user..]
+            }
+        };
+    }
+    shown + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::redact_secrets;
+
+    #[test]
+    fn passwords_are_redacted_in_settings_and_urls() {
+        let cases = [
+            (
+                "Environment=STORE_SECRET_KEY=abc",
+                "Environment=STORE_SECRET_KEY=[hidden]",
+            ),
+            ("  \"password\": \"abc\"", "  \"password\":[hidden]"),
+            (
+                "http_proxy=http://u:p@proxy:3128/ and https://a.b/c",
+                "http_proxy=http://[hidden]@proxy:3128/ and https://a.b/c",
+            ),
+        ];
+        for (line, expected) in cases {
+            assert_eq!(redact_secrets(line), expected);
+        }
+        for harmless in [
+            "reads the secret from its credential",
+            "listens on http://10.0.0.1:2379",
+        ] {
+            assert_eq!(redact_secrets(harmless), harmless);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The rows of `provision status` for the bucket and the log archive.
+
+use std::path::Path;
+use std::sync::mpsc::channel;
+use std::time::Duration;
+
+use crate::backup::catalog::{BackupRepository, HostIdentity};
+use crate::backup::{self, MaintenanceError};
+use crate::client::{MemberAddress, MemberClient};
+use crate::config::Spec;
+use crate::host::maintenance;
+use crate::output::Output;
+use crate::{clock, paths};
+
+/// Timeout for the member's response, and for the first response of the bucket.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for listing the archive; enough for a week of segments.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum age of a healthy archive. The archive of an idle cluster is updated once a minute, and a takeover by
+/// another host takes two minutes.
+const AGE_MAX: Duration = Duration::from_secs(180);
+
+/// A row's name and its text; the text is `Ok` if the row is healthy, and `Err` otherwise.
+pub(crate) type StatusRow = (&'static str, Result<String, String>);
+
+/// The rows for the configured features.
+pub(crate) fn rows(spec: &Spec) -> Vec<StatusRow> {
+    let (sender, results) = channel();
+    // The object store client retries for minutes, so the thread is abandoned on a timeout.
+    std::thread::spawn({
+        let spec = spec.clone();
+        move || {
+            let _ = sender.send(bucket(&spec));
+            if spec.backup.archive.enabled {
+                let _ = sender.send(archive(&spec).unwrap_or_else(|error| Err(error.to_string())));
+            }
+        }
+    });
+    let next = |timeout: Duration| {
+        let late = format!("no response from backup.remote within {} s", timeout.as_secs());
+        results.recv_timeout(timeout).unwrap_or(Err(late))
+    };
+    let bucket = next(TIMEOUT);
+    let archive = spec.backup.archive.enabled.then(|| match bucket {
+        Ok(_) => next(LISTING_TIMEOUT),
+        Err(_) => Err("nothing is archived or restorable without the bucket".to_owned()),
+    });
+    spec.backup
+        .remote
+        .as_ref()
+        .map(|_| ("bucket", bucket))
+        .into_iter()
+        .chain(archive.map(|it| ("archive", it)))
+        .collect()
+}
+
+fn repository(spec: &Spec) -> Result<BackupRepository<'_>, MaintenanceError> {
+    let bar = Output::from_process(true).bar("status");
+    BackupRepository::open(&spec.backup, spec.backup.dir.as_path(), bar)
+}
+
+fn bucket(spec: &Spec) -> Result<String, String> {
+    if spec.backup.remote.is_none() {
+        return Ok(String::new());
+    }
+    let repository = repository(spec).map_err(|error| error.to_string())?;
+    repository.ids().map_err(|error| error.to_string())?;
+    let remote = repository.remote.as_ref().map(backup::RemoteBackups::display_url);
+    Ok(format!("{} responds", remote.unwrap_or_default()))
+}
+
+fn archive(spec: &Spec) -> Result<Result<String, String>, MaintenanceError> {
+    const ADVICE: &str = "see: journalctl -u holdfast-archive";
+    let state = maintenance::archive_state(Path::new(paths::ARCHIVE_STATE))?;
+    if let Some(problem) = state.and_then(|state| state.problem) {
+        return Ok(Err(format!("{problem}; {ADVICE}")));
+    }
+    let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), TIMEOUT);
+    let position = member.and_then(|mut member| member.position()).ok();
+    let state_directory = Path::new(paths::MAINTENANCE_DIR);
+    let host = HostIdentity::new(position.as_ref(), spec.data_dir.as_path(), state_directory);
+    let lineage = repository(spec)?.lineage(&host)?;
+    let current = lineage.incarnations.last().filter(|it| it.replaced_at.is_none());
+    let Some(span) = current.and_then(|current| current.spans().pop()) else {
+        return Ok(Err(format!(
+            "no point in time of this member's incarnation of the cluster can be restored; {ADVICE}"
+        )));
+    };
+    let (from, until) = (timespec::format_utc(*span.start()), timespec::format_utc(*span.end()));
+    let now = position.map_or_else(clock::unix_seconds, |position| position.now);
+    let age_max = AGE_MAX + spec.backup.archive.interval.as_duration();
+    Ok(if now.saturating_sub(*span.end()) > age_max.as_secs() {
+        Err(format!("nothing after {until} can be restored; {ADVICE}"))
+    } else {
+        Ok(format!("any second from {from} to {until} can be restored"))
+    })
+}

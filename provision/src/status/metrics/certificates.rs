@@ -1,0 +1,101 @@
+//! Finds out when the certificates in a file expire.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use x509_parser::pem::Pem;
+
+/// The size limit for a certificate file. A bundle of all public CAs is about 250 KiB.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// The validity of the certificate that expires first, in seconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Validity {
+    pub(crate) not_before: i64,
+    pub(crate) not_after: i64,
+    /// Whether it is a CA certificate.
+    pub(crate) is_authority: bool,
+}
+
+/// Returns the validity of the certificate that expires first in a PEM file. Blocks other than certificates are
+/// ignored.
+///
+/// # Errors
+/// When the file contains no certificate, or a damaged certificate.
+pub(crate) fn first_to_expire(path: &Path) -> Result<Validity, String> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
+        .map_err(|error| error.to_string())?;
+    let mut first: Option<Validity> = None;
+    for block in Pem::iter_from_buffer(&bytes) {
+        let block = block.map_err(|error| format!("not PEM: {error}"))?;
+        if block.label != "CERTIFICATE" {
+            continue;
+        }
+        let certificate = block
+            .parse_x509()
+            .map_err(|error| format!("a damaged certificate: {error}"))?;
+        let validity = certificate.validity();
+        let found = Validity {
+            not_before: validity.not_before.timestamp(),
+            not_after: validity.not_after.timestamp(),
+            is_authority: certificate.is_ca(),
+        };
+        if first.is_none_or(|first| found.not_after < first.not_after) {
+            first = Some(found);
+        }
+    }
+    first.ok_or_else(|| "it contains no certificate".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::metrics::collect::tests::certificate;
+
+    #[test]
+    fn bundle_reports_earliest_expiry_and_skips_keys() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("bundle.pem");
+        let key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
+        let bundle = [
+            certificate(2030, true),
+            key.to_owned(),
+            certificate(2028, false),
+            certificate(2029, true),
+        ];
+        std::fs::write(&path, bundle.concat()).expect("bundle");
+        let expected = Validity {
+            not_before: 1_577_836_800,
+            not_after: 1_830_297_600,
+            is_authority: false,
+        };
+        assert_eq!(first_to_expire(&path), Ok(expected));
+    }
+
+    #[test]
+    fn invalid_certificate_files_give_clear_errors() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("x.pem");
+        let missing = first_to_expire(&path).expect_err("missing");
+        assert!(missing.contains("No such file"), "{missing}");
+        for (text, words) in [
+            ("", "it contains no certificate"),
+            (
+                "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n",
+                "it contains no certificate",
+            ),
+            (
+                "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
+                "a damaged certificate",
+            ),
+            ("-----BEGIN CERTIFICATE-----\nAAAA", "not PEM"),
+        ] {
+            std::fs::write(&path, text).expect("file");
+            let error = first_to_expire(&path).expect_err("no certificate");
+            assert!(error.contains(words), "{text:?}: {error}");
+        }
+    }
+}

@@ -1,0 +1,545 @@
+//! Collects the metrics from recorded files and from the present state of the host.
+
+use std::path::{Path, PathBuf};
+
+use super::certificates::first_to_expire;
+use super::exposition::MetricsPage;
+use crate::checks::{self, ClockSync};
+use crate::client::Alarm;
+use crate::config::Spec;
+use crate::host::maintenance;
+use crate::host::maintenance::RunHistory;
+use crate::{backup, paths};
+
+/// The inputs from which the metrics are collected.
+#[derive(Debug)]
+pub(crate) struct MetricSources<'a> {
+    pub(crate) spec: &'a Spec,
+    /// Directory of the state that maintenance commands record.
+    pub(crate) maintenance: &'a Path,
+    /// Directory of the reports of `provision check`.
+    pub(crate) preflight: &'a Path,
+    /// The current time, in seconds since 1970.
+    pub(crate) now: u64,
+}
+
+/// State that is queried from the running host instead of being read from recorded files. An error gives the reason why
+/// a query failed.
+#[derive(Debug)]
+pub(crate) struct ObservedState {
+    pub(crate) drift: Result<Drift, String>,
+    pub(crate) alarms: Result<Vec<Alarm>, String>,
+    pub(crate) clock: ClockSync,
+    /// How many seconds the clock is ahead, if known.
+    pub(crate) clock_offset: Option<f64>,
+}
+
+/// Differences between the host and its configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Drift {
+    /// The number of files that were edited by hand or conflict with the configuration.
+    pub(crate) files: usize,
+    /// The number of steps that `provision apply` would execute.
+    pub(crate) pending: usize,
+}
+
+/// The metrics, and the parts that could not be collected.
+#[derive(Debug)]
+pub(crate) struct CollectedMetrics {
+    pub(crate) text: String,
+    pub(crate) samples: usize,
+    pub(crate) errors: Vec<CollectorError>,
+}
+
+/// A part that could not be collected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CollectorError {
+    pub(crate) part: &'static str,
+    pub(crate) why: String,
+}
+
+/// Collects all metrics of the host.
+pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> CollectedMetrics {
+    let mut page = MetricsPage::default();
+    let mut errors = certificates(sources, &mut page);
+    let parts = [
+        ("backup", backups(sources, &mut page)),
+        ("archive", archive(sources, &mut page)),
+        ("defrag", defrag(sources, &mut page)),
+        ("drill", drill(sources, &mut page)),
+        ("config", config(observed, &mut page)),
+        ("check", checks(sources, &mut page)),
+        ("alarms", alarms(observed, &mut page)),
+        ("disk", disk(sources, &mut page)),
+        ("clock", clock(observed, &mut page)),
+    ];
+    for (part, read) in parts {
+        let labels = [("collector", part)];
+        page.set_labelled("holdfast_metrics_collected", &labels, flag(read.is_ok()));
+        errors.extend(read.err().map(|why| CollectorError { part, why }));
+    }
+    page.set_integer("holdfast_metrics_written_seconds", sources.now);
+    CollectedMetrics {
+        text: page.text(),
+        samples: page.samples(),
+        errors,
+    }
+}
+
+/// Collects the certificate metrics. A separate metric reports unreadable files.
+fn certificates(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Vec<CollectorError> {
+    let mut errors = Vec::new();
+    for (role, path) in &sources.spec.alerts.certificates {
+        let labels = [("file", path.as_str()), ("role", role)];
+        let read = first_to_expire(path.as_path());
+        page.set_labelled("holdfast_cert_readable", &labels, flag(read.is_ok()));
+        match read {
+            Ok(validity) => {
+                let authority = validity.is_authority.to_string();
+                let labels = [labels[0], labels[1], ("authority", &authority)];
+                let [begins, ends] = [validity.not_before, validity.not_after];
+                page.set_labelled("holdfast_cert_not_before_seconds", &labels, begins as f64);
+                page.set_labelled("holdfast_cert_not_after_seconds", &labels, ends as f64);
+            }
+            Err(why) => errors.push(CollectorError {
+                part: "certificates",
+                why: format!("{path}: {why}"),
+            }),
+        }
+    }
+    errors
+}
+
+fn backups(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+    if !sources.spec.backup.enabled {
+        return Ok(());
+    }
+    let names = RunMetricNames {
+        last_run: "holdfast_backup_last_run_seconds",
+        result: "holdfast_backup_result",
+        deferred: "holdfast_backup_deferred_runs",
+    };
+    runs(sources, paths::BACKUP_RUNS, &names, page)?;
+    let backups = backup::list(sources.spec.backup.dir.as_path()).map_err(|error| error.to_string())?;
+    page.set("holdfast_backups", backups.len() as f64);
+    if let Some(newest) = backups.last() {
+        page.set_integer("holdfast_backup_last_success_seconds", newest.unix_seconds());
+        page.set_integer("holdfast_backup_size_bytes", newest.size);
+        page.set_integer("holdfast_backup_revision", newest.revision);
+        page.set("holdfast_backup_verified", flag(newest.verified));
+    }
+    Ok(())
+}
+
+fn defrag(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+    if !sources.spec.defrag.enabled {
+        return Ok(());
+    }
+    let names = RunMetricNames {
+        last_run: "holdfast_defrag_last_run_seconds",
+        result: "holdfast_defrag_result",
+        deferred: "holdfast_defrag_deferred_runs",
+    };
+    let runs = runs(sources, paths::DEFRAG_RUNS, &names, page)?;
+    if let Some(success) = runs.and_then(|runs| runs.last_success) {
+        page.set_integer("holdfast_defrag_last_success_seconds", success);
+    }
+    let last = maintenance::last_defrag(&relocate(sources.maintenance, paths::DEFRAG_HISTORY))
+        .map_err(|error| error.to_string())?;
+    if let Some(last) = last {
+        let freed = last.size_before.saturating_sub(last.size_after);
+        let seconds = last.took_ms as f64 / 1000.0;
+        page.set_integer("holdfast_defrag_freed_bytes", freed);
+        page.set("holdfast_defrag_last_duration_seconds", seconds);
+    }
+    Ok(())
+}
+
+/// The metric names for the runs of one command.
+struct RunMetricNames {
+    last_run: &'static str,
+    result: &'static str,
+    deferred: &'static str,
+}
+
+fn runs(
+    sources: &MetricSources<'_>,
+    path: &str,
+    names: &RunMetricNames,
+    page: &mut MetricsPage,
+) -> Result<Option<RunHistory>, String> {
+    let runs = maintenance::last_runs(&relocate(sources.maintenance, path)).map_err(|error| error.to_string())?;
+    if let Some(runs) = runs {
+        page.set_integer(names.last_run, runs.last_run);
+        page.set(names.deferred, f64::from(runs.deferred));
+        if let Some(result) = runs.result {
+            page.set(names.result, f64::from(result));
+        }
+    }
+    Ok(runs)
+}
+
+fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+    if !sources.spec.backup.archive.enabled {
+        return Ok(());
+    }
+    let state = maintenance::archive_state(&relocate(sources.maintenance, paths::ARCHIVE_STATE));
+    // An archiver that has never run is exported with timestamp 0, which fires the alert.
+    let found = state.as_ref().ok().cloned().flatten().unwrap_or_default();
+    page.set_integer("holdfast_archive_behind_seconds", found.behind_seconds);
+    page.set_integer("holdfast_archive_last_run_seconds", found.unix_seconds);
+    state.map_err(|error| error.to_string())?;
+    Ok(())
+}
+
+fn drill(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+    let last =
+        backup::last_drill(&relocate(sources.maintenance, paths::DRILL_VERDICT)).map_err(|error| error.to_string())?;
+    let found = match &last {
+        None => "unknown",
+        Some(drill) if drill.passed => "passed",
+        Some(_) => "failed",
+    };
+    for verdict in ["passed", "failed", "unknown"] {
+        let labels = [("verdict", verdict)];
+        page.set_labelled("holdfast_drill_verdict", &labels, flag(verdict == found));
+    }
+    if let Some(drill) = last {
+        page.set_integer("holdfast_drill_last_run_seconds", drill.unix_seconds);
+    }
+    Ok(())
+}
+
+fn config(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String> {
+    let drift = observed.drift.clone()?;
+    page.set("holdfast_config_drifted_files", drift.files as f64);
+    page.set("holdfast_config_pending_steps", drift.pending as f64);
+    Ok(())
+}
+
+fn checks(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+    let report = checks::newest_report(sources.preflight).map_err(|error| error.to_string())?;
+    if let Some(report) = report {
+        page.set_integer("holdfast_check_last_run_seconds", report.unix_seconds);
+        for finding in &report.findings {
+            let labels = [("check", &*finding.check), ("result", &*finding.status)];
+            page.set_labelled("holdfast_check", &labels, 1.0);
+        }
+    }
+    Ok(())
+}
+
+fn alarms(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String> {
+    let raised = observed.alarms.as_ref().map_err(String::clone)?;
+    for (alarm, name) in [(Alarm::NoSpace, "NOSPACE"), (Alarm::Corrupt, "CORRUPT")] {
+        let is_raised = raised.contains(&alarm);
+        page.set_labelled("holdfast_alarm_active", &[("alarm", name)], flag(is_raised));
+    }
+    Ok(())
+}
+
+fn disk(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+    let data_dir = sources.spec.data_dir.as_path();
+    let database = data_dir.join("member/snap/db");
+    if let Ok(metadata) = std::fs::metadata(database) {
+        page.set_integer("holdfast_database_bytes", metadata.len());
+    }
+    let found = nix::sys::statvfs::statvfs(&checks::existing_ancestor(data_dir))
+        .map_err(|error| format!("{}: {error}", data_dir.display()))?;
+    let available = found.blocks_available().saturating_mul(found.fragment_size());
+    page.set_integer("holdfast_data_available_bytes", available);
+    Ok(())
+}
+
+fn clock(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String> {
+    if let Some(offset) = observed.clock_offset {
+        page.set("holdfast_clock_offset_seconds", offset);
+    }
+    let synchronised = match observed.clock {
+        ClockSync::Synchronised => true,
+        ClockSync::NotSynchronised => false,
+        ClockSync::Unknown => return Err("no time service responds".to_owned()),
+    };
+    page.set("holdfast_clock_synchronised", flag(synchronised));
+    Ok(())
+}
+
+/// The path in `dir` that has the same file name as `path`.
+fn relocate(dir: &Path, path: &str) -> PathBuf {
+    dir.join(Path::new(path).file_name().unwrap_or_default())
+}
+
+fn flag(is: bool) -> f64 {
+    f64::from(u8::from(is))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::config;
+    use crate::exit_code::Exit;
+    use crate::status::metrics::METRICS;
+
+    /// A PEM certificate that is valid from 2020 until the first of January of `year`.
+    pub(crate) fn certificate(year: i32, is_authority: bool) -> String {
+        let mut params = rcgen::CertificateParams::new(vec!["n1".to_owned()]).expect("a name");
+        params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        if is_authority {
+            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        }
+        let key = rcgen::KeyPair::generate().expect("a key");
+        params.self_signed(&key).expect("a certificate").pem()
+    }
+
+    /// The path of a file in the only backup.
+    fn backup(name: &str) -> String {
+        format!("backups/holdfast-20260131T020000Z-r123/{name}")
+    }
+
+    /// A simulated host in a temporary directory, on which every command has run once.
+    struct Fixture {
+        dir: tempfile::TempDir,
+        spec: Spec,
+        observed: ObservedState,
+    }
+
+    impl Fixture {
+        fn empty() -> Fixture {
+            let dir = tempfile::tempdir().expect("temporary directory");
+            for name in ["maintenance", "backups"] {
+                std::fs::create_dir(dir.path().join(name)).expect("directory");
+            }
+            let mut spec = config::parse("", None).expect("defaults");
+            let path = |name: &str| {
+                let path = dir.path().join(name).display().to_string();
+                config::AbsolutePath::try_from(path).expect("path")
+            };
+            spec.backup.dir = path("backups");
+            spec.data_dir = path("data");
+            spec.alerts.certificates = [("ca", "ca.crt"), ("server", "server.crt")]
+                .map(|(role, name)| (role.to_owned(), path(name)))
+                .into();
+            Fixture {
+                dir,
+                spec,
+                observed: ObservedState {
+                    drift: Ok(Drift { files: 0, pending: 0 }),
+                    alarms: Ok(Vec::new()),
+                    clock: ClockSync::Synchronised,
+                    clock_offset: Some(-0.25),
+                },
+            }
+        }
+
+        fn full() -> Fixture {
+            let fixture = Fixture::empty();
+            let write = |name: &str, text: &str| {
+                let path = fixture.dir.path().join(name);
+                std::fs::create_dir_all(path.parent().expect("a directory")).expect("directory");
+                std::fs::write(path, text).expect("file");
+            };
+            write("ca.crt", &certificate(2030, true));
+            write("server.crt", &certificate(2028, false));
+            write(&backup("snapshot.db"), "12345678");
+            write(&backup("SHA256SUMS"), "");
+            write(
+                &backup("meta.json"),
+                r#"{"schema": 1, "name": "", "time": "", "cluster_id": "c", "member_id": "m",
+                    "server_version": "3.6.0", "size": 8, "sha256": "ab", "revision": 123, "pairs": 1,
+                    "content_hash": 1, "key_hash": {"hash": 1, "revision": 123, "compact_revision": -1},
+                    "provision_version": "0", "config_sha256": "ab"}"#,
+            );
+            write(
+                "maintenance/defrag.json",
+                r#"{"unix_seconds": 5, "size_before": 100, "size_after": 60, "in_use": 60, "took_ms": 1500}"#,
+            );
+            write(
+                "maintenance/last_drill.json",
+                r#"{"unix_seconds": 7, "backup": "x", "passed": false, "why": "hash"}"#,
+            );
+            write(
+                "preflight/000000000009.json",
+                r#"{"unix_seconds": 9, "profile": "prod", "findings": [{"check": "disk.free", "status": "fail", "value": "", "threshold": "", "fix": "", "numbers": null}]}"#,
+            );
+            write(
+                "maintenance/archive.json",
+                r#"{"unix_seconds": 13, "behind_seconds": 3}"#,
+            );
+            write("data/member/snap/db", "0123456789");
+            for (path, exit) in [(paths::DEFRAG_RUNS, Exit::Done), (paths::BACKUP_RUNS, Exit::Failed)] {
+                let path = relocate(&fixture.dir.path().join("maintenance"), path);
+                maintenance::record_run(&path, exit, 11).expect("recorded");
+            }
+            fixture
+        }
+
+        fn collect(&self) -> CollectedMetrics {
+            let sources = MetricSources {
+                spec: &self.spec,
+                maintenance: &self.dir.path().join("maintenance"),
+                preflight: &self.dir.path().join("preflight"),
+                now: 1_769_824_800,
+            };
+            collect(&sources, &self.observed)
+        }
+    }
+
+    impl CollectedMetrics {
+        #[track_caller]
+        fn assert_has(&self, line: &str) {
+            let text = &self.text;
+            assert!(text.lines().any(|other| other == line), "{line} in:\n{text}");
+        }
+    }
+
+    #[test]
+    fn all_metrics_are_exported() {
+        let mut fixture = Fixture::full();
+        fixture.observed.drift = Ok(Drift { files: 1, pending: 3 });
+        fixture.observed.alarms = Ok(vec![Alarm::NoSpace]);
+        fixture.spec.backup.archive.enabled = true;
+        let collected = fixture.collect();
+        assert_eq!(collected.errors, []);
+        for line in [
+            "holdfast_alarm_active{alarm=\"NOSPACE\"} 1",
+            "holdfast_alarm_active{alarm=\"CORRUPT\"} 0",
+            "holdfast_archive_behind_seconds 3",
+            "holdfast_archive_last_run_seconds 13",
+            "holdfast_backup_deferred_runs 0",
+            "holdfast_backup_last_run_seconds 11",
+            "holdfast_backup_last_success_seconds 1769824800",
+            "holdfast_backup_result 1",
+            "holdfast_backup_revision 123",
+            "holdfast_backup_size_bytes 8",
+            "holdfast_backup_verified 1",
+            "holdfast_backups 1",
+            "holdfast_check{check=\"disk.free\",result=\"fail\"} 1",
+            "holdfast_check_last_run_seconds 9",
+            "holdfast_clock_offset_seconds -0.25",
+            "holdfast_clock_synchronised 1",
+            "holdfast_config_drifted_files 1",
+            "holdfast_config_pending_steps 3",
+            "holdfast_database_bytes 10",
+            "holdfast_defrag_deferred_runs 0",
+            "holdfast_defrag_freed_bytes 40",
+            "holdfast_defrag_last_duration_seconds 1.5",
+            "holdfast_defrag_last_run_seconds 11",
+            "holdfast_defrag_last_success_seconds 11",
+            "holdfast_defrag_result 0",
+            "holdfast_drill_last_run_seconds 7",
+            "holdfast_drill_verdict{verdict=\"failed\"} 1",
+            "holdfast_drill_verdict{verdict=\"passed\"} 0",
+            "holdfast_metrics_collected{collector=\"backup\"} 1",
+            "holdfast_metrics_written_seconds 1769824800",
+        ] {
+            collected.assert_has(line);
+        }
+        let file = |name: &str| fixture.dir.path().join(name).display().to_string();
+        let ca = format!("{{file=\"{}\",role=\"ca\",authority=\"true\"}}", file("ca.crt"));
+        collected.assert_has(&format!("holdfast_cert_not_after_seconds{ca} 1893456000"));
+        collected.assert_has(&format!("holdfast_cert_not_before_seconds{ca} 1577836800"));
+        let server = format!("{{file=\"{}\",role=\"server\"}}", file("server.crt"));
+        collected.assert_has(&format!("holdfast_cert_readable{server} 1"));
+        let exported = METRICS
+            .iter()
+            .filter(|(name, _)| collected.text.contains(&format!("# TYPE {name} gauge\n")));
+        assert_eq!(exported.count(), METRICS.len(), "{}", collected.text);
+    }
+
+    #[test]
+    fn fresh_host_exports_no_run_history() {
+        let mut fixture = Fixture::empty();
+        fixture.spec.alerts.certificates.clear();
+        let collected = fixture.collect();
+        assert_eq!(collected.errors, []);
+        collected.assert_has("holdfast_backups 0");
+        collected.assert_has("holdfast_drill_verdict{verdict=\"unknown\"} 1");
+        for absent in [
+            "_last_run_seconds",
+            "_last_success_seconds",
+            "_result",
+            "cert",
+            "holdfast_check",
+        ] {
+            assert!(!collected.text.contains(absent), "{absent} in:\n{}", collected.text);
+        }
+    }
+
+    #[test]
+    fn disabled_features_export_no_metrics() {
+        let mut fixture = Fixture::full();
+        fixture.spec.backup.enabled = false;
+        fixture.spec.defrag.enabled = false;
+        let text = fixture.collect().text;
+        assert!(!text.contains("holdfast_backup"), "{text}");
+        assert!(!text.contains("holdfast_defrag"), "{text}");
+    }
+
+    #[test]
+    fn failing_collector_does_not_affect_others() {
+        let mut fixture = Fixture::full();
+        let dir = fixture.dir.path();
+        for damaged in [
+            "maintenance/defrag-runs.json",
+            "maintenance/last_drill.json",
+            "preflight/000000000009.json",
+            "server.crt",
+        ] {
+            std::fs::write(dir.join(damaged), "{").expect("damage");
+        }
+        std::fs::remove_dir_all(dir.join("backups")).expect("removed");
+        fixture.observed.drift = Err("state.json is damaged".to_owned());
+        fixture.observed.alarms = Err("no member responds".to_owned());
+        fixture.observed.clock = ClockSync::Unknown;
+        let collected = fixture.collect();
+        let parts: Vec<&str> = collected.errors.iter().map(|error| error.part).collect();
+        let all = [
+            "certificates",
+            "backup",
+            "defrag",
+            "drill",
+            "config",
+            "check",
+            "alarms",
+            "clock",
+        ];
+        assert_eq!(parts, all);
+        for part in &all[1..] {
+            collected.assert_has(&format!("holdfast_metrics_collected{{collector=\"{part}\"}} 0"));
+        }
+        collected.assert_has("holdfast_metrics_collected{collector=\"disk\"} 1");
+        let server = fixture.dir.path().join("server.crt");
+        collected.assert_has(&format!(
+            "holdfast_cert_readable{{file=\"{}\",role=\"server\"}} 0",
+            server.display()
+        ));
+        collected.assert_has("holdfast_database_bytes 10");
+    }
+
+    /// A backup that was truncated after its verification.
+    #[test]
+    fn backup_with_wrong_size_is_not_verified() {
+        let fixture = Fixture::full();
+        let path = fixture.dir.path().join(backup("snapshot.db"));
+        std::fs::write(path, "1234").expect("cut");
+        fixture.collect().assert_has("holdfast_backup_verified 0");
+    }
+
+    #[test]
+    fn promtool_accepts_metrics() {
+        prerequisites::require!("promtool");
+        let mut fixture = Fixture::full();
+        fixture.observed.alarms = Ok(vec![Alarm::Corrupt]);
+        let path = fixture.dir.path().join("holdfast.prom");
+        std::fs::write(&path, fixture.collect().text).expect("page");
+        let page = std::fs::File::open(&path).expect("page");
+        let output = std::process::Command::new("promtool")
+            .args(["check", "metrics"])
+            .stdin(page)
+            .output()
+            .expect("promtool can be run");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!((output.status.code(), &*stderr), (Some(0), ""));
+    }
+}
